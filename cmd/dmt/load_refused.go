@@ -83,7 +83,7 @@ func (l *loader) reportRefusedRows(f *loadFile, base window.Width, say func(stri
 func explainRejection(reason string) string {
 	switch {
 	case reason == api.ReasonTooOld:
-		return "rows are older than the retention cutoff, which a longer retention does not move back. " +
+		return "rows are older than the retention cutoff of the tiers or of their name, which a longer retention does not move back. " +
 			"Only a new cluster accepts them, if it is started with --retention forever."
 	case reason == api.ReasonTooNew:
 		return fmt.Sprintf("rows are more than %s ahead of the cluster's clock. If the times were misread, "+

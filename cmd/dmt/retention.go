@@ -29,13 +29,14 @@ func newRetentionCmd(s cli.Streams) *cobra.Command {
 		Short: "Show or change the retention",
 		Long: `Retention shows the retention of each tier, for per-node and for fleet-wide sketches,
 and the time from which each is available. Use "dmt retention set" to change it for the
-whole cluster.`,
-		Example: "  dmt retention\n  dmt retention set standard --dry-run",
+whole cluster, and "dmt retention limit" to keep some metric names for a shorter time.`,
+		Example: "  dmt retention\n  dmt retention set standard --dry-run\n  dmt retention limit 'debug_*' 7d --dry-run",
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return runRetention(cmd.Context(), s, a) },
 	}
 	a.RequestFlags.Flags(cmd)
-	cmd.AddCommand(cli.SetKind(cli.Changes, newRetentionSetCmd(s))...)
+	cmd.AddCommand(cli.SetKind(cli.Changes, newRetentionSetCmd(s), newRetentionLimitCmd(s), newRetentionUnlimitCmd(s))...)
+	cmd.AddCommand(newRetentionRulesCmd(s))
 	return cmd
 }
 
@@ -75,6 +76,7 @@ func runRetention(ctx context.Context, s cli.Streams, a *retentionArgs) error {
 		if err != nil {
 			return err
 		}
+		defer noteRetentionRules(ctx, s, c)
 		return a.show(s, tiers)
 	})
 }

@@ -298,6 +298,8 @@ func adminCommandLine(e *storage.Entry) string {
 		return choice("quarantine", &e.Quarantine.Deletion) + " --reason " + shell.Quote(e.Quarantine.Reason)
 	case storage.KindRetention:
 		return "dmt retention set, to " + strings.Join(strings.Split(strings.TrimSpace(e.Tiers.String()), "\n"), ", ")
+	case storage.KindRetentionRule:
+		return retentionRuleCommand(*e.RetentionRule)
 	case storage.KindSetClock:
 		return "dmt clock set " + window.FormatTime(e.SetMs/1000)
 	}

@@ -63,24 +63,26 @@ const (
 )
 
 var readProbes = map[string][]readProbe{
-	dmtv1connect.TrackerQueryProcedure:       {{freshOrError, latQuery, "fresh-node"}},
-	dmtv1connect.TrackerQueryStreamProcedure: {{freshOrError, latQuery, "fresh-node"}},
-	dmtv1connect.TrackerWatchProcedure:       {{freshOrError, `{"query": ` + latQuery + `}`, "fresh-node"}},
-	dmtv1connect.TrackerNodesProcedure:       {{freshOrError, latSelection, "fresh-node"}},
-	dmtv1connect.TrackerNodesStreamProcedure: {{freshOrError, latSelection, "fresh-node"}},
-	dmtv1connect.TrackerSketchesProcedure:    {{freshOrError, latSelection, "fresh-node"}},
-	dmtv1connect.TrackerOutliersProcedure:    {{freshOrError, latSelection, "fresh-node"}},
-	dmtv1connect.TrackerExplainProcedure:     {{freshOrError, `{"metric": "lat{*}", "last": "10m", "read": "$READ"}`, `"count": *"?2\b`}},
-	dmtv1connect.TrackerQuarantinesProcedure: {{freshOrError, `{"read": "$READ"}`, "fresh-reason"}},
-	dmtv1connect.TrackerBackupProcedure:      {{freshOrError, `{"read": "$READ"}`, freshIndex}},
-	dmtv1connect.TrackerMatchNodesProcedure:  {{freshOrError, `{"metric": "lat{*}", "nodes": ["*"]}`, "fresh-node"}},
-	dmtv1connect.TrackerSettledProcedure:     {{freshOrError, `{"producers": ["ZmZmZmZmZmZmZmZmZmZmZg=="]}`, "ZmZm"}}, // freshProducer
+	dmtv1connect.TrackerQueryProcedure:          {{freshOrError, latQuery, "fresh-node"}},
+	dmtv1connect.TrackerQueryStreamProcedure:    {{freshOrError, latQuery, "fresh-node"}},
+	dmtv1connect.TrackerWatchProcedure:          {{freshOrError, `{"query": ` + latQuery + `}`, "fresh-node"}},
+	dmtv1connect.TrackerNodesProcedure:          {{freshOrError, latSelection, "fresh-node"}},
+	dmtv1connect.TrackerNodesStreamProcedure:    {{freshOrError, latSelection, "fresh-node"}},
+	dmtv1connect.TrackerSketchesProcedure:       {{freshOrError, latSelection, "fresh-node"}},
+	dmtv1connect.TrackerOutliersProcedure:       {{freshOrError, latSelection, "fresh-node"}},
+	dmtv1connect.TrackerExplainProcedure:        {{freshOrError, `{"metric": "lat{*}", "last": "10m", "read": "$READ"}`, `"count": *"?2\b`}},
+	dmtv1connect.TrackerQuarantinesProcedure:    {{freshOrError, `{"read": "$READ"}`, "fresh-reason"}},
+	dmtv1connect.TrackerBackupProcedure:         {{freshOrError, `{"read": "$READ"}`, freshIndex}},
+	dmtv1connect.TrackerMatchNodesProcedure:     {{freshOrError, `{"metric": "lat{*}", "nodes": ["*"]}`, "fresh-node"}},
+	dmtv1connect.TrackerSettledProcedure:        {{freshOrError, `{"producers": ["ZmZmZmZmZmZmZmZmZmZmZg=="]}`, "ZmZm"}}, // freshProducer
+	dmtv1connect.TrackerRetentionRulesProcedure: {{freshOrError, `{"preview": {"pattern": "*", "max_age": "9d"}}`, "fresh_metric"}},
 	dmtv1connect.TrackerMetricsProcedure: {
 		{freshOrError, `{"read": "$READ"}`, "fresh_metric"},
 		{freshOrError, `{"selector": "lat{*}", "read": "$READ"}`, "fresh-route"},
 	},
 
-	dmtv1connect.TrackerRetentionProcedure:     {{leaderOnly, `{}`, `"6h"`}},
+	dmtv1connect.TrackerRetentionProcedure: {{leaderOnly, `{}`, `"6h"`}},
+
 	dmtv1connect.TrackerTokensProcedure:        {{leaderOnly, `{}`, "fresh-token"}},
 	dmtv1connect.TrackerClockProcedure:         {{leaderOnly, `{}`, ""}},
 	dmtv1connect.TrackerHandInStreamsProcedure: {{leaderOnly, `{"streams": [{"stream": "ZmZmZmZmZmZmZmZmZmZmZg=="}]}`, ""}},
@@ -136,7 +138,7 @@ func probesOfEachKindOfPart() (probes []readProbe) {
 var writeRoutes = []string{
 	dmtv1connect.TrackerIngestProcedure, dmtv1connect.TrackerAddValuesProcedure, otlpProcedure, "/v1/metrics", "/api/v1/write",
 	dmtv1connect.TrackerJoinProcedure, dmtv1connect.TrackerRemoveProcedure, dmtv1connect.TrackerTransferProcedure,
-	dmtv1connect.TrackerDeleteProcedure, dmtv1connect.TrackerQuarantineProcedure, dmtv1connect.TrackerSetRetentionProcedure,
+	dmtv1connect.TrackerDeleteProcedure, dmtv1connect.TrackerQuarantineProcedure, dmtv1connect.TrackerSetRetentionProcedure, dmtv1connect.TrackerSetRetentionRuleProcedure,
 	dmtv1connect.TrackerAcceptClockProcedure, dmtv1connect.TrackerSetClockProcedure,
 	dmtv1connect.TrackerSetTokenProcedure, dmtv1connect.TrackerRevokeTokenProcedure,
 	dmtv1connect.TrackerVerifyProcedure, dmtv1connect.TrackerCompactProcedure,

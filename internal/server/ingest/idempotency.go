@@ -58,7 +58,7 @@ func (in *Ingester) addWithIdempotencyKey(ctx context.Context, req *dmtv1.AddVal
 	if err != nil {
 		return nil, err
 	}
-	rejection, err := validator.CheckTime(b.Deltas[0].Start)
+	rejection, err := validator.CheckTime(window.Metric(b.Deltas[0].Metric), b.Deltas[0].Start)
 	if err != nil {
 		return nil, err
 	}

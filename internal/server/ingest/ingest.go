@@ -111,6 +111,7 @@ func (in *Ingester) newValidator() (validate.Validator, error) {
 	// Keep rejecting writes to expired buckets, even after the retention has grown or the clock was
 	// set back.
 	validator.OldestStart = max(validator.OldestStart, in.raftNode.Store().KeptFrom())
+	validator.RetentionRules = in.raftNode.Store().RetentionRules()
 	validator.ClockUnsynced = unsynced
 	return validator, nil
 }

@@ -177,7 +177,7 @@ func (u *streamUpdate) addPointResult(v *entryLimits, i int, metric window.Metri
 // addValues adds values to the batch that were measured between since and the time of p.
 func (u *streamUpdate) addValues(v *validate.Validator, p intake.Point, since int64, values *sketch.Sketch) (*intake.Rejection, error) {
 	start := bucketStartOf(v, p)
-	rejection, err := v.CheckTime(start)
+	rejection, err := v.CheckTime(p.Metric, start)
 	if err != nil {
 		return nil, err
 	}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -46,6 +47,8 @@ type Validator struct {
 	// OldestStart and newestAllowedBucketStart are the earliest and latest start of a bucket that is
 	// accepted, in Unix seconds.
 	OldestStart, newestAllowedBucketStart int64
+	// RetentionRules may set a later limit than OldestStart for some names.
+	RetentionRules retention.Rules
 	// ClockUnsynced is true if the log clock has not been synchronised since the last election.
 	// After an outage, the log clock may then still be far behind.
 	ClockUnsynced bool
@@ -262,7 +265,7 @@ func (v *Validator) checkEntry(e *dmtv1.Entry, parsedMetric window.Metric, acc *
 	if err != nil {
 		return storage.Delta{}, nil, err
 	}
-	rejection, err := v.checkBucketStart(e.Start)
+	rejection, err := v.checkBucketStart(metric, e.Start)
 	if err != nil {
 		return storage.Delta{}, nil, err
 	}
@@ -328,7 +331,7 @@ func (v *Validator) Encode(s *sketch.Sketch) ([]byte, error) {
 // checkBucketStart validates the start time of an entry's bucket. It returns an error if the time
 // is invalid or not aligned to a base bucket. It returns a rejection if the bucket is too old or
 // too new.
-func (v *Validator) checkBucketStart(start int64) (*dmtv1.Refusal, error) {
+func (v *Validator) checkBucketStart(metric window.Metric, start int64) (*dmtv1.Refusal, error) {
 	base := v.Tiers.Base()
 	if start < window.MinTime || start > window.MaxTime {
 		return nil, &fieldError{connect.CodeInvalidArgument, api.ReasonRange, "start", "year 1 to 9999",
@@ -338,16 +341,16 @@ func (v *Validator) checkBucketStart(start int64) (*dmtv1.Refusal, error) {
 		return nil, &fieldError{connect.CodeInvalidArgument, api.ReasonRange, "start", base.String(),
 			fmt.Errorf("%d is not the start of a %s bucket", start, base)}
 	}
-	return v.CheckTime(start)
+	return v.CheckTime(metric, start)
 }
 
 // errClockUnsynced is returned for data that seems too new while the log clock is catching up after
 // an outage. It wraps raftfsm.ErrNoLeader, so that the request is retried.
 var errClockUnsynced = fmt.Errorf("%w has synchronised the log clock yet", raftfsm.ErrNoLeader)
 
-// CheckTime checks the start time of a bucket, in Unix seconds. It returns a rejection if the
+// CheckTime checks the start time of a metric's bucket, in Unix seconds. It returns a rejection if the
 // bucket is too old or too new, and nil otherwise.
-func (v *Validator) CheckTime(start int64) (*dmtv1.Refusal, error) {
+func (v *Validator) CheckTime(metric window.Metric, start int64) (*dmtv1.Refusal, error) {
 	at := func(t int64) string { return time.Unix(t, 0).UTC().Format(time.RFC3339) }
 	switch {
 	case start > v.newestAllowedBucketStart && v.ClockUnsynced:
@@ -357,6 +360,9 @@ func (v *Validator) CheckTime(start int64) (*dmtv1.Refusal, error) {
 			at(start), at(v.clockUnixSeconds), window.MaxFuture, timeUnitHint(start, v.clockUnixSeconds))}, nil
 	case start < v.OldestStart:
 		return &dmtv1.Refusal{Reason: api.ReasonTooOld, Message: fmt.Sprintf("bucket starts at %s, but the oldest bucket within the retention starts at %s", at(start), at(v.OldestStart))}, nil
+	case start < v.RetentionRules.LatestCutoff() && start < v.RetentionRules.Cutoff(metric.Name()):
+		return &dmtv1.Refusal{Reason: api.ReasonTooOld, Message: fmt.Sprintf("bucket starts at %s, but a retention rule has expired %s before %s",
+			at(start), metric.Name(), at(v.RetentionRules.Cutoff(metric.Name())))}, nil
 	}
 	return nil, nil
 }

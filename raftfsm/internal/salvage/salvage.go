@@ -514,7 +514,7 @@ func (s *Salvage) summariseMissingBatches(ctx context.Context, streams *salvaged
 	missing, unclear := make(valueCountsBySeries), make(valueCountsBySeries)
 	err := s.forEachEntry(ctx, func(e *storage.Entry) error {
 		switch e.Kind {
-		case storage.KindDelete, storage.KindQuarantine, storage.KindRetention, storage.KindAcceptClock, storage.KindSetClock:
+		case storage.KindDelete, storage.KindQuarantine, storage.KindRetention, storage.KindRetentionRule, storage.KindAcceptClock, storage.KindSetClock:
 			s.Commands = append(s.Commands, *e)
 		}
 		for i := range e.Batches {

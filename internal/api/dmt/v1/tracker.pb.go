@@ -8473,6 +8473,294 @@ func (x *RetentionResponse) GetTiers() []*KeptTier {
 	return nil
 }
 
+// RetentionRule gives the metric names that match a pattern a maximum age. If several rules match a
+// name, the longest age wins.
+type RetentionRule struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A pattern for names without their labels, with *, ? and [a-z].
+	Pattern string `protobuf:"bytes,1,opt,name=pattern,proto3" json:"pattern,omitempty"`
+	// A duration such as "30d", or "forever". Empty removes the rule of this pattern.
+	MaxAge        string `protobuf:"bytes,2,opt,name=max_age,json=maxAge,proto3" json:"max_age,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RetentionRule) Reset() {
+	*x = RetentionRule{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RetentionRule) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RetentionRule) ProtoMessage() {}
+
+func (x *RetentionRule) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RetentionRule.ProtoReflect.Descriptor instead.
+func (*RetentionRule) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
+}
+
+func (x *RetentionRule) GetPattern() string {
+	if x != nil {
+		return x.Pattern
+	}
+	return ""
+}
+
+func (x *RetentionRule) GetMaxAge() string {
+	if x != nil {
+		return x.MaxAge
+	}
+	return ""
+}
+
+type RetentionRulesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A change to preview. Without it, the response describes the current rules.
+	Preview       *RetentionRule `protobuf:"bytes,1,opt,name=preview,proto3" json:"preview,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RetentionRulesRequest) Reset() {
+	*x = RetentionRulesRequest{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RetentionRulesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RetentionRulesRequest) ProtoMessage() {}
+
+func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RetentionRulesRequest.ProtoReflect.Descriptor instead.
+func (*RetentionRulesRequest) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
+}
+
+func (x *RetentionRulesRequest) GetPreview() *RetentionRule {
+	if x != nil {
+		return x.Preview
+	}
+	return nil
+}
+
+type SetRetentionRuleRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Rule          *RetentionRule         `protobuf:"bytes,1,opt,name=rule,proto3" json:"rule,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetRetentionRuleRequest) Reset() {
+	*x = SetRetentionRuleRequest{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetRetentionRuleRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetRetentionRuleRequest) ProtoMessage() {}
+
+func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetRetentionRuleRequest.ProtoReflect.Descriptor instead.
+func (*SetRetentionRuleRequest) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
+}
+
+func (x *SetRetentionRuleRequest) GetRule() *RetentionRule {
+	if x != nil {
+		return x.Rule
+	}
+	return nil
+}
+
+type RetentionRulesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The rules after the change, sorted by pattern. A limited token gets none.
+	Rules []*RetentionRule `protobuf:"bytes,1,rep,name=rules,proto3" json:"rules,omitempty"`
+	// The stored names that the changed pattern matches, or without a change, that any rule matches. Sorted.
+	Names []*NameRetention `protobuf:"bytes,2,rep,name=names,proto3" json:"names,omitempty"`
+	// Set if the change gives any name a shorter age, or may do so for a future name.
+	Shortens      bool `protobuf:"varint,3,opt,name=shortens,proto3" json:"shortens,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RetentionRulesResponse) Reset() {
+	*x = RetentionRulesResponse{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RetentionRulesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RetentionRulesResponse) ProtoMessage() {}
+
+func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RetentionRulesResponse.ProtoReflect.Descriptor instead.
+func (*RetentionRulesResponse) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
+}
+
+func (x *RetentionRulesResponse) GetRules() []*RetentionRule {
+	if x != nil {
+		return x.Rules
+	}
+	return nil
+}
+
+func (x *RetentionRulesResponse) GetNames() []*NameRetention {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+func (x *RetentionRulesResponse) GetShortens() bool {
+	if x != nil {
+		return x.Shortens
+	}
+	return false
+}
+
+// NameRetention describes the effect of the rules on a name, after and before an actual or previewed change.
+type NameRetention struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The longest age of the rules that match; empty if none does.
+	MaxAge    string `protobuf:"bytes,2,opt,name=max_age,json=maxAge,proto3" json:"max_age,omitempty"`
+	WasMaxAge string `protobuf:"bytes,3,opt,name=was_max_age,json=wasMaxAge,proto3" json:"was_max_age,omitempty"`
+	// The time before which the rules have expired all values; absent if they never have.
+	KeptFrom *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=kept_from,json=keptFrom,proto3" json:"kept_from,omitempty"`
+	// Set if the change expires stored values of the name at once.
+	DropsValues   bool `protobuf:"varint,5,opt,name=drops_values,json=dropsValues,proto3" json:"drops_values,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NameRetention) Reset() {
+	*x = NameRetention{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NameRetention) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NameRetention) ProtoMessage() {}
+
+func (x *NameRetention) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NameRetention.ProtoReflect.Descriptor instead.
+func (*NameRetention) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
+}
+
+func (x *NameRetention) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *NameRetention) GetMaxAge() string {
+	if x != nil {
+		return x.MaxAge
+	}
+	return ""
+}
+
+func (x *NameRetention) GetWasMaxAge() string {
+	if x != nil {
+		return x.WasMaxAge
+	}
+	return ""
+}
+
+func (x *NameRetention) GetKeptFrom() *timestamppb.Timestamp {
+	if x != nil {
+		return x.KeptFrom
+	}
+	return nil
+}
+
+func (x *NameRetention) GetDropsValues() bool {
+	if x != nil {
+		return x.DropsValues
+	}
+	return false
+}
+
 // KeptTier describes the retention of a tier after and before an actual or previewed change.
 type KeptTier struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -8494,7 +8782,7 @@ type KeptTier struct {
 
 func (x *KeptTier) Reset() {
 	*x = KeptTier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8506,7 +8794,7 @@ func (x *KeptTier) String() string {
 func (*KeptTier) ProtoMessage() {}
 
 func (x *KeptTier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8519,7 +8807,7 @@ func (x *KeptTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptTier.ProtoReflect.Descriptor instead.
 func (*KeptTier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *KeptTier) GetWidth() string {
@@ -8593,7 +8881,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8605,7 +8893,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8618,7 +8906,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
 }
 
 type ClockResponse struct {
@@ -8640,7 +8928,7 @@ type ClockResponse struct {
 
 func (x *ClockResponse) Reset() {
 	*x = ClockResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8652,7 +8940,7 @@ func (x *ClockResponse) String() string {
 func (*ClockResponse) ProtoMessage() {}
 
 func (x *ClockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8665,7 +8953,7 @@ func (x *ClockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockResponse.ProtoReflect.Descriptor instead.
 func (*ClockResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *ClockResponse) GetClock() *timestamppb.Timestamp {
@@ -8711,7 +8999,7 @@ type AcceptClockRequest struct {
 
 func (x *AcceptClockRequest) Reset() {
 	*x = AcceptClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8723,7 +9011,7 @@ func (x *AcceptClockRequest) String() string {
 func (*AcceptClockRequest) ProtoMessage() {}
 
 func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8736,7 +9024,7 @@ func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
 }
 
 type SetClockRequest struct {
@@ -8749,7 +9037,7 @@ type SetClockRequest struct {
 
 func (x *SetClockRequest) Reset() {
 	*x = SetClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8761,7 +9049,7 @@ func (x *SetClockRequest) String() string {
 func (*SetClockRequest) ProtoMessage() {}
 
 func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8774,7 +9062,7 @@ func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClockRequest.ProtoReflect.Descriptor instead.
 func (*SetClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *SetClockRequest) GetTime() string {
@@ -8792,7 +9080,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8804,7 +9092,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8817,7 +9105,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
 }
 
 type VerifyResponse struct {
@@ -8832,7 +9120,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8844,7 +9132,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8857,7 +9145,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *VerifyResponse) GetId() string {
@@ -8883,7 +9171,7 @@ type VerificationRequest struct {
 
 func (x *VerificationRequest) Reset() {
 	*x = VerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8895,7 +9183,7 @@ func (x *VerificationRequest) String() string {
 func (*VerificationRequest) ProtoMessage() {}
 
 func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8908,7 +9196,7 @@ func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationRequest.ProtoReflect.Descriptor instead.
 func (*VerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *VerificationRequest) GetId() string {
@@ -8933,7 +9221,7 @@ type VerificationResponse struct {
 
 func (x *VerificationResponse) Reset() {
 	*x = VerificationResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8945,7 +9233,7 @@ func (x *VerificationResponse) String() string {
 func (*VerificationResponse) ProtoMessage() {}
 
 func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8958,7 +9246,7 @@ func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationResponse.ProtoReflect.Descriptor instead.
 func (*VerificationResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *VerificationResponse) GetId() string {
@@ -9021,7 +9309,7 @@ type MemberVerification struct {
 
 func (x *MemberVerification) Reset() {
 	*x = MemberVerification{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9033,7 +9321,7 @@ func (x *MemberVerification) String() string {
 func (*MemberVerification) ProtoMessage() {}
 
 func (x *MemberVerification) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9046,7 +9334,7 @@ func (x *MemberVerification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberVerification.ProtoReflect.Descriptor instead.
 func (*MemberVerification) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *MemberVerification) GetId() string {
@@ -9159,7 +9447,7 @@ type DamagedRecord struct {
 
 func (x *DamagedRecord) Reset() {
 	*x = DamagedRecord{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9171,7 +9459,7 @@ func (x *DamagedRecord) String() string {
 func (*DamagedRecord) ProtoMessage() {}
 
 func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9184,7 +9472,7 @@ func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRecord.ProtoReflect.Descriptor instead.
 func (*DamagedRecord) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *DamagedRecord) GetTable() string {
@@ -9219,7 +9507,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9231,7 +9519,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9244,7 +9532,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *CompactRequest) GetRun() uint64 {
@@ -9277,7 +9565,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9289,7 +9577,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9302,7 +9590,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *CompactResponse) GetId() string {
@@ -9371,7 +9659,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9383,7 +9671,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9396,7 +9684,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *BackupRequest) GetRead() string {
@@ -9419,7 +9707,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9431,7 +9719,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9444,7 +9732,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *BackupResponse) GetHead() *BackupHead {
@@ -9485,7 +9773,7 @@ type BackupHead struct {
 
 func (x *BackupHead) Reset() {
 	*x = BackupHead{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9497,7 +9785,7 @@ func (x *BackupHead) String() string {
 func (*BackupHead) ProtoMessage() {}
 
 func (x *BackupHead) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9510,7 +9798,7 @@ func (x *BackupHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHead.ProtoReflect.Descriptor instead.
 func (*BackupHead) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *BackupHead) GetId() string {
@@ -9558,7 +9846,7 @@ type BackupEnd struct {
 
 func (x *BackupEnd) Reset() {
 	*x = BackupEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9570,7 +9858,7 @@ func (x *BackupEnd) String() string {
 func (*BackupEnd) ProtoMessage() {}
 
 func (x *BackupEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9583,7 +9871,7 @@ func (x *BackupEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupEnd.ProtoReflect.Descriptor instead.
 func (*BackupEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *BackupEnd) GetSha256() []byte {
@@ -9605,7 +9893,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9617,7 +9905,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9630,7 +9918,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *UsageRequest) GetPattern() string {
@@ -9663,7 +9951,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9675,7 +9963,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9688,7 +9976,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *UsageResponse) GetId() string {
@@ -9742,7 +10030,7 @@ type NameUsage struct {
 
 func (x *NameUsage) Reset() {
 	*x = NameUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9754,7 +10042,7 @@ func (x *NameUsage) String() string {
 func (*NameUsage) ProtoMessage() {}
 
 func (x *NameUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9767,7 +10055,7 @@ func (x *NameUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameUsage.ProtoReflect.Descriptor instead.
 func (*NameUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *NameUsage) GetName() string {
@@ -9859,7 +10147,7 @@ type MemberUsage struct {
 
 func (x *MemberUsage) Reset() {
 	*x = MemberUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9871,7 +10159,7 @@ func (x *MemberUsage) String() string {
 func (*MemberUsage) ProtoMessage() {}
 
 func (x *MemberUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9884,7 +10172,7 @@ func (x *MemberUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberUsage.ProtoReflect.Descriptor instead.
 func (*MemberUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *MemberUsage) GetFileBytes() int64 {
@@ -9972,7 +10260,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9984,7 +10272,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9997,7 +10285,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -10103,7 +10391,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10115,7 +10403,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10128,7 +10416,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -10251,7 +10539,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10263,7 +10551,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10276,7 +10564,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -10324,7 +10612,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10336,7 +10624,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10349,7 +10637,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -10393,7 +10681,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10405,7 +10693,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10418,7 +10706,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -10541,7 +10829,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10553,7 +10841,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10566,7 +10854,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -10680,7 +10968,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10692,7 +10980,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10705,7 +10993,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -10744,7 +11032,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10756,7 +11044,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10769,7 +11057,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -10830,7 +11118,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10842,7 +11130,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10855,7 +11143,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -10965,7 +11253,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10977,7 +11265,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10990,7 +11278,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -11014,7 +11302,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11026,7 +11314,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11039,7 +11327,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -11096,7 +11384,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11108,7 +11396,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11121,7 +11409,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -11171,7 +11459,7 @@ type SendersRequest struct {
 
 func (x *SendersRequest) Reset() {
 	*x = SendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11183,7 +11471,7 @@ func (x *SendersRequest) String() string {
 func (*SendersRequest) ProtoMessage() {}
 
 func (x *SendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11196,7 +11484,7 @@ func (x *SendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersRequest.ProtoReflect.Descriptor instead.
 func (*SendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *SendersRequest) GetName() string {
@@ -11227,7 +11515,7 @@ type SendersResponse struct {
 
 func (x *SendersResponse) Reset() {
 	*x = SendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11239,7 +11527,7 @@ func (x *SendersResponse) String() string {
 func (*SendersResponse) ProtoMessage() {}
 
 func (x *SendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11252,7 +11540,7 @@ func (x *SendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersResponse.ProtoReflect.Descriptor instead.
 func (*SendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
@@ -11311,7 +11599,7 @@ type SenderOutcome struct {
 
 func (x *SenderOutcome) Reset() {
 	*x = SenderOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11323,7 +11611,7 @@ func (x *SenderOutcome) String() string {
 func (*SenderOutcome) ProtoMessage() {}
 
 func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11336,7 +11624,7 @@ func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SenderOutcome.ProtoReflect.Descriptor instead.
 func (*SenderOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *SenderOutcome) GetName() string {
@@ -11451,7 +11739,7 @@ type SendersMember struct {
 
 func (x *SendersMember) Reset() {
 	*x = SendersMember{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11463,7 +11751,7 @@ func (x *SendersMember) String() string {
 func (*SendersMember) ProtoMessage() {}
 
 func (x *SendersMember) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11476,7 +11764,7 @@ func (x *SendersMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersMember.ProtoReflect.Descriptor instead.
 func (*SendersMember) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *SendersMember) GetId() string {
@@ -11513,7 +11801,7 @@ type PeerSendersRequest struct {
 
 func (x *PeerSendersRequest) Reset() {
 	*x = PeerSendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11525,7 +11813,7 @@ func (x *PeerSendersRequest) String() string {
 func (*PeerSendersRequest) ProtoMessage() {}
 
 func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11538,7 +11826,7 @@ func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersRequest.ProtoReflect.Descriptor instead.
 func (*PeerSendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *PeerSendersRequest) GetClusterId() string {
@@ -11572,7 +11860,7 @@ type PeerSendersResponse struct {
 
 func (x *PeerSendersResponse) Reset() {
 	*x = PeerSendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11584,7 +11872,7 @@ func (x *PeerSendersResponse) String() string {
 func (*PeerSendersResponse) ProtoMessage() {}
 
 func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11597,7 +11885,7 @@ func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersResponse.ProtoReflect.Descriptor instead.
 func (*PeerSendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *PeerSendersResponse) GetOutcomes() []*SenderOutcome {
@@ -12387,7 +12675,24 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x13SetRetentionRequest\x12\x1c\n" +
 	"\tretention\x18\x01 \x01(\tR\tretention\";\n" +
 	"\x11RetentionResponse\x12&\n" +
-	"\x05tiers\x18\x01 \x03(\v2\x10.dmt.v1.KeptTierR\x05tiers\"\x9c\x03\n" +
+	"\x05tiers\x18\x01 \x03(\v2\x10.dmt.v1.KeptTierR\x05tiers\"B\n" +
+	"\rRetentionRule\x12\x18\n" +
+	"\apattern\x18\x01 \x01(\tR\apattern\x12\x17\n" +
+	"\amax_age\x18\x02 \x01(\tR\x06maxAge\"H\n" +
+	"\x15RetentionRulesRequest\x12/\n" +
+	"\apreview\x18\x01 \x01(\v2\x15.dmt.v1.RetentionRuleR\apreview\"D\n" +
+	"\x17SetRetentionRuleRequest\x12)\n" +
+	"\x04rule\x18\x01 \x01(\v2\x15.dmt.v1.RetentionRuleR\x04rule\"\x8e\x01\n" +
+	"\x16RetentionRulesResponse\x12+\n" +
+	"\x05rules\x18\x01 \x03(\v2\x15.dmt.v1.RetentionRuleR\x05rules\x12+\n" +
+	"\x05names\x18\x02 \x03(\v2\x15.dmt.v1.NameRetentionR\x05names\x12\x1a\n" +
+	"\bshortens\x18\x03 \x01(\bR\bshortens\"\xb8\x01\n" +
+	"\rNameRetention\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
+	"\amax_age\x18\x02 \x01(\tR\x06maxAge\x12\x1e\n" +
+	"\vwas_max_age\x18\x03 \x01(\tR\twasMaxAge\x127\n" +
+	"\tkept_from\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bkeptFrom\x12!\n" +
+	"\fdrops_values\x18\x05 \x01(\bR\vdropsValues\"\x9c\x03\n" +
 	"\bKeptTier\x12\x14\n" +
 	"\x05width\x18\x01 \x01(\tR\x05width\x12\x1b\n" +
 	"\tkeep_node\x18\x02 \x01(\tR\bkeepNode\x12\x1d\n" +
@@ -12669,7 +12974,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fnotable_only\x18\x03 \x01(\bR\vnotableOnly\"z\n" +
 	"\x13PeerSendersResponse\x121\n" +
 	"\boutcomes\x18\x01 \x03(\v2\x15.dmt.v1.SenderOutcomeR\boutcomes\x120\n" +
-	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since2\xaf\x12\n" +
+	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since2\xda\x13\n" +
 	"\aTracker\x127\n" +
 	"\x06Ingest\x12\x15.dmt.v1.IngestRequest\x1a\x16.dmt.v1.IngestResponse\x12@\n" +
 	"\tAddValues\x12\x18.dmt.v1.AddValuesRequest\x1a\x19.dmt.v1.AddValuesResponse\x129\n" +
@@ -12696,7 +13001,9 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x06Remove\x12\x15.dmt.v1.RemoveRequest\x1a\x16.dmt.v1.RemoveResponse\x12=\n" +
 	"\bTransfer\x12\x17.dmt.v1.TransferRequest\x1a\x18.dmt.v1.TransferResponse\x12E\n" +
 	"\tRetention\x12\x18.dmt.v1.RetentionRequest\x1a\x19.dmt.v1.RetentionResponse\"\x03\x90\x02\x01\x12F\n" +
-	"\fSetRetention\x12\x1b.dmt.v1.SetRetentionRequest\x1a\x19.dmt.v1.RetentionResponse\x129\n" +
+	"\fSetRetention\x12\x1b.dmt.v1.SetRetentionRequest\x1a\x19.dmt.v1.RetentionResponse\x12T\n" +
+	"\x0eRetentionRules\x12\x1d.dmt.v1.RetentionRulesRequest\x1a\x1e.dmt.v1.RetentionRulesResponse\"\x03\x90\x02\x01\x12S\n" +
+	"\x10SetRetentionRule\x12\x1f.dmt.v1.SetRetentionRuleRequest\x1a\x1e.dmt.v1.RetentionRulesResponse\x129\n" +
 	"\x05Clock\x12\x14.dmt.v1.ClockRequest\x1a\x15.dmt.v1.ClockResponse\"\x03\x90\x02\x01\x12@\n" +
 	"\vAcceptClock\x12\x1a.dmt.v1.AcceptClockRequest\x1a\x15.dmt.v1.ClockResponse\x12:\n" +
 	"\bSetClock\x12\x17.dmt.v1.SetClockRequest\x1a\x15.dmt.v1.ClockResponse\x12<\n" +
@@ -12733,7 +13040,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 146)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 151)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -12839,59 +13146,64 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*RetentionRequest)(nil),        // 101: dmt.v1.RetentionRequest
 	(*SetRetentionRequest)(nil),     // 102: dmt.v1.SetRetentionRequest
 	(*RetentionResponse)(nil),       // 103: dmt.v1.RetentionResponse
-	(*KeptTier)(nil),                // 104: dmt.v1.KeptTier
-	(*ClockRequest)(nil),            // 105: dmt.v1.ClockRequest
-	(*ClockResponse)(nil),           // 106: dmt.v1.ClockResponse
-	(*AcceptClockRequest)(nil),      // 107: dmt.v1.AcceptClockRequest
-	(*SetClockRequest)(nil),         // 108: dmt.v1.SetClockRequest
-	(*VerifyRequest)(nil),           // 109: dmt.v1.VerifyRequest
-	(*VerifyResponse)(nil),          // 110: dmt.v1.VerifyResponse
-	(*VerificationRequest)(nil),     // 111: dmt.v1.VerificationRequest
-	(*VerificationResponse)(nil),    // 112: dmt.v1.VerificationResponse
-	(*MemberVerification)(nil),      // 113: dmt.v1.MemberVerification
-	(*DamagedRecord)(nil),           // 114: dmt.v1.DamagedRecord
-	(*CompactRequest)(nil),          // 115: dmt.v1.CompactRequest
-	(*CompactResponse)(nil),         // 116: dmt.v1.CompactResponse
-	(*BackupRequest)(nil),           // 117: dmt.v1.BackupRequest
-	(*BackupResponse)(nil),          // 118: dmt.v1.BackupResponse
-	(*BackupHead)(nil),              // 119: dmt.v1.BackupHead
-	(*BackupEnd)(nil),               // 120: dmt.v1.BackupEnd
-	(*UsageRequest)(nil),            // 121: dmt.v1.UsageRequest
-	(*UsageResponse)(nil),           // 122: dmt.v1.UsageResponse
-	(*NameUsage)(nil),               // 123: dmt.v1.NameUsage
-	(*MemberUsage)(nil),             // 124: dmt.v1.MemberUsage
-	(*StoredFile)(nil),              // 125: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 126: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 127: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 128: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 129: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 130: dmt.v1.HelloResponse
-	(*EntryMark)(nil),               // 131: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 132: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 133: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 134: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 135: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 136: dmt.v1.ErrorDetail
-	(*SendersRequest)(nil),          // 137: dmt.v1.SendersRequest
-	(*SendersResponse)(nil),         // 138: dmt.v1.SendersResponse
-	(*SenderOutcome)(nil),           // 139: dmt.v1.SenderOutcome
-	(*SendersMember)(nil),           // 140: dmt.v1.SendersMember
-	(*PeerSendersRequest)(nil),      // 141: dmt.v1.PeerSendersRequest
-	(*PeerSendersResponse)(nil),     // 142: dmt.v1.PeerSendersResponse
-	nil,                             // 143: dmt.v1.Cause.LabelsEntry
-	nil,                             // 144: dmt.v1.Cause.AliasesEntry
-	nil,                             // 145: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 146: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	(*timestamppb.Timestamp)(nil),   // 147: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 148: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 149: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 150: google.protobuf.Struct
+	(*RetentionRule)(nil),           // 104: dmt.v1.RetentionRule
+	(*RetentionRulesRequest)(nil),   // 105: dmt.v1.RetentionRulesRequest
+	(*SetRetentionRuleRequest)(nil), // 106: dmt.v1.SetRetentionRuleRequest
+	(*RetentionRulesResponse)(nil),  // 107: dmt.v1.RetentionRulesResponse
+	(*NameRetention)(nil),           // 108: dmt.v1.NameRetention
+	(*KeptTier)(nil),                // 109: dmt.v1.KeptTier
+	(*ClockRequest)(nil),            // 110: dmt.v1.ClockRequest
+	(*ClockResponse)(nil),           // 111: dmt.v1.ClockResponse
+	(*AcceptClockRequest)(nil),      // 112: dmt.v1.AcceptClockRequest
+	(*SetClockRequest)(nil),         // 113: dmt.v1.SetClockRequest
+	(*VerifyRequest)(nil),           // 114: dmt.v1.VerifyRequest
+	(*VerifyResponse)(nil),          // 115: dmt.v1.VerifyResponse
+	(*VerificationRequest)(nil),     // 116: dmt.v1.VerificationRequest
+	(*VerificationResponse)(nil),    // 117: dmt.v1.VerificationResponse
+	(*MemberVerification)(nil),      // 118: dmt.v1.MemberVerification
+	(*DamagedRecord)(nil),           // 119: dmt.v1.DamagedRecord
+	(*CompactRequest)(nil),          // 120: dmt.v1.CompactRequest
+	(*CompactResponse)(nil),         // 121: dmt.v1.CompactResponse
+	(*BackupRequest)(nil),           // 122: dmt.v1.BackupRequest
+	(*BackupResponse)(nil),          // 123: dmt.v1.BackupResponse
+	(*BackupHead)(nil),              // 124: dmt.v1.BackupHead
+	(*BackupEnd)(nil),               // 125: dmt.v1.BackupEnd
+	(*UsageRequest)(nil),            // 126: dmt.v1.UsageRequest
+	(*UsageResponse)(nil),           // 127: dmt.v1.UsageResponse
+	(*NameUsage)(nil),               // 128: dmt.v1.NameUsage
+	(*MemberUsage)(nil),             // 129: dmt.v1.MemberUsage
+	(*StoredFile)(nil),              // 130: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 131: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 132: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 133: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 134: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 135: dmt.v1.HelloResponse
+	(*EntryMark)(nil),               // 136: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 137: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 138: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 139: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 140: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 141: dmt.v1.ErrorDetail
+	(*SendersRequest)(nil),          // 142: dmt.v1.SendersRequest
+	(*SendersResponse)(nil),         // 143: dmt.v1.SendersResponse
+	(*SenderOutcome)(nil),           // 144: dmt.v1.SenderOutcome
+	(*SendersMember)(nil),           // 145: dmt.v1.SendersMember
+	(*PeerSendersRequest)(nil),      // 146: dmt.v1.PeerSendersRequest
+	(*PeerSendersResponse)(nil),     // 147: dmt.v1.PeerSendersResponse
+	nil,                             // 148: dmt.v1.Cause.LabelsEntry
+	nil,                             // 149: dmt.v1.Cause.AliasesEntry
+	nil,                             // 150: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 151: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	(*timestamppb.Timestamp)(nil),   // 152: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 153: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 154: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 155: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	5,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
 	1,   // 1: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	4,   // 2: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	136, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	141, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	9,   // 4: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	8,   // 5: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	7,   // 6: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -12904,35 +13216,35 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	8,   // 13: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
 	18,  // 14: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
 	11,  // 15: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
-	147, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	147, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	147, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	147, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	152, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	152, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	152, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	152, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
 	31,  // 20: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
 	29,  // 21: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
-	147, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	148, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	152, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	153, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
 	23,  // 24: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	148, // 25: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	148, // 26: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	153, // 25: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	153, // 26: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
 	24,  // 27: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
 	23,  // 28: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
 	22,  // 29: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
 	31,  // 30: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
 	28,  // 31: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	147, // 32: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	147, // 33: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	152, // 32: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	152, // 33: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
 	30,  // 34: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	149, // 35: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	149, // 36: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	149, // 37: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	147, // 38: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	147, // 39: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	147, // 40: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	149, // 41: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	149, // 42: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	154, // 35: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	154, // 36: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	154, // 37: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	152, // 38: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	152, // 39: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	152, // 40: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	154, // 41: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	154, // 42: dmt.v1.Result.max:type_name -> google.protobuf.Value
 	41,  // 43: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	150, // 44: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	155, // 44: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
 	36,  // 45: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
 	35,  // 46: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
 	32,  // 47: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
@@ -12944,241 +13256,250 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	37,  // 53: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
 	38,  // 54: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
 	39,  // 55: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	149, // 56: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	149, // 57: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	149, // 58: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	149, // 59: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	149, // 60: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	154, // 56: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	154, // 57: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	154, // 58: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	154, // 59: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	154, // 60: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
 	40,  // 61: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
 	40,  // 62: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	149, // 63: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	149, // 64: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	149, // 65: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	149, // 66: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	154, // 63: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	154, // 64: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	154, // 65: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	154, // 66: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
 	21,  // 67: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
 	22,  // 68: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
 	46,  // 69: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	148, // 70: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	147, // 71: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	147, // 72: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	153, // 70: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	152, // 71: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	152, // 72: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
 	49,  // 73: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	148, // 74: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	147, // 75: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	147, // 76: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	153, // 74: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	152, // 75: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	152, // 76: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
 	52,  // 77: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
 	23,  // 78: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	148, // 79: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	147, // 80: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	147, // 81: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	153, // 79: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	152, // 80: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	152, // 81: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
 	55,  // 82: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
 	23,  // 83: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	147, // 84: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	147, // 85: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	147, // 86: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	147, // 87: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	152, // 84: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	152, // 85: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	152, // 86: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	152, // 87: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
 	55,  // 88: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
 	23,  // 89: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
 	60,  // 90: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	148, // 91: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	147, // 92: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	147, // 93: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	147, // 94: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	147, // 95: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	147, // 96: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	147, // 97: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	147, // 98: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	147, // 99: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	153, // 91: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	152, // 92: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	152, // 93: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	152, // 94: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	152, // 95: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	152, // 96: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	152, // 97: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	152, // 98: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	152, // 99: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
 	41,  // 100: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
 	64,  // 101: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
 	64,  // 102: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
 	63,  // 103: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
 	33,  // 104: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
 	23,  // 105: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	148, // 106: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	148, // 107: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	148, // 108: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	153, // 106: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	153, // 107: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	153, // 108: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
 	41,  // 109: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
 	41,  // 110: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
 	64,  // 111: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	149, // 112: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	149, // 113: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	149, // 114: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	149, // 115: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	154, // 112: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	154, // 113: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	154, // 114: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	154, // 115: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
 	68,  // 116: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
 	67,  // 117: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
 	67,  // 118: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
 	69,  // 119: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
 	69,  // 120: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	148, // 121: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	148, // 122: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
-	148, // 123: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	147, // 124: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	147, // 125: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	147, // 126: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	147, // 127: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	153, // 121: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	153, // 122: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
+	153, // 123: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	152, // 124: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	152, // 125: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	152, // 126: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	152, // 127: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
 	23,  // 128: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	143, // 129: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	144, // 130: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	148, // 129: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	149, // 130: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
 	69,  // 131: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
 	69,  // 132: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
 	70,  // 133: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
 	70,  // 134: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
 	41,  // 135: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	147, // 136: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	152, // 136: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
 	82,  // 137: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
 	83,  // 138: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
 	80,  // 139: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
 	81,  // 140: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
 	79,  // 141: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	147, // 142: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	152, // 142: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
 	78,  // 143: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
 	73,  // 144: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
 	74,  // 145: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
 	72,  // 146: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
 	77,  // 147: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	147, // 148: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	145, // 149: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	152, // 148: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	150, // 149: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
 	83,  // 150: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
 	92,  // 151: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	147, // 152: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	147, // 153: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	147, // 154: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	152, // 152: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	152, // 153: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	152, // 154: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
 	92,  // 155: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
 	98,  // 156: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	104, // 157: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	147, // 158: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	147, // 159: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	147, // 160: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	147, // 161: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	147, // 162: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	147, // 163: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	147, // 164: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	83,  // 165: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	113, // 166: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	114, // 167: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	119, // 168: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	120, // 169: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	147, // 170: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	123, // 171: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	124, // 172: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	147, // 173: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	82,  // 174: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	46,  // 175: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	147, // 176: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	147, // 177: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	149, // 178: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	149, // 179: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	127, // 180: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	32,  // 181: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	33,  // 182: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	149, // 183: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	149, // 184: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	131, // 185: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	131, // 186: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	146, // 187: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	131, // 188: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	79,  // 189: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	131, // 190: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	139, // 191: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	140, // 192: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	148, // 193: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	147, // 194: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	147, // 195: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	139, // 196: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	147, // 197: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	1,   // 198: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 199: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 200: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 201: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	42,  // 202: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	44,  // 203: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	47,  // 204: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	47,  // 205: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	50,  // 206: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	53,  // 207: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	56,  // 208: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	25,  // 209: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	58,  // 210: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	137, // 211: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	12,  // 212: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 213: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	61,  // 214: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	65,  // 215: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	71,  // 216: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	84,  // 217: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	86,  // 218: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	88,  // 219: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	101, // 220: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	102, // 221: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	105, // 222: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	107, // 223: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	108, // 224: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	90,  // 225: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	93,  // 226: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	94,  // 227: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	109, // 228: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	111, // 229: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	75,  // 230: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	121, // 231: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	115, // 232: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	117, // 233: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	129, // 234: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	132, // 235: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	134, // 236: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 237: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	128, // 238: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	96,  // 239: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	99,  // 240: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	141, // 241: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	9,   // 242: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 243: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 244: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	27,  // 245: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	43,  // 246: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	45,  // 247: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	48,  // 248: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	48,  // 249: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	51,  // 250: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	54,  // 251: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	57,  // 252: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	26,  // 253: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	59,  // 254: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	138, // 255: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	13,  // 256: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 257: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	62,  // 258: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	66,  // 259: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	72,  // 260: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	85,  // 261: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	87,  // 262: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	89,  // 263: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	103, // 264: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	103, // 265: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	106, // 266: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	106, // 267: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	106, // 268: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	91,  // 269: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	92,  // 270: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	95,  // 271: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	110, // 272: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	112, // 273: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	76,  // 274: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	122, // 275: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	116, // 276: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	118, // 277: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	130, // 278: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	133, // 279: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	135, // 280: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 281: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	113, // 282: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	97,  // 283: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	100, // 284: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	142, // 285: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	242, // [242:286] is the sub-list for method output_type
-	198, // [198:242] is the sub-list for method input_type
-	198, // [198:198] is the sub-list for extension type_name
-	198, // [198:198] is the sub-list for extension extendee
-	0,   // [0:198] is the sub-list for field type_name
+	109, // 157: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	104, // 158: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	104, // 159: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	104, // 160: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	108, // 161: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	152, // 162: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	152, // 163: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	152, // 164: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	152, // 165: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	152, // 166: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	152, // 167: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	152, // 168: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	152, // 169: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	83,  // 170: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	118, // 171: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	119, // 172: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	124, // 173: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	125, // 174: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	152, // 175: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	128, // 176: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	129, // 177: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	152, // 178: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	82,  // 179: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	46,  // 180: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	152, // 181: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	152, // 182: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	154, // 183: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	154, // 184: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	132, // 185: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	32,  // 186: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	33,  // 187: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	154, // 188: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	154, // 189: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	136, // 190: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	136, // 191: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	151, // 192: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	136, // 193: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	79,  // 194: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	136, // 195: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	144, // 196: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	145, // 197: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	153, // 198: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	152, // 199: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	152, // 200: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	144, // 201: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	152, // 202: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	1,   // 203: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 204: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 205: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 206: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	42,  // 207: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	44,  // 208: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	47,  // 209: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	47,  // 210: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	50,  // 211: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	53,  // 212: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	56,  // 213: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	25,  // 214: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	58,  // 215: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	142, // 216: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	12,  // 217: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 218: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	61,  // 219: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	65,  // 220: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	71,  // 221: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	84,  // 222: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	86,  // 223: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	88,  // 224: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	101, // 225: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	102, // 226: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	105, // 227: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	106, // 228: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	110, // 229: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	112, // 230: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	113, // 231: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	90,  // 232: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	93,  // 233: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	94,  // 234: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	114, // 235: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	116, // 236: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	75,  // 237: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	126, // 238: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	120, // 239: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	122, // 240: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	134, // 241: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	137, // 242: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	139, // 243: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 244: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	133, // 245: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	96,  // 246: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	99,  // 247: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	146, // 248: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	9,   // 249: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 250: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 251: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	27,  // 252: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	43,  // 253: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	45,  // 254: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	48,  // 255: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	48,  // 256: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	51,  // 257: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	54,  // 258: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	57,  // 259: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	26,  // 260: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	59,  // 261: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	143, // 262: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	13,  // 263: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 264: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	62,  // 265: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	66,  // 266: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	72,  // 267: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	85,  // 268: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	87,  // 269: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	89,  // 270: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	103, // 271: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	103, // 272: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	107, // 273: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	107, // 274: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	111, // 275: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	111, // 276: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	111, // 277: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	91,  // 278: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	92,  // 279: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	95,  // 280: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	115, // 281: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	117, // 282: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	76,  // 283: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	127, // 284: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	121, // 285: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	123, // 286: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	135, // 287: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	138, // 288: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	140, // 289: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 290: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	118, // 291: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	97,  // 292: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	100, // 293: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	147, // 294: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	249, // [249:295] is the sub-list for method output_type
+	203, // [203:249] is the sub-list for method input_type
+	203, // [203:203] is the sub-list for extension type_name
+	203, // [203:203] is the sub-list for extension extendee
+	0,   // [0:203] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -13212,22 +13533,22 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[67].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[70].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[71].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[112].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[115].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[122].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[123].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[125].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[126].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[117].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[120].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[127].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[128].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[130].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[131].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[136].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[138].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[141].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[143].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   146,
+			NumMessages:   151,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -91,6 +91,11 @@ const (
 	TrackerRetentionProcedure = "/dmt.v1.Tracker/Retention"
 	// TrackerSetRetentionProcedure is the fully-qualified name of the Tracker's SetRetention RPC.
 	TrackerSetRetentionProcedure = "/dmt.v1.Tracker/SetRetention"
+	// TrackerRetentionRulesProcedure is the fully-qualified name of the Tracker's RetentionRules RPC.
+	TrackerRetentionRulesProcedure = "/dmt.v1.Tracker/RetentionRules"
+	// TrackerSetRetentionRuleProcedure is the fully-qualified name of the Tracker's SetRetentionRule
+	// RPC.
+	TrackerSetRetentionRuleProcedure = "/dmt.v1.Tracker/SetRetentionRule"
 	// TrackerClockProcedure is the fully-qualified name of the Tracker's Clock RPC.
 	TrackerClockProcedure = "/dmt.v1.Tracker/Clock"
 	// TrackerAcceptClockProcedure is the fully-qualified name of the Tracker's AcceptClock RPC.
@@ -191,6 +196,10 @@ type TrackerClient interface {
 	Retention(context.Context, *connect.Request[v1.RetentionRequest]) (*connect.Response[v1.RetentionResponse], error)
 	// SetRetention changes the retention of the tiers.
 	SetRetention(context.Context, *connect.Request[v1.SetRetentionRequest]) (*connect.Response[v1.RetentionResponse], error)
+	// RetentionRules lists the rules that give metric names a maximum age, or previews the change of one.
+	RetentionRules(context.Context, *connect.Request[v1.RetentionRulesRequest]) (*connect.Response[v1.RetentionRulesResponse], error)
+	// SetRetentionRule sets or removes a rule. It is idempotent.
+	SetRetentionRule(context.Context, *connect.Request[v1.SetRetentionRuleRequest]) (*connect.Response[v1.RetentionRulesResponse], error)
 	// Clock returns the log clock and the members' wall clocks.
 	Clock(context.Context, *connect.Request[v1.ClockRequest]) (*connect.Response[v1.ClockResponse], error)
 	// AcceptClock resumes expiry after a jump of the log clock has suspended it.
@@ -393,6 +402,19 @@ func NewTrackerClient(httpClient connect.HTTPClient, baseURL string, opts ...con
 			connect.WithSchema(trackerMethods.ByName("SetRetention")),
 			connect.WithClientOptions(opts...),
 		),
+		retentionRules: connect.NewClient[v1.RetentionRulesRequest, v1.RetentionRulesResponse](
+			httpClient,
+			baseURL+TrackerRetentionRulesProcedure,
+			connect.WithSchema(trackerMethods.ByName("RetentionRules")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
+		setRetentionRule: connect.NewClient[v1.SetRetentionRuleRequest, v1.RetentionRulesResponse](
+			httpClient,
+			baseURL+TrackerSetRetentionRuleProcedure,
+			connect.WithSchema(trackerMethods.ByName("SetRetentionRule")),
+			connect.WithClientOptions(opts...),
+		),
 		clock: connect.NewClient[v1.ClockRequest, v1.ClockResponse](
 			httpClient,
 			baseURL+TrackerClockProcedure,
@@ -476,42 +498,44 @@ func NewTrackerClient(httpClient connect.HTTPClient, baseURL string, opts ...con
 
 // trackerClient implements TrackerClient.
 type trackerClient struct {
-	ingest        *connect.Client[v1.IngestRequest, v1.IngestResponse]
-	addValues     *connect.Client[v1.AddValuesRequest, v1.AddValuesResponse]
-	query         *connect.Client[v1.QueryRequest, v1.QueryResponse]
-	queryStream   *connect.Client[v1.QueryRequest, v1.QueryStreamResponse]
-	watch         *connect.Client[v1.WatchRequest, v1.WatchResponse]
-	metrics       *connect.Client[v1.MetricsRequest, v1.MetricsResponse]
-	nodes         *connect.Client[v1.NodesRequest, v1.NodesResponse]
-	nodesStream   *connect.Client[v1.NodesRequest, v1.NodesResponse]
-	sketches      *connect.Client[v1.SketchesRequest, v1.SketchesResponse]
-	delete        *connect.Client[v1.DeleteRequest, v1.DeleteResponse]
-	quarantine    *connect.Client[v1.QuarantineRequest, v1.QuarantineResponse]
-	matchNodes    *connect.Client[v1.MatchNodesRequest, v1.MatchNodesResponse]
-	quarantines   *connect.Client[v1.QuarantinesRequest, v1.QuarantinesResponse]
-	senders       *connect.Client[v1.SendersRequest, v1.SendersResponse]
-	settled       *connect.Client[v1.SettledRequest, v1.SettledResponse]
-	handInStreams *connect.Client[v1.HandInStreamsRequest, v1.HandInStreamsResponse]
-	outliers      *connect.Client[v1.OutliersRequest, v1.OutliersResponse]
-	explain       *connect.Client[v1.ExplainRequest, v1.ExplainResponse]
-	status        *connect.Client[v1.StatusRequest, v1.StatusResponse]
-	join          *connect.Client[v1.JoinRequest, v1.JoinResponse]
-	remove        *connect.Client[v1.RemoveRequest, v1.RemoveResponse]
-	transfer      *connect.Client[v1.TransferRequest, v1.TransferResponse]
-	retention     *connect.Client[v1.RetentionRequest, v1.RetentionResponse]
-	setRetention  *connect.Client[v1.SetRetentionRequest, v1.RetentionResponse]
-	clock         *connect.Client[v1.ClockRequest, v1.ClockResponse]
-	acceptClock   *connect.Client[v1.AcceptClockRequest, v1.ClockResponse]
-	setClock      *connect.Client[v1.SetClockRequest, v1.ClockResponse]
-	tokens        *connect.Client[v1.TokensRequest, v1.TokensResponse]
-	setToken      *connect.Client[v1.SetTokenRequest, v1.Token]
-	revokeToken   *connect.Client[v1.RevokeTokenRequest, v1.RevokeTokenResponse]
-	verify        *connect.Client[v1.VerifyRequest, v1.VerifyResponse]
-	verification  *connect.Client[v1.VerificationRequest, v1.VerificationResponse]
-	sharedSeries  *connect.Client[v1.SharedSeriesRequest, v1.SharedSeriesResponse]
-	usage         *connect.Client[v1.UsageRequest, v1.UsageResponse]
-	compact       *connect.Client[v1.CompactRequest, v1.CompactResponse]
-	backup        *connect.Client[v1.BackupRequest, v1.BackupResponse]
+	ingest           *connect.Client[v1.IngestRequest, v1.IngestResponse]
+	addValues        *connect.Client[v1.AddValuesRequest, v1.AddValuesResponse]
+	query            *connect.Client[v1.QueryRequest, v1.QueryResponse]
+	queryStream      *connect.Client[v1.QueryRequest, v1.QueryStreamResponse]
+	watch            *connect.Client[v1.WatchRequest, v1.WatchResponse]
+	metrics          *connect.Client[v1.MetricsRequest, v1.MetricsResponse]
+	nodes            *connect.Client[v1.NodesRequest, v1.NodesResponse]
+	nodesStream      *connect.Client[v1.NodesRequest, v1.NodesResponse]
+	sketches         *connect.Client[v1.SketchesRequest, v1.SketchesResponse]
+	delete           *connect.Client[v1.DeleteRequest, v1.DeleteResponse]
+	quarantine       *connect.Client[v1.QuarantineRequest, v1.QuarantineResponse]
+	matchNodes       *connect.Client[v1.MatchNodesRequest, v1.MatchNodesResponse]
+	quarantines      *connect.Client[v1.QuarantinesRequest, v1.QuarantinesResponse]
+	senders          *connect.Client[v1.SendersRequest, v1.SendersResponse]
+	settled          *connect.Client[v1.SettledRequest, v1.SettledResponse]
+	handInStreams    *connect.Client[v1.HandInStreamsRequest, v1.HandInStreamsResponse]
+	outliers         *connect.Client[v1.OutliersRequest, v1.OutliersResponse]
+	explain          *connect.Client[v1.ExplainRequest, v1.ExplainResponse]
+	status           *connect.Client[v1.StatusRequest, v1.StatusResponse]
+	join             *connect.Client[v1.JoinRequest, v1.JoinResponse]
+	remove           *connect.Client[v1.RemoveRequest, v1.RemoveResponse]
+	transfer         *connect.Client[v1.TransferRequest, v1.TransferResponse]
+	retention        *connect.Client[v1.RetentionRequest, v1.RetentionResponse]
+	setRetention     *connect.Client[v1.SetRetentionRequest, v1.RetentionResponse]
+	retentionRules   *connect.Client[v1.RetentionRulesRequest, v1.RetentionRulesResponse]
+	setRetentionRule *connect.Client[v1.SetRetentionRuleRequest, v1.RetentionRulesResponse]
+	clock            *connect.Client[v1.ClockRequest, v1.ClockResponse]
+	acceptClock      *connect.Client[v1.AcceptClockRequest, v1.ClockResponse]
+	setClock         *connect.Client[v1.SetClockRequest, v1.ClockResponse]
+	tokens           *connect.Client[v1.TokensRequest, v1.TokensResponse]
+	setToken         *connect.Client[v1.SetTokenRequest, v1.Token]
+	revokeToken      *connect.Client[v1.RevokeTokenRequest, v1.RevokeTokenResponse]
+	verify           *connect.Client[v1.VerifyRequest, v1.VerifyResponse]
+	verification     *connect.Client[v1.VerificationRequest, v1.VerificationResponse]
+	sharedSeries     *connect.Client[v1.SharedSeriesRequest, v1.SharedSeriesResponse]
+	usage            *connect.Client[v1.UsageRequest, v1.UsageResponse]
+	compact          *connect.Client[v1.CompactRequest, v1.CompactResponse]
+	backup           *connect.Client[v1.BackupRequest, v1.BackupResponse]
 }
 
 // Ingest calls dmt.v1.Tracker.Ingest.
@@ -634,6 +658,16 @@ func (c *trackerClient) SetRetention(ctx context.Context, req *connect.Request[v
 	return c.setRetention.CallUnary(ctx, req)
 }
 
+// RetentionRules calls dmt.v1.Tracker.RetentionRules.
+func (c *trackerClient) RetentionRules(ctx context.Context, req *connect.Request[v1.RetentionRulesRequest]) (*connect.Response[v1.RetentionRulesResponse], error) {
+	return c.retentionRules.CallUnary(ctx, req)
+}
+
+// SetRetentionRule calls dmt.v1.Tracker.SetRetentionRule.
+func (c *trackerClient) SetRetentionRule(ctx context.Context, req *connect.Request[v1.SetRetentionRuleRequest]) (*connect.Response[v1.RetentionRulesResponse], error) {
+	return c.setRetentionRule.CallUnary(ctx, req)
+}
+
 // Clock calls dmt.v1.Tracker.Clock.
 func (c *trackerClient) Clock(ctx context.Context, req *connect.Request[v1.ClockRequest]) (*connect.Response[v1.ClockResponse], error) {
 	return c.clock.CallUnary(ctx, req)
@@ -752,6 +786,10 @@ type TrackerHandler interface {
 	Retention(context.Context, *connect.Request[v1.RetentionRequest]) (*connect.Response[v1.RetentionResponse], error)
 	// SetRetention changes the retention of the tiers.
 	SetRetention(context.Context, *connect.Request[v1.SetRetentionRequest]) (*connect.Response[v1.RetentionResponse], error)
+	// RetentionRules lists the rules that give metric names a maximum age, or previews the change of one.
+	RetentionRules(context.Context, *connect.Request[v1.RetentionRulesRequest]) (*connect.Response[v1.RetentionRulesResponse], error)
+	// SetRetentionRule sets or removes a rule. It is idempotent.
+	SetRetentionRule(context.Context, *connect.Request[v1.SetRetentionRuleRequest]) (*connect.Response[v1.RetentionRulesResponse], error)
 	// Clock returns the log clock and the members' wall clocks.
 	Clock(context.Context, *connect.Request[v1.ClockRequest]) (*connect.Response[v1.ClockResponse], error)
 	// AcceptClock resumes expiry after a jump of the log clock has suspended it.
@@ -950,6 +988,19 @@ func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (strin
 		connect.WithSchema(trackerMethods.ByName("SetRetention")),
 		connect.WithHandlerOptions(opts...),
 	)
+	trackerRetentionRulesHandler := connect.NewUnaryHandler(
+		TrackerRetentionRulesProcedure,
+		svc.RetentionRules,
+		connect.WithSchema(trackerMethods.ByName("RetentionRules")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
+	trackerSetRetentionRuleHandler := connect.NewUnaryHandler(
+		TrackerSetRetentionRuleProcedure,
+		svc.SetRetentionRule,
+		connect.WithSchema(trackerMethods.ByName("SetRetentionRule")),
+		connect.WithHandlerOptions(opts...),
+	)
 	trackerClockHandler := connect.NewUnaryHandler(
 		TrackerClockProcedure,
 		svc.Clock,
@@ -1078,6 +1129,10 @@ func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (strin
 			trackerRetentionHandler.ServeHTTP(w, r)
 		case TrackerSetRetentionProcedure:
 			trackerSetRetentionHandler.ServeHTTP(w, r)
+		case TrackerRetentionRulesProcedure:
+			trackerRetentionRulesHandler.ServeHTTP(w, r)
+		case TrackerSetRetentionRuleProcedure:
+			trackerSetRetentionRuleHandler.ServeHTTP(w, r)
 		case TrackerClockProcedure:
 			trackerClockHandler.ServeHTTP(w, r)
 		case TrackerAcceptClockProcedure:
@@ -1205,6 +1260,14 @@ func (UnimplementedTrackerHandler) Retention(context.Context, *connect.Request[v
 
 func (UnimplementedTrackerHandler) SetRetention(context.Context, *connect.Request[v1.SetRetentionRequest]) (*connect.Response[v1.RetentionResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.SetRetention is not implemented"))
+}
+
+func (UnimplementedTrackerHandler) RetentionRules(context.Context, *connect.Request[v1.RetentionRulesRequest]) (*connect.Response[v1.RetentionRulesResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.RetentionRules is not implemented"))
+}
+
+func (UnimplementedTrackerHandler) SetRetentionRule(context.Context, *connect.Request[v1.SetRetentionRuleRequest]) (*connect.Response[v1.RetentionRulesResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.SetRetentionRule is not implemented"))
 }
 
 func (UnimplementedTrackerHandler) Clock(context.Context, *connect.Request[v1.ClockRequest]) (*connect.Response[v1.ClockResponse], error) {
