@@ -205,7 +205,8 @@ func (sm *stateMachine) changeRetention(tiers window.Tiers) {
 // advanceRetentionCutoffs updates the retention cutoffs from the expiry clock. They never move
 // back, because older rows may already be deleted.
 func (sm *stateMachine) advanceRetentionCutoffs() {
-	if s := &sm.appliedState; sm.cluster.ID != "" {
+	if sm.cluster.ID != "" {
+		s := &sm.appliedState
 		s.cutoffs = s.cutoffsFor(sm.cluster.Tiers)
 		s.retentionRules = s.retentionRules.At(s.expiryClockSeconds())
 	}

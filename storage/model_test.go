@@ -107,9 +107,10 @@ func (m *fileMachine) install(entries []*Entry) {
 
 func (m *fileMachine) replay(entries []*Entry) {
 	for _, e := range entries {
+		before, _ := m.db.Cluster()
 		_, err := m.db.Apply(e)
-		if applied, _ := m.db.Applied(); err == nil && e.Kind == KindFormat && e.Index == applied {
-			err = m.db.Flush(ctx) // otherwise the flush that this entry requests could come between two queries
+		if err == nil && e.Kind == KindFormat && e.Format > before.Format {
+			err = awaitBackgroundFlush(m.db, e.Index) // otherwise it could come between two queries
 		}
 		if err != nil {
 			m.t.Fatalf("replay %d: %v", e.Index, err)
