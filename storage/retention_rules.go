@@ -21,6 +21,13 @@ func (db *DB) RetentionRules() retention.Rules {
 	return db.appliedState.retentionRules
 }
 
+// KeptFromOf is KeptFrom for one metric name, for which retention rules may give a later time.
+func (db *DB) KeptFromOf(name string) int64 {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return max(db.appliedState.oldestRetainedTime(nodeRows), db.appliedState.ruleCutoff(name))
+}
+
 // PreviewRetentionRule returns the rules that a KindRetentionRule entry would leave now, or the
 // *window.InputError for which that entry would be ignored.
 func (db *DB) PreviewRetentionRule(rule retention.Rule) (retention.Rules, error) {

@@ -22,6 +22,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
+	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -285,6 +286,29 @@ func TestSources_ExcludedValuesAreNoGap(t *testing.T) {
 				if c.entry.Kind != storage.KindQuarantine {
 					s.want(totalRate, instant(900), "{} 200")
 				}
+			})
+		})
+	}
+}
+
+func TestSources_ExpiredTimeComesFromTheUpstream(t *testing.T) {
+	oneDay := window.ForeverTiers()
+	for i := range oneDay {
+		oneDay[i].KeepNode, oneDay[i].KeepFleet = 86400, 86400
+	}
+
+	for name, entry := range map[string]storage.Entry{
+		"rule":  {Kind: storage.KindRetentionRule, RetentionRule: &retention.Rule{Pattern: "x", MaxAgeSeconds: 86400}},
+		"tiers": {Kind: storage.KindRetention, Tiers: oneDay},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withTwoSources(t, remotewrite.Options{}, func(s *twoSources) {
+				s.scrapeAndReceive(shop, "a", -3*86400, present)
+				days := graph(600-2*86400, 600, 86400)
+				s.want(totalRate, days, "{} 1 1 1")
+
+				s.apply(&entry)
+				s.want(totalRate, days, "{} 100 1 1")
 			})
 		})
 	}

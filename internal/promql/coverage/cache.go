@@ -84,6 +84,7 @@ type entryKey struct {
 type entry struct {
 	survey     *survey // the last success, or nil
 	exclusions []storage.Quarantine
+	keptFrom   int64 // dmt's retention cutoff when the entry was created
 	sizeBytes  int
 	usedAt     time.Time
 
@@ -93,6 +94,12 @@ type entry struct {
 	done      chan struct{} // nil once it has ended
 	took      time.Duration
 	err       error
+}
+
+// hasExpired reports whether the retention cutoff has advanced within the time of the survey. Less than
+// the level's refresh does not count, or a cutoff that moves with every bucket would void every survey.
+func (e *entry) hasExpired(keptFrom int64, l level) bool {
+	return e.survey != nil && keptFrom > max(e.keptFrom, e.survey.from)+int64(l.refresh.Seconds())
 }
 
 // NewCache returns an empty cache. The rules are those by which dmt ingests remote write.
@@ -142,8 +149,9 @@ func (c *Cache) surveysFor(ctx context.Context, req Request) (surveys []*survey,
 	}
 
 	exclusions := c.store.Exclusions(req.Stored)
+	keptFrom := c.store.KeptFromOf(req.Stored)
 	for _, l := range levels {
-		e, done, wait := c.refresh(entryKey{req.Name, l}, req, exclusions)
+		e, done, wait := c.refresh(entryKey{req.Name, l}, req, exclusions, keptFrom)
 		if wait > 0 {
 			select {
 			case <-done:
@@ -173,15 +181,16 @@ func (c *Cache) refresh(
 	key entryKey,
 	req Request,
 	exclusions []storage.Quarantine,
+	keptFrom int64,
 ) (e *entry, done <-chan struct{}, wait time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	// A survey is void once the deletes and quarantines have changed.
+	// A survey is void once the deletes and quarantines have changed, or some of its time has expired.
 	e = c.entries[key]
-	if e == nil || !reflect.DeepEqual(e.exclusions, exclusions) {
+	if e == nil || !reflect.DeepEqual(e.exclusions, exclusions) || e.hasExpired(keptFrom, key.level) {
 		c.remove(key)
-		e = &entry{exclusions: exclusions}
+		e = &entry{exclusions: exclusions, keptFrom: keptFrom}
 		c.entries[key] = e
 	}
 	e.usedAt = req.Now

@@ -37,6 +37,7 @@ type Store interface {
 	LiveUntil(ctx context.Context, f storage.Filter, since int64) (map[string]int64, error)
 	FirstValue(context.Context, storage.Filter) (int64, error)
 	Exclusions(name string) []storage.Quarantine
+	KeptFromOf(name string) int64
 }
 
 // Name is a histogram's name in both sources.

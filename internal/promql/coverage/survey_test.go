@@ -28,6 +28,7 @@ func (oneSeries) FirstValue(context.Context, storage.Filter) (int64, error) {
 	return testSpan.From, nil
 }
 func (oneSeries) Exclusions(string) []storage.Quarantine { return nil }
+func (oneSeries) KeptFromOf(string) int64                { return window.MinTime }
 
 func (s oneSeries) LiveGroups(context.Context, storage.Filter, []string, bool) ([]storage.LiveGroup, error) {
 	return []storage.LiveGroup{{Node: s.node, Spans: []window.Span{testSpan}}}, nil

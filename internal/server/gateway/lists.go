@@ -118,6 +118,9 @@ func (f *fanOut) notesOn(name string) *dmtv1.NameNotes {
 			all.Warnings = append(all.Warnings, "cluster "+st.name+": "+w)
 		}
 		all.Exclusions = append(all.Exclusions, n.GetExclusions()...)
+		if keptFromOfNotes(n) > keptFromOfNotes(all) {
+			all.KeptFrom = n.KeptFrom
+		}
 		if all.Explanation == "" && n.GetExplanation() != "" {
 			all.Explanation = "in cluster " + st.name + ", " + n.GetExplanation()
 		}
@@ -145,6 +148,16 @@ func (s *session) Warnings(ctx context.Context, name string) []string {
 
 func (s *session) ExplainUnknown(ctx context.Context, name string) string {
 	return s.fetchNotes(ctx, name).GetExplanation()
+}
+
+// KeptFromOf returns the latest cutoff of any cluster. Like Exclusions, it needs a call of Names.
+func (s *session) KeptFromOf(name string) int64 { return keptFromOfNotes(s.knownNotes(name)) }
+
+func keptFromOfNotes(n *dmtv1.NameNotes) int64 {
+	if n == nil || n.KeptFrom == nil {
+		return window.MinTime
+	}
+	return *n.KeptFrom
 }
 
 // Exclusions needs a call of Names with the name, which PromQL makes to resolve a selector.

@@ -194,7 +194,7 @@ func (s *Service) prepare(ctx context.Context, req *dmtv1.ReadRequest) (context.
 	return federation.WithGrid(ctx, grid), s.Reader.Await(ctx, fresh)
 }
 
-// notesOn returns the problems of the senders of some metric names, and their exclusions.
+// notesOn returns the problems of the senders of some metric names, their exclusions and their retention.
 func (s *Service) notesOn(ctx context.Context, withExclusions bool, names ...string) map[string]*dmtv1.NameNotes {
 	notes := make(map[string]*dmtv1.NameNotes)
 	for _, name := range names {
@@ -229,7 +229,11 @@ func (s *Service) notesOn(ctx context.Context, withExclusions bool, names ...str
 			}
 		}
 
-		if len(n.Warnings) > 0 || n.Explanation != "" || len(n.Exclusions) > 0 {
+		if keptFrom := s.Node.Store().KeptFromOf(name); keptFrom > window.MinTime && auth.CallerOf(ctx).CanSee(window.Metric(name)) {
+			n.KeptFrom = &keptFrom
+		}
+
+		if len(n.Warnings) > 0 || n.Explanation != "" || len(n.Exclusions) > 0 || n.KeptFrom != nil {
 			notes[name] = n
 		}
 	}

@@ -1723,7 +1723,9 @@ type NameNotes struct {
 	Warnings    []string `protobuf:"bytes,1,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	Explanation string   `protobuf:"bytes,2,opt,name=explanation,proto3" json:"explanation,omitempty"`
 	// The quarantines and recorded deletes, unless the caller's token is limited.
-	Exclusions    []*QuarantineInfo `protobuf:"bytes,3,rep,name=exclusions,proto3" json:"exclusions,omitempty"`
+	Exclusions []*QuarantineInfo `protobuf:"bytes,3,rep,name=exclusions,proto3" json:"exclusions,omitempty"`
+	// The time before which the name's node rows have expired, in Unix seconds; absent if none has.
+	KeptFrom      *int64 `protobuf:"zigzag64,4,opt,name=kept_from,json=keptFrom,proto3,oneof" json:"kept_from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1777,6 +1779,13 @@ func (x *NameNotes) GetExclusions() []*QuarantineInfo {
 		return x.Exclusions
 	}
 	return nil
+}
+
+func (x *NameNotes) GetKeptFrom() int64 {
+	if x != nil && x.KeptFrom != nil {
+		return *x.KeptFrom
+	}
+	return 0
 }
 
 var File_dmt_v1_federation_proto protoreflect.FileDescriptor
@@ -1958,13 +1967,16 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\x06silent\x18\x04 \x03(\v2\v.dmt.v1.RowR\x06silent\x12\x18\n" +
 	"\apresent\x18\x05 \x03(\tR\apresent\x12\x1b\n" +
 	"\tcounted_s\x18\x06 \x01(\x03R\bcountedS\x12\x14\n" +
-	"\x05ended\x18\a \x03(\tR\x05ended\"\x81\x01\n" +
+	"\x05ended\x18\a \x03(\tR\x05ended\"\xb1\x01\n" +
 	"\tNameNotes\x12\x1a\n" +
 	"\bwarnings\x18\x01 \x03(\tR\bwarnings\x12 \n" +
 	"\vexplanation\x18\x02 \x01(\tR\vexplanation\x126\n" +
 	"\n" +
 	"exclusions\x18\x03 \x03(\v2\x16.dmt.v1.QuarantineInfoR\n" +
-	"exclusions2\xb6\x01\n" +
+	"exclusions\x12 \n" +
+	"\tkept_from\x18\x04 \x01(\x12H\x00R\bkeptFrom\x88\x01\x01B\f\n" +
+	"\n" +
+	"_kept_from2\xb6\x01\n" +
 	"\n" +
 	"Federation\x12=\n" +
 	"\bIdentify\x12\x17.dmt.v1.IdentifyRequest\x1a\x18.dmt.v1.IdentifyResponse\x124\n" +
@@ -2074,6 +2086,7 @@ func file_dmt_v1_federation_proto_init() {
 		return
 	}
 	file_dmt_v1_tracker_proto_init()
+	file_dmt_v1_federation_proto_msgTypes[19].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
