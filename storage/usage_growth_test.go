@@ -1,10 +1,16 @@
 package storage
 
 import (
+	"fmt"
+	"maps"
 	"math"
+	"reflect"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/query/usage"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -39,7 +45,7 @@ func TestUsage_ForecastNeedsSomeHistory(t *testing.T) {
 	before := f.rowBytes()
 	predicted := f.forecastGrowth(2 * time.Hour)
 	f.run(2*360, steadyLoad)
-	wantNear(t, "the growth in 2 hours, as predicted after 16 minutes", predicted, f.rowBytes()-before, 0.15)
+	wantNear(t, "the growth in 2 hours, as predicted after 16 minutes", predicted, f.rowBytes()-before, 0.05)
 }
 
 // The tiers reach their retention one after another, and then the file stops growing.
@@ -102,5 +108,64 @@ func TestUsage_BackfillHasBytesButNoGrowth(t *testing.T) {
 	r := f.report(defaultUsageBudget)
 	if n := findUsage(r, "history"); r.Forecast == nil || n.GrowthBytes != 0 || n.Bytes < 500*100 {
 		t.Errorf("Usage = %+v, want a forecast, and bytes without growth", r)
+	}
+}
+
+func TestUsage_ModelsOfAYoungFile(t *testing.T) {
+	t.Parallel()
+	f := newUsageFleet(t, window.StandardTiers())
+	midnight := f.now
+	f.now += 170
+	f.run(16*6, usageLoad{name: "lat", labelSets: 1, nodes: 1, values: 1})
+
+	var models map[string]*usage.Table
+	err := f.db.readCatalogue(ctx, func(v *view) (err error) {
+		v.fileState.rolledUpUntil[4] = window.MinTime // as while rollups are late
+		models, err = v.modelRowTables()
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	var got []string
+	for _, table := range slices.Sorted(maps.Keys(models)) {
+		m := models[table]
+		if len(m.Inflows) == 0 {
+			continue
+		}
+
+		line := fmt.Sprintf("%s from %d to %d:", table, m.Measured.From-midnight, m.Measured.To-midnight)
+		for _, in := range m.Inflows {
+			line += fmt.Sprintf(" 1/%.0f after %d", 1/in.Scale, in.To.CompleteUntil-midnight)
+		}
+		got = append(got, line)
+	}
+	want := []string{
+		"fleet/10s/recent from 600 to 1100: 1/1 after 1100",
+		"fleet/1m/recent from 180 to 1080: 1/1 after 1080 1/10 after 600 1/60 after 0 1/1440 after 0",
+		"nodes/10s from 180 to 1100: 1/1 after 1100",
+		"nodes/1m from 180 to 1080: 1/1 after 1080 1/10 after 600 1/60 after 0 1/1440 after 0",
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("the measured tables and their inflows are\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
+	}
+}
+
+// A sample in proportion to size would have almost no pages of the two days that decide the growth.
+func TestUsage_SamplesTheFirstAndLastDayOnTheirOwn(t *testing.T) {
+	t.Parallel()
+	const table = "nodes/1h"
+	model := &usage.Table{Now: 100 * day, Retention: 90 * day, Measured: window.Span{From: 99 * day, To: 100 * day}}
+
+	var bounds [][]byte
+	for _, s := range listStrata(window.StandardTiers(), map[string]*usage.Table{table: model}) {
+		if s.table == table {
+			bounds = append(bounds, s.from, s.to)
+		}
+	}
+	expiring, measured := rows.Key{Start: 11 * day}.Append(nil), rows.Key{Start: 99 * day}.Append(nil)
+	if want := [][]byte{nil, expiring, expiring, measured, measured, nil}; !reflect.DeepEqual(bounds, want) {
+		t.Errorf("the strata are bounded by %x, want %x", bounds, want)
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
 	"github.com/distributed-median-tracker/dmt/internal/query/usage"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -394,6 +395,9 @@ func TestUsage_CountsStreamsAndTheirCheckpoints(t *testing.T) {
 	add(10, "lat", f.now, true)
 	add(10, "lat", f.now-day, false)
 	add(50, "a name with a start time", f.now, false)
+	var edges layout.Record // a mark whose list of edges is a row of its own
+	edges.Add("node-0", f.now, []float64{1, 2, 3, 4, 5, 6, 7, 8})
+	f.apply(marked(0, 0, Marked{Marks: []Mark{{Key: layout.Key("lat"), Value: edges.Encode()}}}))
 	f.settle()
 
 	r := f.report(defaultUsageBudget)
