@@ -71,6 +71,7 @@ type usedNames struct {
 type usedName struct {
 	bytes, growthBytes float64
 	streams            int
+	maxAgeSeconds      int64 // by the retention rules; 0 without one
 }
 
 func (db *DB) listUsedNames(v *view) (*usedNames, error) {
@@ -91,7 +92,7 @@ func (u *usedNames) ensureName(name string) *usedName {
 	name = strings.TrimPrefix(name, rows.ShadowMark)
 	n := u.byName[name]
 	if n == nil {
-		n = new(usedName)
+		n = &usedName{maxAgeSeconds: u.view.snapshotState.retentionRules.MaxAgeSeconds(name)}
 		u.byName[name] = n
 		u.byGroup[intake.GroupOfHash(intake.Hash([]byte(name)))] = n
 	}

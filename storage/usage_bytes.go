@@ -136,10 +136,6 @@ func (a *byteAttributor) addLeaf(s stratum, elements []boltfile.Element) error {
 
 	var archived []metricShare
 	for _, share := range a.shares {
-		if s.model != nil {
-			a.forecast.Add(s.model, share.start, share.bytes)
-		}
-
 		if name, ok := a.residentName(share.metric); ok {
 			a.credit(name, s.model, share)
 		} else {
@@ -240,7 +236,9 @@ func (a *byteAttributor) credit(name string, model *usage.Table, share metricSha
 	n := a.ensureName(name)
 	n.bytes += share.bytes
 	if model != nil {
-		n.growthBytes += share.bytes * model.Growth(share.start, usage.Day)
+		cohort := usage.Cohort{Table: model, Start: share.start, MaxAge: n.maxAgeSeconds}
+		n.growthBytes += share.bytes * cohort.Growth(usage.Day)
+		a.forecast.Add(cohort, share.bytes)
 	}
 }
 

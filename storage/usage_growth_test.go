@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/query/usage"
+	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -91,6 +92,30 @@ func TestUsage_ForecastFollowsExpiry(t *testing.T) {
 	if stopped, started := f.usageOf("lat"), f.usageOf("new"); stopped.GrowthBytes >= 0 || started.GrowthBytes <= 0 {
 		t.Errorf("the growth of a stopped and a new name is %d and %d, want a fall and a rise", stopped.GrowthBytes, started.GrowthBytes)
 	}
+}
+
+func TestUsage_ForecastFollowsRetentionRules(t *testing.T) {
+	t.Parallel()
+	f := newUsageFleet(t, window.Tiers{{Width: window.TenMinutes}, {Width: window.Hour}})
+	kept := steadyLoad
+	kept.name = "kept"
+	f.run(3*144, steadyLoad, kept)
+	before := f.usageOf("lat")
+
+	limit := func(pattern string, days int64) {
+		f.apply(&Entry{Kind: KindRetentionRule, RetentionRule: &retention.Rule{Pattern: pattern, MaxAgeSeconds: days * day}})
+		f.run(0)
+	}
+	limit("lat", 1)
+	got := f.usageOf("lat")
+	wantNear(t, "bytes of the limited name", float64(got.Bytes), float64(before.Bytes)/3, 0.2)
+	if math.Abs(float64(got.GrowthBytes)) > 0.1*float64(before.GrowthBytes) {
+		t.Errorf("the limited name grows by %d bytes, want almost none of %d", got.GrowthBytes, before.GrowthBytes)
+	}
+	wantNear(t, "the growth in 10 days", f.forecastGrowth(10*24*time.Hour), 10*float64(before.GrowthBytes), 0.1)
+
+	limit("kept", 5)
+	wantNear(t, "the growth until the second limit", f.forecastGrowth(10*24*time.Hour), 2*float64(before.GrowthBytes), 0.15)
 }
 
 func TestUsage_BackfillHasBytesButNoGrowth(t *testing.T) {

@@ -50,7 +50,7 @@ func newUsageFleet(t testing.TB, tiers window.Tiers) *usageFleet {
 		random: rand.New(rand.NewPCG(1, 1)), sketches: make(map[int][]Delta),
 	}
 	f.db.archivePolicy.maxPerPass = defaultArchivePolicy.maxPerPass
-	f.apply(&Entry{Kind: KindInit, Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: tiers, Format: ClusterFormat7}})
+	f.apply(&Entry{Kind: KindInit, Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: tiers, Format: ClusterFormat8}})
 	return f
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"time"
 
 	"connectrpc.com/connect"
@@ -99,7 +100,7 @@ func diskUsageToProto(d usage.Disk, f *usage.Forecast) *dmtv1.MemberUsage {
 		FileBytes: d.FileBytes, ReusableBytes: d.ReusableBytes, FreeDiskBytes: d.FreeBytes, MinFreeDiskBytes: d.MinFreeBytes,
 	}
 	if f != nil {
-		m.DailyGrowthBytes = new(int64(f.Growth(day)))
+		m.DailyGrowthBytes = new(int64(math.Round(f.Growth(day))))
 	}
 
 	left, isKnown := d.TimeUntilFull(f)

@@ -18,7 +18,7 @@ func TestUsage_ConvertsTheForecast(t *testing.T) {
 	table := &usage.Table{Now: usage.Day, Width: window.Day, CompleteUntil: usage.Day, Measured: window.Span{To: usage.Day}}
 	table.Inflows = []usage.Inflow{{To: table, Scale: 1}}
 	var forecast usage.Forecast
-	forecast.Add(table, 0, 1000)
+	forecast.Add(usage.Cohort{Table: table}, 1000)
 
 	f := func(freeBytes int64, want string, wantDays float64) {
 		t.Helper()

@@ -1,6 +1,7 @@
 package usage
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -41,56 +42,54 @@ type Inflow struct {
 	Scale float64 // rate of these rows, relative to that of the measured ones
 }
 
-// Growth returns the change of the file's size within some seconds from now that one byte of the rows
-// with a start accounts for.
-func (t *Table) Growth(start, seconds int64) (growth float64) {
-	if t.Measured.Contains(start) {
+// Cohort is rows that enter and leave a table together.
+type Cohort struct {
+	Table *Table
+	Start int64
+	// MaxAge is the limit of a retention rule on the name of the rows, in seconds. 0 means none.
+	MaxAge int64
+}
+
+// Growth returns the change of the file's size within some seconds from now, for each byte of the cohort.
+func (c Cohort) Growth(seconds int64) (growth float64) {
+	t := c.Table
+	if t.Measured.Contains(c.Start) {
 		for _, in := range t.Inflows {
-			growth += in.Scale * float64(min(seconds, in.To.secondsOfGrowth())) / float64(t.Measured.Seconds())
+			untilExpiry := max(0, in.To.CompleteUntil+c.retentionIn(in.To)-t.Now)
+			growth += in.Scale * float64(min(seconds, untilExpiry)) / float64(t.Measured.Seconds())
 		}
 	}
-	if t.Retention == 0 || start >= t.CompleteUntil {
+	if c.Start >= t.CompleteUntil {
 		return growth
 	}
 
 	// Rows are dropped in steps of Width. Spreading each step over its time makes a steady state flat.
-	from := max(t.Now, start+t.Retention)
-	to := min(t.Now+seconds, start+t.Retention+int64(t.Width))
+	expiry := c.Start + c.retentionIn(t)
+	from := max(t.Now, expiry)
+	to := min(t.Now+seconds, expiry+int64(t.Width))
 	return growth - float64(max(0, to-from))/float64(t.Width)
 }
 
-// secondsOfGrowth returns the time until new rows begin to expire.
-func (t *Table) secondsOfGrowth() int64 {
-	if t.Retention == 0 {
-		return int64(Horizon.Seconds())
-	}
-	return max(0, t.CompleteUntil+t.Retention-t.Now)
+func (c Cohort) retentionIn(t *Table) int64 {
+	const forever = 2 * (window.MaxTime - window.MinTime)
+	return min(cmp.Or(t.Retention, forever), cmp.Or(c.MaxAge, forever))
 }
 
 // Forecast predicts the size of a file from a sample of its rows. The zero value predicts no growth.
-type Forecast struct{ cohorts []cohort }
+type Forecast struct{ bytesByCohort map[Cohort]float64 }
 
-// cohort is the rows of a table with the same start.
-type cohort struct {
-	table *Table
-	start int64
-	bytes float64
-}
-
-// Add adds rows to the sample. It needs least memory if rows with the same table and start are adjacent.
-func (f *Forecast) Add(t *Table, start int64, bytes float64) {
-	last := len(f.cohorts) - 1
-	if last >= 0 && f.cohorts[last].table == t && f.cohorts[last].start == start {
-		f.cohorts[last].bytes += bytes
-		return
+// Add adds rows to the sample.
+func (f *Forecast) Add(c Cohort, bytes float64) {
+	if f.bytesByCohort == nil {
+		f.bytesByCohort = make(map[Cohort]float64)
 	}
-	f.cohorts = append(f.cohorts, cohort{t, start, bytes})
+	f.bytesByCohort[c] += bytes
 }
 
 // Growth returns the expected change of the file's used bytes within d, which is at most Horizon.
 func (f *Forecast) Growth(d time.Duration) (bytes float64) {
-	for _, c := range f.cohorts {
-		bytes += c.bytes * c.table.Growth(c.start, int64(d.Seconds()))
+	for c, size := range f.bytesByCohort {
+		bytes += size * c.Growth(int64(d.Seconds()))
 	}
 	return bytes
 }

@@ -16,8 +16,8 @@ func hourlyTable(f *Forecast, ageDays, retentionDays int64) *Forecast {
 	t := &Table{Now: now, Width: window.Hour, Retention: retentionDays * Day, CompleteUntil: now, Measured: window.Span{From: now - Day, To: now}}
 	t.Inflows = []Inflow{{To: t, Scale: 1}}
 	for start := now - ageDays*Day; start < now; start += 3600 {
-		f.Add(t, start, 400)
-		f.Add(t, start, 600)
+		f.Add(Cohort{Table: t, Start: start}, 400)
+		f.Add(Cohort{Table: t, Start: start}, 600)
 	}
 	return f
 }
