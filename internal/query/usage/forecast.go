@@ -2,6 +2,7 @@ package usage
 
 import (
 	"cmp"
+	"sync"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -76,10 +77,26 @@ func (c Cohort) retentionIn(t *Table) int64 {
 }
 
 // Forecast predicts the size of a file from a sample of its rows. The zero value predicts no growth.
-type Forecast struct{ bytesByCohort map[Cohort]float64 }
+// After the last call of Add, it is safe for concurrent use.
+type Forecast struct {
+	bytesByCohort map[Cohort]float64
+
+	// Every scrape asks for the time until the disk is full, so the growth is computed only once.
+	computeCurve sync.Once
+	curve        []curvePoint
+}
+
+type curvePoint struct {
+	after time.Duration
+	bytes float64
+}
 
 // Add adds rows to the sample.
 func (f *Forecast) Add(c Cohort, bytes float64) {
+	if !c.Table.Measured.Contains(c.Start) && c.Growth(int64(Horizon.Seconds())) == 0 {
+		return // rows that stay need no memory
+	}
+
 	if f.bytesByCohort == nil {
 		f.bytesByCohort = make(map[Cohort]float64)
 	}
@@ -96,17 +113,21 @@ func (f *Forecast) Growth(d time.Duration) (bytes float64) {
 
 // timeToGrow returns how long the file takes to grow by a positive number of bytes, or Never.
 func (f *Forecast) timeToGrow(bytes int64) time.Duration {
-	// The file may grow and shrink again, which rules out a bisection.
-	before, grownBefore := time.Duration(0), 0.0
-	for before < Horizon {
-		after := min(before+before/8+time.Minute, Horizon).Truncate(time.Second)
-		grown := f.Growth(after)
-		if grown >= float64(bytes) {
-			part := (float64(bytes) - grownBefore) / (grown - grownBefore)
-			return before + time.Duration(part*float64(after-before))
+	f.computeCurve.Do(func() {
+		for d := time.Duration(0); d < Horizon; {
+			d = min(d+d/8+time.Minute, Horizon).Truncate(time.Second)
+			f.curve = append(f.curve, curvePoint{d, f.Growth(d)})
 		}
+	})
 
-		before, grownBefore = after, grown
+	// The file may grow and shrink again, which rules out a bisection.
+	var before curvePoint
+	for _, p := range f.curve {
+		if p.bytes >= float64(bytes) {
+			part := (float64(bytes) - before.bytes) / (p.bytes - before.bytes)
+			return before.after + time.Duration(part*float64(p.after-before.after))
+		}
+		before = p
 	}
 	return Never
 }

@@ -38,6 +38,12 @@ func TestForecast_Growth(t *testing.T) {
 	f(8, 7, 100*day, 0) // expired rows that wait for the rest of their chunk
 }
 
+func TestForecast_OmitsRowsThatStay(t *testing.T) {
+	if got := len(hourlyTable(new(Forecast), 100, 0).bytesByCohort); got != 24 {
+		t.Errorf("the forecast of 100 days without expiry has %d cohorts, want the 24 of the last day", got)
+	}
+}
+
 func TestDisk_TimeUntilFull(t *testing.T) {
 	const unknown = -1
 	f := func(name string, d Disk, forecast *Forecast, want time.Duration) {
