@@ -43,6 +43,42 @@ func (db *DB) FreeBytes() int64 {
 	return int64(s.FreePageN+s.PendingPageN) * int64(file.Info().PageSize)
 }
 
+// ReusableBytes returns the part of FreeBytes that the next flush can use. Freed pages become reusable
+// with the first transaction after their last reader has ended.
+func (db *DB) ReusableBytes() int64 {
+	file, err := db.acquireFile()
+	if err != nil {
+		return 0
+	}
+	defer file.Release()
+	return int64(file.Stats().FreePageN) * int64(file.Info().PageSize)
+}
+
+var (
+	errFileLost    = errors.New("the file is missing or empty")
+	errFileDeleted = errors.New(`the file was deleted while it was open; if no other member has the data, run "dmt backup" before this one stops`)
+)
+
+// openLost halts a DB whose file has lost its state; see Options.IsLost. An empty file holds the lock.
+func (db *DB) openLost() error {
+	placeholder, err := os.OpenFile(db.path, os.O_CREATE|os.O_RDONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	if err := placeholder.Close(); err != nil {
+		return err
+	}
+	return db.openHalted(newDamagedError("all", db.path, errFileLost))
+}
+
+// findDeletion returns the damage if the open file has lost its name, and so would be gone after a restart.
+func (db *DB) findDeletion() *DamagedError {
+	if _, err := os.Stat(db.path); db.health != nil && errors.Is(err, os.ErrNotExist) {
+		return newDamagedError("all", db.path, errFileDeleted)
+	}
+	return nil
+}
+
 // HasArchive reports whether the file has an archive, which releases up to 0.4.0 cannot read.
 func (db *DB) HasArchive() bool {
 	db.mu.RLock()
@@ -160,7 +196,7 @@ func (db *DB) Compact(ctx context.Context) error {
 // the DB's path, so it must be on the same file system. It is migrated and verified first; a
 // corrupt file, or one from another cluster, is rejected and the state stays unchanged. Running
 // readers continue on the old file, and the last of them closes it. An old file with known damage is
-// kept under the suffix ".damaged", in place of an earlier one.
+// kept under the suffix ".damaged", in place of an earlier one, unless it is missing or empty.
 func (db *DB) Replace(path string) error {
 	if err := Migrate(context.Background(), path, db.log); err != nil {
 		return err
@@ -190,7 +226,7 @@ func (db *DB) Replace(path string) error {
 		err = fileops.Sync(file.Disk)
 	}
 	kept := db.path + damagedSuffix
-	if err == nil && db.Health().Damage != nil {
+	if err == nil && db.Health().Damage != nil && fileops.Size(db.path) > 0 {
 		// A link keeps the state file in place, in case the process dies before the rename.
 		err = errors.Join(boltfile.RemoveCopy(kept), os.Link(db.path, kept))
 	}

@@ -56,6 +56,9 @@ func (db *DB) Flush(ctx context.Context) error {
 		info.RowsRolledUp += step.rowsRolledUp
 		info.RowsDropped += step.rowsDropped
 	}
+	if damage := db.findDeletion(); damage != nil {
+		db.health.recordDamage(db.file, damage, false)
+	}
 	db.flushCounters.recordFlush(info)
 	if db.onFlush != nil {
 		db.onFlush(info)

@@ -210,6 +210,9 @@ func (db *DB) verify(ctx context.Context, progress func(uint64), pace func(*bolt
 	} else if err != nil && !errors.Is(err, errFound) {
 		return Report{}, err
 	}
+	if damage := db.findDeletion(); damage != nil {
+		v.addCorruptRecord(damage)
+	}
 	if len(v.Damaged) > 0 {
 		db.health.recordDamage(file, v.Damaged[0], errors.Is(v.Damaged[0], boltfile.ErrAllocation))
 		return v.Report, nil
@@ -240,7 +243,7 @@ const (
 
 // verifyLoop verifies the file after Open and then regularly, until Close.
 func (db *DB) verifyLoop() {
-	p := verifyPacer{hurry: db.health.verifyNow, closing: db.stopFlushLoop}
+	p := verifyPacer{hurry: db.health.verifyNow, closing: db.stopFlushLoop, isDiskLow: db.isDiskLow}
 	for !db.isClosing() {
 		p.worked, p.stepStart = 0, time.Now()
 		if !db.Health().Halted {
@@ -260,6 +263,7 @@ func (db *DB) verifyLoop() {
 // work, so a slow disk or a busy machine gets longer rests.
 type verifyPacer struct {
 	hurry, closing <-chan struct{}
+	isDiskLow      func() bool
 
 	isHurrying       bool
 	stepStart        time.Time
@@ -275,11 +279,11 @@ func (p *verifyPacer) endStep() (rest time.Duration) {
 }
 
 // pace rests after each slice of work. If the open read transaction becomes a burden for the writer,
-// the rests are postponed until the verification has ended.
+// or keeps it from reusing pages on a nearly full disk, the rests are postponed until the verification has ended.
 func (p *verifyPacer) pace(file *boltfile.File) error {
 	if time.Since(p.stepStart) >= verifySlice {
 		rest := p.endStep()
-		for ; rest > 0 && p.worked > verifyBurst && !file.IsHinderedByReaders(); rest -= time.Second {
+		for ; rest > 0 && p.worked > verifyBurst && !file.IsHinderedByReaders() && !p.isDiskLow(); rest -= time.Second {
 			p.restOwed -= p.rest(min(rest, time.Second), nil)
 		}
 		p.stepStart = time.Now()

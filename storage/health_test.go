@@ -162,7 +162,7 @@ func TestVerifyPacer_RestsUnlessPagesArePinned(t *testing.T) {
 		f := func(wantElapsed time.Duration) {
 			t.Helper()
 			began := time.Now()
-			p := verifyPacer{stepStart: began}
+			p := verifyPacer{stepStart: began, isDiskLow: db.isDiskLow}
 			for range 100 {
 				time.Sleep(10 * time.Millisecond)
 				if err := p.pace(db.file); err != nil {
@@ -174,6 +174,11 @@ func TestVerifyPacer_RestsUnlessPagesArePinned(t *testing.T) {
 			}
 		}
 		f(50*time.Second - verifyRestFactor*verifyBurst)
+
+		db.isDiskLow = func() bool { return true }
+		f(time.Second)
+		db.isDiskLow = func() bool { return false }
+
 		if err := db.file.View(func(*bbolt.Tx) error {
 			mustApply(t, db, entryOfManyNodes(5))
 			mustFlush(t, db)

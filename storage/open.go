@@ -45,6 +45,9 @@ type Options struct {
 	// file in the background, and calls it when Health changes by more than a time. Damage that would
 	// fail Open or be fatal halts the DB instead. The function must not block or call the DB.
 	OnHealthChange func()
+	// IsLost means that the file once held a state, but is now missing or empty. Open then halts the DB,
+	// instead of starting with an empty state. It requires OnHealthChange.
+	IsLost bool
 	// HoldLayout keeps a file that has no archive readable for release 0.4.0. All metrics and nodes that it
 	// ever had then stay in memory.
 	HoldLayout bool
@@ -74,7 +77,9 @@ func openWithFileOpener(path string, o Options, open boltfile.OpenFunc) (*DB, er
 			return nil, err
 		}
 	}
-	if err = db.openAndLoad(); isDamage(err) && db.health != nil {
+	if o.IsLost && db.health != nil {
+		err = db.openLost()
+	} else if err = db.openAndLoad(); isDamage(err) && db.health != nil {
 		err = db.openHalted(err)
 	}
 	if err != nil {
