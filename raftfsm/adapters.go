@@ -73,12 +73,15 @@ func (transportAdapter) RejectionError(address string, status int, reason string
 }
 
 // CheckSend silences a leader with a stalled disk, so that the followers hold an election. Raft's main
-// loop hangs in the append meanwhile, and steps down once the append returns. Voters that are low on
-// disk space receive only heartbeats; see checkDiskSpace.
+// loop hangs in the append meanwhile, and steps down once the append returns. It also silences a
+// leader that yields; see checkLeaderProgress. Voters that are low on disk space receive only
+// heartbeats; see checkDiskSpace.
 func (m transportAdapter) CheckSend(to raft.ServerID, hasData bool) error {
 	switch {
 	case m.logStore.IsAppendStalled():
 		return errStalled
+	case m.stall.isSilent():
+		return errYielding
 	case hasData && m.memberHealth.isReplicationSuspended(to):
 		return errSuspended
 	}
@@ -119,6 +122,8 @@ func (n *Node) abortSnapshotFrom(leader raft.ServerID, cause error) {
 }
 
 var errStalled = errors.New("raftfsm: writes to the Raft log are stalled on disk")
+
+var errYielding = errors.New("raftfsm: request not sent: this member could not commit, and leaves the election to the others")
 
 var errSuspended = errors.New("raftfsm: replication suspended: the member is low on disk space")
 

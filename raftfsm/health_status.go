@@ -118,6 +118,8 @@ func (n *Node) Stats() Stats {
 //   - disk_full: a voter is low on disk space and receives no entries, or writes are
 //     rejected because no quorum has enough space;
 //   - disk_stalled: a member's log append is hanging, so it cannot lead;
+//   - commit_stalled: the leader has completed no write for 15 s, or a member has just
+//     given up its leadership for that reason;
 //   - clock_skew: a member's clock is more than a minute off;
 //   - clock_held: the log clock has jumped, and expiry is suspended until the jump is
 //     accepted;
@@ -147,7 +149,14 @@ func AlarmNames() []string {
 	return []string{
 		"disk_full", "disk_stalled", "clock_skew", "clock_held", alarmDiffer, alarmDamaged, alarmMissing, "old_member", "no_leader", "removed",
 		"unreachable", "wrong_directory", "round_trip", "behind", "certificate", "limit", "expiry", alarmNeedsUpgrade, alarmHalted,
+		alarmCommitStalled,
 	}
+}
+
+// ownAlarms returns the alarms that this member reports about itself in health checks.
+func (n *Node) ownAlarms() []Alarm {
+	member := n.id + " at " + n.o.Address
+	return slices.Concat(n.repairer.alarms(), n.stall.alarms(member))
 }
 
 // clockSkewAlarmThreshold is how far a member's wall clock may be from the median of a quorum
@@ -232,7 +241,7 @@ func (n *Node) checkVoterHealth(s *Status) (alarms []Alarm, tolerated int) {
 		h, responding := n.memberHealth.healthOf(server.ID)
 		if server.ID == n.localID {
 			h.DiskStalled, h.AppliedIndex, responding = n.logStore.IsAppendStalled(), s.AppliedIndex, true
-			h.Alarms = n.repairer.alarms()
+			h.Alarms = n.ownAlarms()
 		} else if !polls {
 			continue
 		}
@@ -276,6 +285,9 @@ func (n *Node) checkVoterHealth(s *Status) (alarms []Alarm, tolerated int) {
 	}
 	if !known {
 		return alarms, -1
+	}
+	if n.stall.isStalled() {
+		return alarms, 0
 	}
 	return alarms, max(0, healthy-(voters/2+1))
 }

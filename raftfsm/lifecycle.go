@@ -40,6 +40,7 @@ func Open(o Options) (*Node, error) {
 	n.memberHealth.healthByID = make(map[raft.ServerID]peerHealth)
 	n.membershipChangeSem = make(chan struct{}, 1)
 	n.verifyStartSem = make(chan struct{}, 1)
+	n.lastAppliedAt.Store(new(time.Now()))
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	if err := n.open(); err != nil {
 		n.cancel()
@@ -290,6 +291,7 @@ func (n *Node) start() {
 	n.backgroundLoops.Go(func() { n.proposer.Run(n.raft) })
 	n.backgroundLoops.Go(n.observeRaft)
 	n.backgroundLoops.Go(n.monitorMembers)
+	n.backgroundLoops.Go(func() { n.runEvery(progressCheckInterval, n.checkLeaderProgress) })
 	n.backgroundLoops.Go(n.upgradeFormatLoop)
 	n.backgroundLoops.Go(func() { n.runEvery(healthCheckInterval, n.verifier.watchVerifications) })
 	n.backgroundLoops.Go(n.bootstrapOrJoin)
@@ -331,6 +333,7 @@ func (n *Node) observeRaft() {
 
 // onApplied is called by the state machine after it has applied entries.
 func (n *Node) onApplied(configuration bool) {
+	n.lastAppliedAt.Store(new(time.Now()))
 	n.shim.PushCommitIndex()
 	_, term := n.db.Applied()
 	initialised := n.isInitialised()

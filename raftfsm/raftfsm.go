@@ -101,6 +101,8 @@ type Node struct {
 	missingBatches missingBatchTable
 	counters       eventCounters
 
+	lastAppliedAt atomic.Pointer[time.Time] // time of the last call of onApplied, or of Open
+
 	// applied term at the last call of onApplied; only the state machine's goroutine uses it
 	lastSeenAppliedTerm uint64
 	// the cluster was initialised at the last call of onApplied; only the state machine's goroutine
@@ -116,6 +118,7 @@ type Node struct {
 // Each field synchronises itself.
 type membership struct {
 	memberHealth           memberHealthTable
+	stall                  stallTracker
 	peerFormats            atomic.Pointer[supportedFormatsByMember] // formats that the peers support; updated only during an upgrade
 	membershipChangeSem    chan struct{}                            // semaphore for changes of membership; see lockMembershipChanges
 	divergence             divergenceDetector

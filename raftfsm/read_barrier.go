@@ -170,8 +170,8 @@ func (n *Node) CheckAge(limit time.Duration) error {
 	return nil
 }
 
-// staleness estimates how far this member lags: the time since the last contact with the leader or
-// the lag of its log clock, whichever is larger.
+// staleness estimates how far this member lags: the time since the last contact with the leader, or
+// the age of the last applied entry, whichever is larger.
 func (n *Node) staleness() time.Duration {
 	if n.raft.State() == raft.Leader {
 		return 0
@@ -187,6 +187,8 @@ func (n *Node) staleness() time.Duration {
 	if skew, known := n.clockSkewMsOf(n.localID); known {
 		behind -= time.Duration(skew) * time.Millisecond
 	}
+	// A log clock that is ahead stands still, and shows no lag.
+	behind = max(behind, time.Since(*n.lastAppliedAt.Load()))
 	if applied, _ := n.db.Applied(); applied >= n.raft.CommitIndex() {
 		behind -= tickInterval
 	}

@@ -43,6 +43,7 @@ Alarms:
   disk_full        a voter is low on disk space and receives no values; if fewer than a
                    quorum have space, writes are rejected
   disk_stalled     an append to a member's log hangs
+  commit_stalled   the leader has completed no write for 15 s, or has just yielded for that reason
   clock_skew       a member's clock is more than a minute from the median
   clock_held       the log clock has jumped and expiry is suspended; see "dmt clock"
   members_differ   members have different log entries or values

@@ -5,11 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"time"
 
 	"connectrpc.com/connect"
 	"connectrpc.com/grpchealth"
 
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -27,8 +29,8 @@ func (s healthService) serveHealthz(w http.ResponseWriter, _ *http.Request) {
 }
 
 // serveReadyz is the readiness check. It responds with 200 if the member belongs to a cluster with
-// a leader, has the current tokens, and is neither awaiting a repair nor shutting down. With
-// ?noleader it does not require a leader, which suits rolling restarts.
+// a leader, follows that leader, has the current tokens, and is neither awaiting a repair nor shutting
+// down. With ?noleader it does not require a leader, which suits rolling restarts.
 func (s healthService) serveReadyz(w http.ResponseWriter, r *http.Request) {
 	writeHealthResponse(w, s.checkReady(r.Context(), !r.URL.Query().Has("noleader")))
 }
@@ -45,7 +47,7 @@ func writeHealthResponse(w http.ResponseWriter, err error) {
 }
 
 // checkReady returns the reason why the member cannot serve requests, or nil if it is ready.
-func (s *Server) checkReady(_ context.Context, requireLeader bool) error {
+func (s *Server) checkReady(ctx context.Context, requireLeader bool) error {
 	if err := s.Err(); err != nil {
 		return err
 	}
@@ -59,11 +61,45 @@ func (s *Server) checkReady(_ context.Context, requireLeader bool) error {
 	if _, formed := s.raftNode.Store().Cluster(); !formed {
 		return errors.New("not a member of a cluster yet")
 	}
-	if _, address := s.raftNode.Leader(); requireLeader && address == "" {
+	if !requireLeader {
+		return nil
+	}
+
+	if _, address := s.raftNode.Leader(); address == "" {
 		return errors.New("no leader")
 	}
-	if requireLeader && !s.auth.TokensSynced() {
+	if !s.auth.TokensSynced() {
 		return errors.New("member has not yet synchronised its access tokens with the leader")
+	}
+	if s.auth.HasTokens() && s.auth.IsOutdated() {
+		return errors.New(`member lags too far to check access tokens, see "dmt status"`)
+	}
+	return s.checkFollowing(ctx)
+}
+
+const (
+	// maxReadyLag is how far a ready member may lag. With a smaller value, a burst of writes takes
+	// followers out of service. With a larger one, clients get outdated results for longer.
+	maxReadyLag = 20 * time.Second
+
+	// readyCatchUpTimeout limits the wait of a member that seems to lag. It allows for two of the
+	// longest round trips: one to the leader, and one from there to a quorum.
+	readyCatchUpTimeout = 3 * raftfsm.MaxRoundTrip
+)
+
+// checkFollowing returns an error if this member lags behind the entries that the others commit. The
+// leader never does, so a cluster with a leader has a ready member.
+func (s *Server) checkFollowing(ctx context.Context) error {
+	lag := s.raftNode.CheckAge(maxReadyLag)
+	if lag == nil {
+		return nil
+	}
+
+	// An old state is still current if the cluster has committed nothing since, so ask the leader.
+	ctx, cancel := context.WithTimeout(ctx, readyCatchUpTimeout)
+	defer cancel()
+	if err := s.raftNode.CatchUp(ctx, window.Linearizable); err != nil {
+		return fmt.Errorf(`member does not keep up with the leader, see "dmt status": %w; %w`, lag, err)
 	}
 	return nil
 }

@@ -226,7 +226,7 @@ func (a *Authorizer) identifyClient(r *http.Request, permission route.Permission
 		return a.anonymousCaller(clientCertificateName(r)), nil
 	case secret == "":
 		return nil, errNoCredentials(r, list)
-	case !diagnostic && errors.Is(a.cfg.Node.CheckAge(maxTokenStaleness), raftfsm.ErrTooStale):
+	case !diagnostic && a.IsOutdated():
 		return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader, RetryAfterMs: api.ShortRetryMs},
 			"this member has had no contact with the leader for %v and cannot check for revoked tokens: try another member", maxTokenStaleness)
 	}
@@ -327,4 +327,9 @@ func (a *Authorizer) CheckLogin(r *http.Request, secret string) error {
 		a.audit.logDenial(r, nil, connect.CodeOf(err), errorReason(err))
 	}
 	return err
+}
+
+// IsOutdated reports whether this member lags too far to know of all revoked tokens.
+func (a *Authorizer) IsOutdated() bool {
+	return errors.Is(a.cfg.Node.CheckAge(maxTokenStaleness), raftfsm.ErrTooStale)
 }

@@ -214,11 +214,39 @@ func (t *Transport) InstallSnapshot(
 	if req.LastLogTerm > req.Term {
 		return errSnapshotFromLaterTerm
 	}
+
+	t.updateFollower(id, func(p *followerState) { p.lastAppendFailed = false }) // a transfer may take long
 	err := t.Network.InstallSnapshot(id, to, req, resp, data)
-	if err == nil && resp.Success {
-		t.updateFollower(id, func(p *followerState) { p.advanceMatchIndex(req.Term, req.LastLogIndex) })
-	}
+	t.updateFollower(id, func(p *followerState) {
+		p.lastAppendFailed = err != nil
+		if err == nil && resp.Success {
+			p.advanceMatchIndex(req.Term, req.LastLogIndex)
+		}
+	})
 	return err
+}
+
+// RequestPreVote implements raft.WithPreVote. A silenced member does not stand for election.
+func (t *Transport) RequestPreVote(
+	id raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
+) error {
+	if err := t.cfg.Member.CheckSend(id, false); err != nil {
+		return err
+	}
+	return t.Network.RequestPreVote(id, to, req, resp)
+}
+
+// Link holds the outcomes of the leader's last requests to a follower. A slow request does not fail
+// while it makes progress.
+type Link struct {
+	HeartbeatFailed bool
+	AppendFailed    bool // also set by a failed snapshot
+}
+
+// Link returns the state of the link to a follower.
+func (t *Transport) Link(id raft.ServerID) Link {
+	p := t.follower(id)
+	return Link{HeartbeatFailed: p.lastHeartbeatFailed, AppendFailed: p.lastAppendFailed}
 }
 
 // TakeAppendFailure reports whether Raft's last append to a follower has failed. It reports each

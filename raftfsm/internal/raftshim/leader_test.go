@@ -2,6 +2,7 @@ package raftshim
 
 import (
 	"errors"
+	"io"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -51,7 +52,31 @@ func TestTransport_SilencedMemberSendsNothing(t *testing.T) {
 		if shim.ConfirmLeader(term, []raft.Server{{ID: "f"}}, time.Second) {
 			t.Error("ConfirmLeader = true, want false")
 		}
+		if err := shim.RequestPreVote("f", "", new(raft.RequestPreVoteRequest), nil); !errors.Is(err, errDown) {
+			t.Errorf("RequestPreVote = %v, want the error of CheckSend", err)
+		}
 	})
+}
+
+func TestLink_SnapshotFailsOnlyOnceItEnds(t *testing.T) {
+	withFake(t, raft.Leader, func(t *testing.T, f *fake, shim *Transport) {
+		shim.updateFollower("f", func(p *followerState) { p.lastAppendFailed = true })
+		f.Go(func() { _ = shim.InstallSnapshot("f", "", &raft.InstallSnapshotRequest{Term: term}, nil, nil) })
+		time.Sleep(time.Second)
+		during := shim.Link("f")
+		time.Sleep(time.Minute)
+		if after := shim.Link("f"); during.AppendFailed || !after.AppendFailed {
+			t.Errorf("Link = %+v during a snapshot and %+v after its failure, want a failure only afterwards", during, after)
+		}
+	})
+}
+
+// InstallSnapshot fails after a minute.
+func (f *fake) InstallSnapshot(
+	raft.ServerID, raft.ServerAddress, *raft.InstallSnapshotRequest, *raft.InstallSnapshotResponse, io.Reader,
+) error {
+	time.Sleep(time.Minute)
+	return errDown
 }
 
 func TestTransport_FailedAppendReturnsWithTheFollower(t *testing.T) {

@@ -1,0 +1,153 @@
+package server_test
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/server"
+	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
+)
+
+// narrowConn drops everything from its first large write on, as TCP does on a link with a wrong MTU.
+type narrowConn struct {
+	net.Conn
+	isNarrow func() bool
+	hangs    atomic.Bool
+}
+
+func (c *narrowConn) Write(p []byte) (int, error) {
+	if len(p) > 1400 && c.isNarrow() {
+		c.hangs.Store(true)
+	}
+	if c.hangs.Load() {
+		return len(p), nil
+	}
+	return c.Conn.Write(p)
+}
+
+// narrowCluster has three members, of which the first leads.
+type narrowCluster struct {
+	servers  [3]*server.Server
+	clients  [3]*testClient
+	isNarrow [3]atomic.Bool // the member receives no large packets from the others
+}
+
+func startNarrowCluster(t *testing.T) *narrowCluster {
+	c := new(narrowCluster)
+	var listeners []net.Listener
+	var addrs []string
+	for range c.clients {
+		l, err := memnet.Shared.Listen("127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		listeners = append(listeners, l)
+		addrs = append(addrs, l.Addr().String())
+	}
+
+	dialMember := func(ctx context.Context, addr string) (net.Conn, error) {
+		conn, err := memnet.Shared.Dial(ctx, addr)
+		if err != nil {
+			return nil, err
+		}
+		return &narrowConn{Conn: conn, isNarrow: c.isNarrow[slices.Index(addrs, addr)].Load}, nil
+	}
+	for i, l := range listeners {
+		srv, err := startServer(t, server.Options{Listener: l, Dial: dialMember, Raft: raftfsm.Options{
+			Dir: t.TempDir(), ID: fmt.Sprint("m", i), Join: addrs, BootstrapExpect: 3, MinFreeDisk: -1,
+		}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(srv.Kill)
+		c.servers[i] = srv
+		c.clients[i] = dial(t, addrs[i])
+	}
+	time.Sleep(10 * time.Second)
+	return c
+}
+
+// writeLarge sends the leader a write that does not fit in a packet.
+func (c *narrowCluster) writeLarge(headers ...string) {
+	var values []string
+	rnd := rand.New(rand.NewPCG(1, 2))
+	for range 9000 {
+		values = append(values, fmt.Sprint(math.Pow(1.01, 3000*rnd.Float64())))
+	}
+	c.clients[0].post("AddValues", `{"metric":"size","node":"a","floats":[`+strings.Join(values, ",")+`]}`, headers...)
+}
+
+func (c *narrowCluster) wantStatus(t *testing.T, path string, want ...int) {
+	t.Helper()
+	for i := range want {
+		if got, body := c.clients[i].get(path); got != want[i] {
+			t.Errorf("GET %s on member %d = %d %s, want %d", path, i, got, body, want[i])
+		}
+	}
+}
+
+func TestReadiness_NeedsToFollowTheLeader(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := startNarrowCluster(t)
+		time.Sleep(30 * time.Second)
+		c.wantStatus(t, "/readyz", 200, 200, 200)
+
+		c.isNarrow[2].Store(true)
+		c.writeLarge()
+		time.Sleep(18 * time.Second)
+		c.wantStatus(t, "/readyz", 200, 200, 200)
+
+		time.Sleep(8 * time.Second)
+		c.wantStatus(t, "/readyz", 200, 200, 503)
+		c.wantStatus(t, "/readyz?noleader", 200, 200, 200)
+		c.wantStatus(t, "/healthz", 200, 200, 200)
+
+		c.isNarrow[2].Store(false)
+		time.Sleep(16 * time.Second)
+		c.wantStatus(t, "/readyz", 200, 200, 200)
+	})
+}
+
+// With one member down, the leader cannot yield, and the follower's old state is still current.
+func TestReadiness_StaysWhileNothingIsCommitted(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := startNarrowCluster(t)
+		c.servers[2].Kill()
+		c.isNarrow[1].Store(true)
+		c.writeLarge()
+		time.Sleep(40 * time.Second)
+
+		c.wantStatus(t, "/readyz", 200, 200)
+		if _, body := c.clients[1].post("Status", "{}"); !strings.Contains(body, "commit_stalled") {
+			t.Errorf("Status = %s, want the alarm commit_stalled", body)
+		}
+	})
+}
+
+// A member with outdated tokens rejects all requests, long before its data counts as outdated.
+func TestReadiness_NeedsCurrentTokens(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := startNarrowCluster(t)
+		secret := newAuthClient(t, c.servers[0].Addr(), nil).createToken(t, &dmtv1.Token{Name: "root", Role: "admin"})
+		time.Sleep(time.Second)
+		c.wantStatus(t, "/readyz", 200, 200, 200)
+
+		c.isNarrow[2].Store(true)
+		c.writeLarge("Authorization", "Bearer "+secret)
+		time.Sleep(18 * time.Second)
+		c.wantStatus(t, "/readyz", 200, 200, 503)
+	})
+}
