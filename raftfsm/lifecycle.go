@@ -122,7 +122,12 @@ func (n *Node) open() error {
 // openStateFile loads the state file, which storage first compacts if it is mostly free space.
 func (n *Node) openStateFile() (err error) {
 	defer progress.Log(n.o.Logger, "opening the state file", func() []any { return []any{"compacted_bytes", n.CompactionCopyBytes()} })()
-	if n.db, err = storage.Open(datadir.StatePath(n.o.Dir), n.storageOptions()); err != nil {
+
+	options := n.storageOptions()
+	if options.IsLost, err = datadir.IsStateLost(n.o.Dir); err != nil {
+		return err
+	}
+	if n.db, err = storage.Open(datadir.StatePath(n.o.Dir), options); err != nil {
 		return fmt.Errorf("raftfsm: %w", err)
 	}
 	return nil

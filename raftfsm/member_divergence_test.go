@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
@@ -160,7 +161,8 @@ func TestDataLoss_MissingFilesAreDetected(t *testing.T) {
 					if err == nil {
 						n.Kill()
 						t.Errorf("%s, stopped cleanly: %v: the member starts", desc, clean)
-					} else if !strings.Contains(err.Error(), "dmt remove a") || !strings.Contains(err.Error(), "dmt restore") {
+					} else if text := err.Error(); !strings.Contains(text, "dmt restore") ||
+						!strings.Contains(text, "dmt remove a") && !errors.Is(err, datadir.ErrOnlyCopyLost) {
 						t.Errorf("%s: %v: does not name the next step", desc, err)
 					}
 				}

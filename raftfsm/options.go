@@ -116,7 +116,8 @@ type Options struct {
 	// Members with a long round-trip time between them need a larger value; see RoundTrip.
 	TimeoutScale float64
 
-	// Storage configures the state machine. Open fills in its Logger, DiskLow, OnFatal and OnHealthChange.
+	// Storage configures the state machine. Open fills in its Logger, DiskLow, OnFatal,
+	// OnHealthChange and IsLost.
 	Storage storage.Options
 
 	// These fields control log truncation; zero values select the defaults. The log is truncated

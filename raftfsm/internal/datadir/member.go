@@ -160,7 +160,10 @@ func (f *MemberFile) SetLogBase(s storage.FlushedState) error {
 
 // LogBase returns the indexes, term and configuration of the latest state passed to SetLogBase.
 func (f *MemberFile) LogBase() storage.FlushedState {
-	b := cmp.Or(f.content.Load().LogBase, new(logBase))
+	return cmp.Or(f.content.Load().LogBase, new(logBase)).state()
+}
+
+func (b *logBase) state() storage.FlushedState {
 	return storage.FlushedState{Index: b.Index, Term: b.Term, Configuration: b.Configuration, ConfigurationIndex: b.ConfigurationIndex}
 }
 
