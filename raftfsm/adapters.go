@@ -82,10 +82,14 @@ func (m transportAdapter) CheckSend(to raft.ServerID, hasData bool) error {
 		return errStalled
 	case m.stall.isSilent():
 		return errYielding
-	case hasData && m.memberHealth.isReplicationSuspended(to):
+	case hasData && m.memberHealth.isReplicationSuspended(to) && !m.memberHealth.diskShortageOf(to).mayCatchUp:
 		return errSuspended
 	}
 	return nil
+}
+
+func (m transportAdapter) CheckSnapshot(to raft.ServerID, sizeBytes int64) error {
+	return m.checkSnapshotFits(to, sizeBytes)
 }
 
 func (m transportAdapter) HasPeer(id raft.ServerID) bool {

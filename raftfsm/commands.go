@@ -226,7 +226,8 @@ func (n *Node) Compact(ctx context.Context) (Compaction, error) {
 	before := n.db.SizeBytes()
 	need := before - n.db.FreeBytes() + max(0, n.o.MinFreeDisk)
 	if free := n.o.freeDiskBytes(n.dir); free >= 0 && free < need {
-		return Compaction{}, fmt.Errorf("%w: %d bytes are free, %d are needed", ErrNoSpace, free, need)
+		const advice = "new values reuse the space of deleted ones even without a compaction"
+		return Compaction{}, fmt.Errorf("%w: %d bytes are free, %d are needed; %s", ErrNoSpace, free, need, advice)
 	}
 
 	began := time.Now()

@@ -1,10 +1,7 @@
 package raftfsm
 
 import (
-	"cmp"
-	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -79,54 +76,6 @@ func (n *Node) runLeaderChecks() (catchingUp bool) {
 //   - Slow: a leader with a slow disk transfers leadership (checkDiskLatency).
 //   - Stalled: a leader whose append hangs stops sending heartbeats, so that another member
 //     is elected (transportAdapter.CheckSend).
-
-// lowDiskAdvice is the next step given in messages about low disk space.
-const lowDiskAdvice = "free disk space there, or start the member with a lower --min-free-disk"
-
-// checkDiskSpace suspends replication to each voter that has less than Options.MinFreeDisk free.
-// The voter needs its remaining space to store its term and vote, and to flush its head.
-//
-// If too few voters have enough space to form a quorum, replication continues and the leader
-// rejects new values instead. Commands that free disk space must still pass through the log.
-func (n *Node) checkDiskSpace(voters []raft.Server) {
-	first, err := n.logStore.FirstIndex()
-	if err != nil {
-		return // logStore stops the process when it cannot read the log
-	}
-	short := make(map[raft.ServerID]string)
-	var shortages []string
-	withSpace := 0
-	for _, s := range voters {
-		h, responding := n.memberHealth.healthOf(s.ID)
-		if s.ID == n.localID {
-			h.Heartbeat, responding = n.HandleHeartbeat(), true
-		}
-		needs := cmp.Or(h.MinFreeDisk, n.o.MinFreeDisk)
-		if n.memberHealth.isReplicationSuspended(s.ID) && h.AppliedIndex < first {
-			// the voter needs a snapshot, which takes as much space as a second state file
-			needs += n.db.SizeBytes()
-		}
-		switch {
-		case !responding, n.needsUpgrade(s.ID):
-		case h.FreeDiskBytes < 0 || h.FreeDiskBytes >= needs:
-			withSpace++
-		default:
-			const mebibyte = 1 << 20
-			short[s.ID] = fmt.Sprintf("has %.1f MiB of disk free and needs %.1f MiB", float64(h.FreeDiskBytes)/mebibyte, float64(needs)/mebibyte)
-			shortages = append(shortages, roster.MemberID(s.ID)+" "+short[s.ID])
-		}
-	}
-	var full error
-	if len(short) > 0 && withSpace < len(voters)/2+1 {
-		full = fmt.Errorf("%w: %s; %s", ErrDiskFull, strings.Join(shortages, ", "), lowDiskAdvice)
-	}
-	if n.memberHealth.setLowDisk(short, full) {
-		n.log.Warn("set of voters low on disk space changed", "voters", shortages, "refuses_values", full != nil)
-	}
-	if n.memberHealth.isReplicationSuspended(n.localID) {
-		n.tryLeadershipTransfer("")
-	}
-}
 
 // checkDamage transfers leadership from a damaged leader to the least damaged voter, if that is an
 // improvement.

@@ -35,6 +35,7 @@ func (d *testDisks) tune(o *Options) {
 
 // set changes the free space of members and waits until the leader has polled them.
 func (d *testDisks) set(free int64, members ...*testMember) {
+	synctest.Wait() // a health check in progress would see only some of the changes
 	for _, m := range members {
 		d.free.Store(m.id, free)
 	}
@@ -77,6 +78,7 @@ func TestDisk_LowVoterIsSuspended(t *testing.T) {
 			}
 			disks.set(testMinFree, m)
 			c.awaitCounts(map[string]uint64{"n": uint64(i) + 1})
+			disks.set(2*testMinFree, m)
 			if s := c.leader().running().Status(); len(s.Alarms) > 0 || s.FailuresTolerated != 1 {
 				t.Errorf("with room again: alarms %v, tolerates %d failures", s.Alarms, s.FailuresTolerated)
 			}

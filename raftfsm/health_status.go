@@ -147,16 +147,16 @@ func (n *Node) Stats() Stats {
 //   - expiry: a token or certificate expires soon or has expired.
 func AlarmNames() []string {
 	return []string{
-		"disk_full", "disk_stalled", "clock_skew", "clock_held", alarmDiffer, alarmDamaged, alarmMissing, "old_member", "no_leader", "removed",
-		"unreachable", "wrong_directory", "round_trip", "behind", "certificate", "limit", "expiry", alarmNeedsUpgrade, alarmHalted,
-		alarmCommitStalled,
+		alarmDiskFull, "disk_stalled", "clock_skew", "clock_held", alarmDiffer, alarmDamaged, alarmMissing, "old_member", "no_leader",
+		"removed", "unreachable", "wrong_directory", "round_trip", "behind", "certificate", "limit", "expiry", alarmNeedsUpgrade,
+		alarmHalted, alarmCommitStalled,
 	}
 }
 
 // ownAlarms returns the alarms that this member reports about itself in health checks.
 func (n *Node) ownAlarms() []Alarm {
 	member := n.id + " at " + n.o.Address
-	return slices.Concat(n.repairer.alarms(), n.stall.alarms(member))
+	return slices.Concat(n.repairer.alarms(), n.stall.alarms(member), n.diskAlarms(member))
 }
 
 // clockSkewAlarmThreshold is how far a member's wall clock may be from the median of a quorum
@@ -169,7 +169,7 @@ func (n *Node) alarmsExceptVoterHealth(s Status) []Alarm {
 	var alarms []Alarm
 	raise := func(name, text string) { alarms = append(alarms, Alarm{name, text}) }
 	if n.memberHealth.diskFullError() != nil {
-		raise("disk_full", "writes are rejected: no quorum of voters has enough free disk space")
+		raise(alarmDiskFull, "writes are rejected: no quorum of voters has enough free disk space")
 	}
 	if n.memberHealth.clockSkewed.Load() {
 		raise("clock_skew", "")
@@ -255,13 +255,14 @@ func (n *Node) checkVoterHealth(s *Status) (alarms []Alarm, tolerated int) {
 			alarms = append(alarms, Alarm{name, fmt.Sprintf("%s at %s %s", id, server.Address, why)})
 		}
 		voter := server.Suffrage == raft.Voter
+		shortage := n.memberHealth.diskShortageOf(server.ID)
 		switch {
 		case responding && n.needsUpgrade(server.ID):
 			raise(alarmNeedsUpgrade, fmt.Sprintf("needs a snapshot, which its version %q cannot read: upgrade this member first; until then it stores no new values", h.Version))
 		case responding && h.DiskStalled:
 			raise("disk_stalled", "waits for its disk: an append to its log hangs")
-		case responding && n.memberHealth.lowDiskMessage(server.ID) != "":
-			raise("disk_full", n.memberHealth.lowDiskMessage(server.ID)+": "+lowDiskAdvice)
+		case responding && shortage.text != "":
+			raise(alarmDiskFull, shortage.text+": "+shortage.advice)
 		case !voter:
 		case h.hasWrongDataDir && h.missedCheckCount <= maxMissedChecks:
 			raise("wrong_directory", fmt.Sprintf("runs on another data directory than the one it joined with: start it on the original directory, or if that is lost, run \"dmt remove %s\", and it joins again", shell.Quote(id)))

@@ -1,6 +1,7 @@
 package raftfsm
 
 import (
+	"cmp"
 	"maps"
 	"sync"
 	"sync/atomic"
@@ -15,9 +16,9 @@ type memberHealthTable struct {
 
 	mu                 sync.Mutex // guards the fields below
 	healthByID         map[raft.ServerID]peerHealth
-	commitIndexHistory []commitIndexSample      // recent commit indices of this term, oldest first
-	lowDiskMessages    map[raft.ServerID]string // voters that are low on disk space, with a description of the shortage
-	diskFullErr        error                    // error for writes while no quorum has disk space; otherwise nil
+	commitIndexHistory []commitIndexSample            // recent commit indices of this term, oldest first
+	diskShortages      map[raft.ServerID]diskShortage // voters that are low on disk space
+	diskFullErr        error                          // error for writes while no quorum has disk space; otherwise nil
 }
 
 // peerHealth holds a member's last response to a health check, and counts the checks that have
@@ -90,7 +91,7 @@ func (t *memberHealthTable) reset() {
 		// changes.
 		t.healthByID[id] = peerHealth{roundTrip: h.roundTrip}
 	}
-	t.commitIndexHistory, t.lowDiskMessages, t.diskFullErr = nil, nil, nil
+	t.commitIndexHistory, t.diskShortages, t.diskFullErr = nil, nil, nil
 	t.clockSkewed.Store(false)
 }
 
@@ -135,12 +136,12 @@ func (t *memberHealthTable) minHealthyAppliedIndex() uint64 {
 // setLowDisk stores the result of checkDiskSpace, and reports whether it has changed. Changes of
 // wording alone do not count. The map short lists the voters that are low on disk space. The error
 // full is nil unless writes must be rejected.
-func (t *memberHealthTable) setLowDisk(short map[raft.ServerID]string, full error) (changed bool) {
+func (t *memberHealthTable) setLowDisk(short map[raft.ServerID]diskShortage, full error) (changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	same := func(string, string) bool { return true }
-	changed = !maps.EqualFunc(t.lowDiskMessages, short, same) || (t.diskFullErr == nil) != (full == nil)
-	t.lowDiskMessages, t.diskFullErr = short, full
+	same := func(_, _ diskShortage) bool { return true }
+	changed = !maps.EqualFunc(t.diskShortages, short, same) || (t.diskFullErr == nil) != (full == nil)
+	t.diskShortages, t.diskFullErr = short, full
 	return changed
 }
 
@@ -151,11 +152,21 @@ func (t *memberHealthTable) diskFullError() error {
 	return t.diskFullErr
 }
 
-// lowDiskMessage describes a voter's shortage of disk space, or returns "" if it has enough.
-func (t *memberHealthTable) lowDiskMessage(id raft.ServerID) string {
+// addLowDisk marks a voter as low on disk space until the next call of setLowDisk, unless it already is.
+func (t *memberHealthTable) addLowDisk(id raft.ServerID, shortage diskShortage) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.lowDiskMessages[id]
+	if t.diskShortages == nil {
+		t.diskShortages = make(map[raft.ServerID]diskShortage)
+	}
+	t.diskShortages[id] = cmp.Or(t.diskShortages[id], shortage)
+}
+
+// diskShortageOf returns a voter's shortage of disk space, which is zero if it has enough.
+func (t *memberHealthTable) diskShortageOf(id raft.ServerID) diskShortage {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.diskShortages[id]
 }
 
 // isReplicationSuspended reports whether replication to a voter is suspended because it is low on
@@ -163,7 +174,7 @@ func (t *memberHealthTable) lowDiskMessage(id raft.ServerID) string {
 func (t *memberHealthTable) isReplicationSuspended(id raft.ServerID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.diskFullErr == nil && t.lowDiskMessages[id] != ""
+	return t.diskFullErr == nil && t.diskShortages[id].text != ""
 }
 
 // peerInTerm is the key for a fact about a peer that holds for one term.

@@ -291,7 +291,8 @@ func (n *Node) start() {
 	n.truncator = &truncator{
 		tasks: &n.tasks, o: n.o, dir: n.dir, log: n.log, db: n.db, logStore: n.logStore, raft: n.raft,
 		view: &n.clusterView, memberHealth: &n.memberHealth, isSuspended: n.fsm.suspended.Load,
-		canInstallOurSnapshots: n.canInstallOurSnapshots, onSnapshot: func() { n.counters.snapshotsTaken.Add(1) },
+		diskReserve: n.diskReserve, canInstallOurSnapshots: n.canInstallOurSnapshots,
+		onSnapshot: func() { n.counters.snapshotsTaken.Add(1) },
 	}
 	n.backgroundLoops.Go(func() { n.proposer.Run(n.raft) })
 	n.backgroundLoops.Go(n.observeRaft)

@@ -123,13 +123,13 @@ func (n *Node) HandleHeartbeat() Heartbeat {
 }
 
 // requiredFreeDiskBytes returns the value that this member reports as Heartbeat.MinFreeDisk. The
-// value is normally Options.MinFreeDisk. It is larger after a snapshot from the current leader
+// value is normally that of diskReserve. It is larger after a snapshot from the current leader
 // could not be converted for lack of space.
 func (n *Node) requiredFreeDiskBytes() int64 {
 	if r := n.migrationDiskRequirement.Load(); r != nil && r.leaderTerm == n.raft.CurrentTerm() {
 		return r.neededBytes
 	}
-	return n.o.MinFreeDisk
+	return n.diskReserve()
 }
 
 // pollMembers sends a health check to all other members concurrently. It records the responses in

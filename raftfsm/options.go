@@ -134,7 +134,8 @@ type Options struct {
 	HoldLog time.Duration
 
 	// MinFreeDisk is the free disk space, in bytes, that this member needs to receive log entries.
-	// A negative value disables the check.
+	// Reusable pages of the state file count for up to three quarters of it. A negative value
+	// disables the check.
 	//
 	// The value 0 selects the default: SnapshotBytes plus three times the size limit of the head.
 	// That default is raised to at least 1 GiB, and then capped at a quarter of the volume.

@@ -70,9 +70,10 @@ type Heartbeat struct {
 	Version       string
 	DiskStalled   bool // a log append is hanging
 
-	// MinFreeDisk is the free disk space in bytes that the member needs to receive entries. It
-	// exceeds Options.MinFreeDisk while the member lacks the space to convert a snapshot to its
-	// file layout. It is 0 if the member is too old to report it.
+	// MinFreeDisk is the free disk space in bytes that the member needs to receive entries. It is
+	// below Options.MinFreeDisk while the state file has reusable pages, and above it while the member
+	// lacks the space to convert a snapshot to its file layout. It is 0 if the member is too old to
+	// report it.
 	MinFreeDisk int64
 
 	// AppendTakes is the latency of a log append, or 0 if unknown.

@@ -110,6 +110,9 @@ type Node struct {
 	wasClusterInitialised bool
 	// term in which the log clock was last reset; only the proposer's goroutine uses it
 	lastClockResetTerm uint64
+	// last time at which this leader was low on disk space, and no quorum had space to spare; only the
+	// goroutine of monitorMembers uses it
+	lastWithoutSuccessorAt time.Time
 
 	stateChanged broadcast // fires when the leader, the configuration, the applied term or the file's health changes
 }
@@ -229,12 +232,6 @@ func (n *Node) ClusterID() string {
 		return c.ID
 	}
 	return n.Identity().ClusterID
-}
-
-// isLowOnDisk reports whether this member has less than Options.MinFreeDisk free.
-func (n *Node) isLowOnDisk() bool {
-	free := n.o.freeDiskBytes(n.dir)
-	return free >= 0 && free < n.o.MinFreeDisk
 }
 
 // stopProcess logs the first fatal error and passes it to Options.OnFatal.

@@ -193,7 +193,7 @@ func (r *repairer) probe(s raft.Server, index uint64) (repairSource, bool) {
 
 func (r *repairer) checkDiskSpace(moreBytes int64) error {
 	if free := r.o.freeDiskBytes(r.dir); free >= 0 && free-moreBytes < max(0, r.o.MinFreeDisk) {
-		return errors.New("the disk has no room for a second state file: delete any state.db.damaged, " + lowDiskAdvice)
+		return errors.New("the disk has no room for a second state file: delete any state.db.damaged, " + addDiskAdvice)
 	}
 	return nil
 }

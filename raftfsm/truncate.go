@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -32,7 +33,10 @@ type truncator struct {
 
 	canInstallOurSnapshots func(formats map[string]uint32) bool
 	onSnapshot             func()
-	isSuspended            func() bool // reports whether the state machine still needs the log
+	isSuspended            func() bool  // reports whether the state machine still needs the log
+	diskReserve            func() int64 // returns the real free space that this member needs
+
+	usesReserve atomic.Bool // the real free space was below Options.MinFreeDisk at the last check
 
 	// progress of each other member; only the goroutine of run uses it
 	progressByPeer map[raft.ServerID]*peerProgress
@@ -47,6 +51,11 @@ const (
 	// kept for a snapshot or backup. A smaller divisor helps members on slow links; a larger one
 	// leaves more space for data.
 	retainedDiskDivisor = 8
+
+	// lowDiskLogDivisor limits the log to a sixteenth of Options.MinFreeDisk while the real free space is
+	// below that reserve. The log file may be twice as large as the log, and must stay well within the
+	// floor. A larger divisor means more flushes, and more snapshots for lagging members.
+	lowDiskLogDivisor = 16
 
 	// shrinkRetryInterval is the pause after a failed attempt to shrink the log file.
 	shrinkRetryInterval = 10 * time.Minute
@@ -64,6 +73,7 @@ func (t *truncator) run() {
 			return
 		case <-ticker.C:
 			t.db.BoundStreams(t.maxPinnedDiskBytes())
+			t.adaptToDiskSpace()
 			if time.Since(shrinkFailed) < shrinkRetryInterval {
 				break
 			}
@@ -92,9 +102,36 @@ func (t *truncator) run() {
 	}
 }
 
+// adaptToDiskSpace shortens the log of a member that uses its reserve, and releases the free pages of
+// one that lacks it.
+func (t *truncator) adaptToDiskSpace() {
+	free := t.o.freeDiskBytes(t.dir)
+	t.usesReserve.Store(free >= 0 && free < t.o.MinFreeDisk)
+	if free >= t.diskReserve() || t.isSuspended() {
+		return
+	}
+	if free < diskFloor(t.o.MinFreeDisk) {
+		return // no page would help, and a write might fail
+	}
+
+	// Rows expire only in a flush, and their pages become reusable only with the next transaction.
+	// Both are rare while no values arrive.
+	if err := t.db.FlushForTruncation(t.ctx); err != nil && t.ctx.Err() == nil {
+		t.log.Warn("cannot release the free pages of the state file", "error", err)
+	}
+}
+
+// maxLogBytes returns the size of the log that triggers a truncation.
+func (t *truncator) maxLogBytes() int64 {
+	if t.usesReserve.Load() {
+		return min(t.o.SnapshotBytes, t.o.MinFreeDisk/lowDiskLogDivisor)
+	}
+	return t.o.SnapshotBytes
+}
+
 func (t *truncator) isLogTooLong() bool {
 	entries, bytes := t.logStore.Size()
-	return entries >= t.o.SnapshotEntries+t.o.TrailingLogs || bytes >= t.o.SnapshotBytes
+	return entries >= t.o.SnapshotEntries+t.o.TrailingLogs || bytes >= t.maxLogBytes()
 }
 
 // wouldTruncationFreeEnough reports whether a truncation is worth the flush that it needs. The
@@ -107,7 +144,7 @@ func (t *truncator) wouldTruncationFreeEnough(keep uint64) bool {
 	}
 	entries, bytes := t.logStore.Size()
 	keptEntries, keptBytes := t.logStore.SizeFrom(keep)
-	return entries > keptEntries+t.o.SnapshotEntries/2 || bytes > keptBytes+t.o.SnapshotBytes/2
+	return entries > keptEntries+t.o.SnapshotEntries/2 || bytes > keptBytes+t.maxLogBytes()/2
 }
 
 // maxPinnedDiskBytes returns how much disk space an outgoing snapshot or backup may pin. While it
@@ -121,9 +158,9 @@ func (t *truncator) maxPinnedDiskBytes() int64 {
 }
 
 // trailingEntryCount returns the number of entries to keep after a truncation: TrailingLogs, but no
-// more than fit in half of SnapshotBytes.
+// more than fit in half of maxLogBytes.
 func (t *truncator) trailingEntryCount() uint64 {
-	return t.logStore.TrailingEntryCount(t.o.TrailingLogs, t.o.SnapshotBytes/2)
+	return t.logStore.TrailingEntryCount(t.o.TrailingLogs, t.maxLogBytes()/2)
 }
 
 // snapshotKeepingLogFrom flushes the state and truncates the log. The argument keep is the first
@@ -305,8 +342,8 @@ func (t *truncator) maxRetainedLogBytesPerPeer(present bool) int64 {
 		limit = max(limit, t.o.SnapshotBytes+state)
 	}
 	if free := t.o.freeDiskBytes(t.dir); free >= 0 {
-		// The kept entries must never push this member's free disk space below MinFreeDisk.
-		limit = min(limit, max(0, free-max(0, t.o.MinFreeDisk))/retainedDiskDivisor)
+		// The kept entries must never push this member's free disk space below its reserve.
+		limit = min(limit, max(0, free-max(0, t.diskReserve()))/retainedDiskDivisor)
 	}
 	return limit
 }

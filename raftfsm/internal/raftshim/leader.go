@@ -209,6 +209,9 @@ func (t *Transport) InstallSnapshot(
 	if err := t.cfg.Member.CheckSend(id, true); err != nil {
 		return err
 	}
+	if err := t.cfg.Member.CheckSnapshot(id, req.Size); err != nil {
+		return err
+	}
 	// A deposed leader's state may be ahead of the index at which its successor probes the follower.
 	// After installing it, the follower would reject that index and every earlier one.
 	if req.LastLogTerm > req.Term {

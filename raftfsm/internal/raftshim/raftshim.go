@@ -25,6 +25,8 @@ type Raft interface {
 type Member interface {
 	// CheckSend returns an error if a request must not be sent. Entries and snapshots are data.
 	CheckSend(to raft.ServerID, hasData bool) error
+	// CheckSnapshot returns an error if a server has no room for a snapshot.
+	CheckSnapshot(to raft.ServerID, sizeBytes int64) error
 	// HasPeer reports whether the latest configuration includes a server.
 	HasPeer(id raft.ServerID) bool
 	// HasDiverged reports whether a peer's log conflicts with the local log.

@@ -44,6 +44,7 @@ func (f *fake) CurrentTerm() uint64                               { return term 
 func (f *fake) CommitIndex() uint64                               { return 0 }
 func (f *fake) LeaderWithID() (raft.ServerAddress, raft.ServerID) { return "leader:1", "leader@1" }
 func (f *fake) CheckSend(raft.ServerID, bool) error               { return f.sendErr }
+func (f *fake) CheckSnapshot(raft.ServerID, int64) error          { return nil }
 func (f *fake) HasPeer(raft.ServerID) bool                        { return true }
 func (f *fake) HasDiverged(raft.ServerID) bool                    { return false }
 func (f *fake) Go(run func()) bool                                { f.goroutines.Go(run); return true }

@@ -1,0 +1,250 @@
+package raftfsm
+
+import (
+	"errors"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
+)
+
+func TestReduceReserve_CountsSparePagesDownToTheFloor(t *testing.T) {
+	const mib = 1 << 20
+	for _, c := range []struct{ reserve, reusable, file, want int64 }{
+		{-1, 100, 100, -1},
+		{1, 100, 100, 1}, // 0 would mean that the member is too old to report it
+		{8 * mib, 4 * mib, 20 * mib, 8 * mib},
+		{8 * mib, 5 * mib, 20 * mib, 7 * mib},
+		{8 * mib, 8 * mib, 20 * mib, 4 * mib},
+		{8 * mib, 12 * mib, 20 * mib, 3 * mib},
+		{8 * mib, 19 * mib, 20 * mib, 2 * mib},
+		{1024 * mib, 128 * mib, 1024 * mib, 1024 * mib},
+		{1024 * mib, 228 * mib, 1024 * mib, 924 * mib},
+		{1024 * mib, 1100 * mib, 16000 * mib, 924 * mib},
+		{1024 * mib, 1 << 40, 1 << 40, 256 * mib},
+	} {
+		if got := reduceReserve(c.reserve, c.reusable, c.file); got != c.want {
+			t.Errorf("reduceReserve(%d, %d, %d) = %d, want %d", c.reserve, c.reusable, c.file, got, c.want)
+		}
+	}
+}
+
+// smallReserve is the reserve in a fullDiskTest. The data exceeds it.
+const smallReserve = 512 << 10
+
+// fullDiskTest is a cluster with flushed data that a test can delete.
+type fullDiskTest struct {
+	*testCluster
+	disks testDisks
+}
+
+func runFullDiskTest(t *testing.T, members int, test func(*testing.T, *fullDiskTest)) {
+	bubble(t, func(t *testing.T) {
+		f := new(fullDiskTest)
+		f.testCluster = startInmemCluster(t, members, func(o *Options) {
+			f.disks.tune(o)
+			o.MinFreeDisk, o.Storage.FlushEvery = smallReserve, 0
+		})
+		f.ingest(wideBatch(t, 1, 3*smallReserve))
+		time.Sleep(2 * tickInterval)
+		test(t, f)
+	})
+}
+
+// deleteAll deletes the data, and waits until the leader can know of the reusable pages.
+func (f *fullDiskTest) deleteAll() {
+	f.t.Helper()
+	if _, err := f.leader().running().Delete(f.t.Context(), Delete{Metric: "m"}); err != nil {
+		f.t.Fatal(err)
+	}
+	time.Sleep(DefaultSnapshotInterval + 2*healthCheckInterval)
+}
+
+func (f *fullDiskTest) wantRejection(texts ...string) {
+	f.t.Helper()
+	err := f.leader().running().Admits()
+	if !errors.Is(err, ErrDiskFull) {
+		f.t.Fatalf("Admits = %v, want ErrDiskFull", err)
+	}
+	alarms := strings.Join(diskAlarms(f.testCluster), "\n")
+	for _, text := range texts {
+		if !strings.Contains(err.Error(), text) || !strings.Contains(alarms, text) {
+			f.t.Errorf("error %q, alarms %q; want %q in both", err, alarms, text)
+		}
+	}
+}
+
+func TestFullDisk_DeleteResumesWritesAboveTheFloor(t *testing.T) {
+	runFullDiskTest(t, 3, func(t *testing.T, f *fullDiskTest) {
+		term := f.leader().running().Status().Term
+		f.disks.set(smallReserve*3/4, f.members...)
+		time.Sleep(time.Minute)
+		f.wantRejection(`"dmt usage"`, `"dmt retention limit PATTERN AGE"`, `"dmt delete"`)
+		for _, m := range f.members {
+			if err := m.running().CheckAge(tickInterval); err != nil || m.running().Status().Term != term {
+				t.Errorf("%s on a full disk: CheckAge = %v in term %d, want nil in term %d", m.id, err, m.running().Status().Term, term)
+			}
+		}
+
+		size := f.leader().running().db.SizeBytes()
+		f.deleteAll()
+		f.ingest(wideBatch(t, 2, smallReserve/4))
+		time.Sleep(2 * tickInterval)
+		if alarms, now := diskAlarms(f.testCluster), f.leader().running().db.SizeBytes(); len(alarms) > 0 || now > size {
+			t.Errorf("after the delete: alarms %q, and a file of %d bytes; want none, and at most %d", alarms, now, size)
+		}
+
+		f.disks.set(smallReserve/4-1, f.members...)
+		f.wantRejection("deleting data is not enough")
+		db := f.leader().running().db
+		flushes := db.Stats().Flushes
+		time.Sleep(3 * DefaultSnapshotInterval)
+		if got := db.Stats().Flushes - flushes; got > 1 {
+			t.Errorf("%d flushes below the floor, want at most 1", got)
+		}
+	})
+}
+
+func TestFullDisk_LeaderGivesWayOnlyToSpareSpace(t *testing.T) {
+	runFullDiskTest(t, 3, func(t *testing.T, f *fullDiskTest) {
+		leader := f.leader()
+		f.disks.set(smallReserve*3/2-1, f.followers()...)
+		f.disks.set(smallReserve-1, leader)
+		time.Sleep(time.Minute)
+		f.wantRejection()
+
+		f.disks.set(smallReserve*3/2, f.followers()...)
+		f.wantRejection()
+		if f.leader() != leader {
+			t.Error("the leader has changed before the others had space to spare for a while")
+		}
+
+		time.Sleep(diskSettleTime)
+		if err := f.leader().running().Admits(); err != nil || f.leader() == leader {
+			t.Errorf("Admits = %v on %s, want nil on another leader", err, f.leader().id)
+		}
+	})
+}
+
+func TestFullDisk_PinnedPagesDoNotCount(t *testing.T) {
+	runFullDiskTest(t, 1, func(t *testing.T, f *fullDiskTest) {
+		f.disks.set(smallReserve*3/4, f.members...)
+		n := f.leader().running()
+		pinned, err := n.db.Pin(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		f.deleteAll()
+		f.wantRejection()
+
+		pinned.Close()
+		f.ingest(testBatch(t, 1, 1, "n", 1))
+	})
+}
+
+func TestFullDisk_SuspendedVoterReceivesADelete(t *testing.T) {
+	runFullDiskTest(t, 3, func(t *testing.T, f *fullDiskTest) {
+		short := f.followers()[0]
+		f.disks.set(smallReserve*3/4, short)
+		before := appliedIndex(short.running().db)
+		time.Sleep(time.Minute)
+		if texts := diskAlarms(f.testCluster); appliedIndex(short.running().db) != before || !strings.Contains(texts[0], "dmt delete") {
+			t.Errorf("before the delete: the voter receives entries, or %q does not advise one", texts)
+		}
+
+		f.deleteAll()
+		time.Sleep(commitStallLimit)
+		if texts := diskAlarms(f.testCluster); len(texts) > 0 {
+			t.Errorf("alarms after the delete = %q, want none", texts)
+		}
+	})
+}
+
+func TestFullDisk_VoterWithoutRoomForItsBacklogStaysSuspended(t *testing.T) {
+	runFullDiskTest(t, 3, func(t *testing.T, f *fullDiskTest) {
+		short := f.followers()[0]
+		f.disks.set(smallReserve*3/4, short)
+		before := appliedIndex(short.running().db)
+		f.ingest(wideBatch(t, 2, smallReserve/4))
+		f.deleteAll()
+		time.Sleep(commitStallLimit)
+
+		texts := diskAlarms(f.testCluster)
+		if appliedIndex(short.running().db) != before || len(texts) != 1 || strings.Contains(texts[0], "dmt delete") {
+			t.Errorf("the voter receives entries, or %q advises a delete", texts)
+		}
+	})
+}
+
+func TestFullDisk_VoterAtTheStartOfTheLogNeedsNoSnapshot(t *testing.T) {
+	runFullDiskTest(t, 1, func(t *testing.T, f *fullDiskTest) {
+		n := f.leader().running()
+		f.disks.set(smallReserve-1, f.members...)
+		h := Heartbeat{AppliedIndex: n.logStore.CachedFirstIndex() - 1, FreeDiskBytes: smallReserve}
+		if got := n.findDiskShortage(n.localID, h); got.text != "" {
+			t.Errorf("findDiskShortage right before the first entry = %q, want none", got.text)
+		}
+	})
+}
+
+func TestFullDisk_SnapshotMustFit(t *testing.T) {
+	runFullDiskTest(t, 3, func(t *testing.T, f *fullDiskTest) {
+		m, leader := f.followers()[0], f.leader().running()
+		f.disks.set(smallReserve+1, m)
+		m.stop()
+		f.ingest(wideBatch(t, 2, 16<<10))
+		f.ingestMany(1, 1, DefaultTrailingLogs+1, "n", 1)
+		if err := leader.Snapshot(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+
+		n := m.start()
+		time.Sleep(commitStallLimit)
+		if texts := diskAlarms(f.testCluster); n.Stats().Installs > 0 || len(texts) != 1 || !strings.Contains(texts[0], "dmt remove") {
+			t.Errorf("%d installs, alarms %q; want none, and the advice to rejoin", n.Stats().Installs, texts)
+		}
+		f.disks.set(smallReserve+leader.db.SizeBytes(), m)
+		awaitCatchUp(t, f.testCluster, n)
+	})
+}
+
+func TestFullDisk_LogStaysWithinTheFloor(t *testing.T) {
+	runFullDiskTest(t, 1, func(t *testing.T, f *fullDiskTest) {
+		n := f.leader().running()
+		if _, bytes := n.logStore.Size(); bytes < smallReserve {
+			t.Errorf("with plenty of space, the log has only %d bytes", bytes)
+		}
+
+		f.deleteAll()
+		f.disks.set(smallReserve*3/4, f.members...)
+		time.Sleep(DefaultSnapshotInterval)
+		if limit := n.truncator.maxRetainedLogBytesPerPeer(false); limit == 0 {
+			t.Error("no log may be kept for an absent member, although the reserve is satisfied")
+		}
+		for seq := range uint64(12) {
+			f.ingest(wideBatch(t, seq+2, 16<<10))
+			time.Sleep(2 * time.Second)
+			if _, bytes := n.logStore.Size(); bytes > smallReserve/8 {
+				t.Fatalf("the log has %d bytes, want at most half of the floor", bytes)
+			}
+		}
+	})
+}
+
+func TestFullDisk_NamesTheDamagedFile(t *testing.T) {
+	runFullDiskTest(t, 3, func(t *testing.T, f *fullDiskTest) {
+		m := f.followers()[0]
+		if err := os.WriteFile(datadir.StatePath(m.dir)+".damaged", make([]byte, 1<<20), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		f.disks.set(smallReserve, m)
+		if texts := diskAlarms(f.testCluster); len(texts) > 0 {
+			t.Errorf("alarms with enough space = %q, want none", texts)
+		}
+
+		f.disks.set(smallReserve-1, f.members...)
+		f.wantRejection(m.addr + " keeps 1.0 MiB in group-0/state.db.damaged")
+	})
+}
