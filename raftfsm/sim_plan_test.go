@@ -39,6 +39,7 @@ const (
 	simStormy   simKind = "storm"     // 15 % of messages are lost, 10 % duplicated, most delayed
 	simOverload simKind = "overload"  // goroutines are often paused
 	simAway     simKind = "away"      // the member is partitioned until the entries that it lacks are truncated
+	simNarrow   simKind = "narrow"    // the member's links drop large requests
 
 	// Member faults; one is active at a time, possibly together with a network fault.
 	simCrash     simKind = "crash"
@@ -51,7 +52,8 @@ const (
 	simSlowDisk  simKind = "slow disk"
 	simStallDisk simKind = "stalled disk"
 	simShortDisk simKind = "short disk"
-	simDamage    simKind = "damage" // a bit flips in the state file
+	simDamage    simKind = "damage"     // a bit flips in the state file
+	simLoseState simKind = "lost state" // the state file is deleted
 	simJoin      simKind = "join"
 	simRemove    simKind = "remove" // preceded by a join if the cluster is small
 )
@@ -59,11 +61,12 @@ const (
 var (
 	simNetKinds = []simKind{
 		simSplit, simSplit, simMute, simDeaf, simOneLink, simSplitAll, simHold, simHold, simStormy, simStormy,
-		simOverload, simAway, simAway,
+		simOverload, simAway, simAway, simNarrow,
 	}
 	simMemKinds = []simKind{
 		simCrash, simCrash, simCrashAll, simFlushDie, simFlushDie, simSnapDie, simSnapshot, simTransfer, simTransfer, simStop,
 		simSlowDisk, simStallDisk, simShortDisk, simShortDisk, simJoin, simJoin, simRemove, simRemove, simDamage, simDamage, simDamage,
+		simLoseState,
 	}
 )
 
@@ -158,6 +161,8 @@ func (s *sim) fault(f simFault) {
 		s.net.cut(s.addrs(), func(string, string) bool { return true })
 	case simHold:
 		s.net.hold(s.addrs(), addr)
+	case simNarrow:
+		s.narrowLinks(m, simPacketBytes)
 	case simStormy:
 		s.net.setConditions(simStorm)
 	case simOverload:
@@ -192,7 +197,7 @@ func (s *sim) memberFault(f simFault, m *simMember) {
 		s.net.sleep(f.last)
 		s.retire(m)
 		return
-	case simDamage:
+	case simDamage, simLoseState:
 		s.damage(f, m)
 		return
 	case simSnapshot:

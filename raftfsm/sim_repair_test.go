@@ -3,14 +3,17 @@ package raftfsm
 import (
 	"context"
 	"errors"
+	"os"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 )
 
 // simDamagedTables are read by queries and flushes, when the file is loaded, or when Apply recalls a name.
 var simDamagedTables = []string{"nodes/10s", "nodes/10s", "catalogue/nodes", "meta", "archive/metrics", "archive/hashes"}
 
-// damage flips a bit in a member's state file, may crash the member before or during the repair, and
-// waits until the member has healed.
+// damage deletes a member's state file or flips a bit in it, may crash the member before or during the
+// repair, and waits until the member has healed.
 func (s *sim) damage(f simFault, m *simMember) {
 	n := m.running()
 	if n == nil || m.damageCount.Load() == maxRepairs {
@@ -20,7 +23,12 @@ func (s *sim) damage(f simFault, m *simMember) {
 	m.isDamaged.Store(true)
 	defer m.isDamaged.Store(false)
 	n.fsm.replaceSem <- struct{}{} // a snapshot must not replace the file meanwhile
-	err := flipLastRecord(n.db, simDamagedTables[f.pick%len(simDamagedTables)])
+	var err error
+	if f.kind == simLoseState {
+		err = os.Remove(datadir.StatePath(m.dir))
+	} else {
+		err = flipLastRecord(n.db, simDamagedTables[f.pick%len(simDamagedTables)])
+	}
 	<-n.fsm.replaceSem
 	if err != nil {
 		s.log.Info("nothing to damage", "error", err)

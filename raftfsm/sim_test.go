@@ -145,6 +145,9 @@ func (s *sim) run() {
 	var tracks, load sync.WaitGroup
 	stop := s.startLoad(&load)
 	s.runElections()
+	if s.plan.seed%2 == 0 {
+		s.stallLeader()
+	}
 	s.began = time.Now()
 	s.net.setConditions(s.plan.conditions)
 	tracks.Go(func() {
@@ -161,6 +164,9 @@ func (s *sim) run() {
 	close(stop)
 	load.Wait()
 	s.shrink()
+	if s.plan.seed%2 == 1 {
+		s.stopFollower()
+	}
 	s.checkEveryMemberCanLead()
 	if !s.failed() && s.ready() {
 		s.returning.Store(true)
