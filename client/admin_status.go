@@ -47,6 +47,9 @@ type Status struct {
 	HeadBytes int64  `json:"head_bytes,string"` // size of the applied data not yet flushed
 	Version   string `json:"version"`
 
+	// ReusableBytes is the part of DataBytes that is free pages. New values use them before the file grows.
+	ReusableBytes int64 `json:"reusable_bytes,string"`
+
 	// CertificateEnds is the earliest expiry in the certificate chain of the responding member. It
 	// is zero without TLS.
 	CertificateEnds time.Time `json:"certificate_ends,omitzero"`
@@ -182,6 +185,7 @@ func statusFromProto(r *dmtv1.StatusResponse) *Status {
 		Alarms:      append([]string{}, r.GetAlarms()...),
 		Quarantines: int(r.GetQuarantines()),
 		DataBytes:   r.GetDataBytes(), HeadBytes: r.GetHeadBytes(), Version: r.GetVersion(),
+		ReusableBytes:     r.GetReusableBytes(),
 		FailuresTolerated: -1, Warnings: r.GetWarnings(), ClusterFormat: int(r.GetClusterFormat()), ContinuingLoss: r.GetContinuingLoss(),
 	}
 	if r.CertificateEnds != nil {

@@ -131,6 +131,9 @@ func statusTable(o *cli.Output, st *client.Status) cli.Table {
 	t.Add("precision", fmt.Sprint(st.Precision))
 	t.Add("format", fmt.Sprint(st.ClusterFormat))
 	t.Add("data", fmt.Sprintf("%s on disk, %s in memory", cli.Size(st.DataBytes), cli.Size(st.HeadBytes)))
+	if st.ReusableBytes > 0 {
+		t.Add("reusable", cli.Size(st.ReusableBytes)+" of the data on disk")
+	}
 	for _, tier := range st.Tiers {
 		t.Add("tier "+tier.Width, fmt.Sprintf("nodes %s, fleet %s", cmp.Or(tier.KeepNode, "forever"), cmp.Or(tier.KeepFleet, "forever")))
 	}

@@ -81,6 +81,7 @@ func (s *Server) localStatus() *dmtv1.StatusResponse {
 		Alarms: st.Alarms, AlarmDetails: alarmsToProto(st.AlarmDetails), DataBytes: st.DataBytes, HeadBytes: st.HeadBytes, Version: s.version,
 		ClusterFormat: uint32(st.ClusterFormat), Quarantines: uint32(st.Quarantines), HeldBack: heldBackKindsToProto(st.HeldBack), Limits: s.cardinalityLimiter.Usage(s.raftNode.Store()),
 	}
+	res.ReusableBytes = s.raftNode.Store().FreeBytes()
 	for _, h := range st.LogHolds {
 		res.LogHolds = append(res.LogHolds, &dmtv1.LogHold{Member: h.Member, Bytes: h.Bytes, LimitBytes: h.LimitBytes})
 	}

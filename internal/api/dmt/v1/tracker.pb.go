@@ -6404,7 +6404,9 @@ type StatusResponse struct {
 	ContinuingLoss []string `protobuf:"bytes,61,rep,name=continuing_loss,json=continuingLoss,proto3" json:"continuing_loss,omitempty"`
 	// Set only by a gateway. The identity, leader, clock, precision and tiers above are then those of
 	// the cluster that receives its writes. Without one, cluster_id is "gateway".
-	Gateway       *GatewayStatus `protobuf:"bytes,62,opt,name=gateway,proto3" json:"gateway,omitempty"`
+	Gateway *GatewayStatus `protobuf:"bytes,62,opt,name=gateway,proto3" json:"gateway,omitempty"`
+	// The part of data_bytes that is free pages. New values use them before the file grows.
+	ReusableBytes int64 `protobuf:"varint,70,opt,name=reusable_bytes,json=reusableBytes,proto3" json:"reusable_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6640,6 +6642,13 @@ func (x *StatusResponse) GetGateway() *GatewayStatus {
 		return x.Gateway
 	}
 	return nil
+}
+
+func (x *StatusResponse) GetReusableBytes() int64 {
+	if x != nil {
+		return x.ReusableBytes
+	}
+	return 0
 }
 
 type GatewayStatus struct {
@@ -12515,7 +12524,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\bquantile\x18\x03 \x01(\v2\x18.dmt.v1.QuantileEstimateR\bquantile\"=\n" +
 	"\rStatusRequest\x12\x1f\n" +
 	"\bclusters\x18\x01 \x01(\tH\x00R\bclusters\x88\x01\x01B\v\n" +
-	"\t_clusters\"\xc4\b\n" +
+	"\t_clusters\"\xeb\b\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x0e\n" +
@@ -12549,7 +12558,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x0ecluster_format\x185 \x01(\rR\rclusterFormat\x12,\n" +
 	"\tlog_holds\x18< \x03(\v2\x0f.dmt.v1.LogHoldR\blogHolds\x12'\n" +
 	"\x0fcontinuing_loss\x18= \x03(\tR\x0econtinuingLoss\x12/\n" +
-	"\agateway\x18> \x01(\v2\x15.dmt.v1.GatewayStatusR\agatewayB\x15\n" +
+	"\agateway\x18> \x01(\v2\x15.dmt.v1.GatewayStatusR\agateway\x12%\n" +
+	"\x0ereusable_bytes\x18F \x01(\x03R\rreusableBytesB\x15\n" +
 	"\x13_failures_tolerated\"B\n" +
 	"\rGatewayStatus\x121\n" +
 	"\bclusters\x18\x01 \x03(\v2\x15.dmt.v1.ClusterStatusR\bclusters\"\xb5\x01\n" +
