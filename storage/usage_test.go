@@ -174,35 +174,33 @@ func wantNear(t *testing.T, what string, got, want, tolerance float64) {
 	}
 }
 
-// usageShapes fills a DB with an amount of data in proportion to scale.
-var usageShapes = []struct {
-	name string
-	fill func(f *usageFleet, scale int)
-}{
-	{"skewed", func(f *usageFleet, scale int) {
-		loads := []usageLoad{{name: "big", labelSets: 40, nodes: 10, values: 200}}
-		for i := range 200 {
-			loads = append(loads, usageLoad{name: fmt.Sprint("small_", i), labelSets: 1, nodes: 2, values: 20})
-		}
-		f.run(60*scale, loads...)
-	}},
-	{"even", func(f *usageFleet, scale int) {
-		var loads []usageLoad
-		for i := range 10 {
-			loads = append(loads, usageLoad{name: fmt.Sprint("name_", i), labelSets: 4, nodes: 10, values: 200})
-		}
-		f.run(60*scale, loads...)
-	}},
-	{"aged", func(f *usageFleet, scale int) {
-		var loads []usageLoad
-		for i := range 5 {
-			loads = append(loads, usageLoad{name: fmt.Sprint("name_", i), labelSets: 40 << i, nodes: 1, values: 100, hasPodLabel: true})
-		}
-		for range 5 * scale {
-			f.skipToNextDay()
-			f.run(4, loads...)
-		}
-	}},
+// fillSkewed, fillEven and fillAged write an amount of data in proportion to scale.
+
+func fillSkewed(f *usageFleet, scale int) {
+	loads := []usageLoad{{name: "big", labelSets: 40, nodes: 10, values: 200}}
+	for i := range 200 {
+		loads = append(loads, usageLoad{name: fmt.Sprint("small_", i), labelSets: 1, nodes: 2, values: 20})
+	}
+	f.run(60*scale, loads...)
+}
+
+func fillEven(f *usageFleet, scale int) {
+	var loads []usageLoad
+	for i := range 10 {
+		loads = append(loads, usageLoad{name: fmt.Sprint("name_", i), labelSets: 4, nodes: 10, values: 200})
+	}
+	f.run(60*scale, loads...)
+}
+
+func fillAged(f *usageFleet, scale int) {
+	var loads []usageLoad
+	for i := range 5 {
+		loads = append(loads, usageLoad{name: fmt.Sprint("name_", i), labelSets: 40 << i, nodes: 1, values: 100, hasPodLabel: true})
+	}
+	for range 5 * scale {
+		f.skipToNextDay()
+		f.run(4, loads...)
+	}
 }
 
 // worstUsageError returns the greatest error of a name's bytes, as a share of the bytes of all names.
@@ -222,11 +220,11 @@ func TestUsage_SampleIsNearTheExactCount(t *testing.T) {
 	b := defaultUsageBudget
 	budget := usageBudget{leaves: b.leaves / 16, minLeaves: b.minLeaves / 16, lookups: b.lookups / 16, chunks: 2}
 
-	for _, shape := range usageShapes {
-		t.Run(shape.name, func(t *testing.T) {
+	for name, fill := range map[string]func(*usageFleet, int){"skewed": fillSkewed, "even": fillEven, "aged": fillAged} {
+		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			f := newUsageFleet(t, window.StandardTiers())
-			shape.fill(f, 1)
+			fill(f, 1)
 
 			exact := f.report(wholeFile)
 			got := worstUsageError(f.report(budget), exact)
@@ -246,23 +244,33 @@ func TestUsage_SampleIsNearTheExactCount(t *testing.T) {
 
 // BenchmarkUsage reports the time and the error of the default budget.
 func BenchmarkUsage(b *testing.B) {
-	for _, shape := range usageShapes {
-		for _, scale := range []int{10, 70} {
-			b.Run(fmt.Sprint(shape.name, "/", scale), func(b *testing.B) {
-				f := newUsageFleet(b, window.StandardTiers())
-				shape.fill(f, scale)
+	run := func(name string, fill func(*usageFleet, int), scale int) {
+		b.Run(name, func(b *testing.B) {
+			f := newUsageFleet(b, window.StandardTiers())
+			fill(f, scale)
 
-				var got usage.Report
-				for b.Loop() {
-					got = f.report(defaultUsageBudget)
-				}
+			var got usage.Report
+			for b.Loop() {
+				got = f.report(defaultUsageBudget)
+			}
 
-				b.ReportMetric(100*worstUsageError(got, f.report(wholeFile)), "%-error")
-				b.ReportMetric(f.leafBytes(allNames)/(1<<20), "MiB")
-				b.ReportMetric(float64(f.db.Stats().ArchivedMetrics), "archived")
-			})
-		}
+			b.ReportMetric(100*worstUsageError(got, f.report(wholeFile)), "%-error")
+			b.ReportMetric(f.leafBytes(allNames)/(1<<20), "MiB")
+			b.ReportMetric(float64(f.db.Stats().ArchivedMetrics), "archived")
+		})
 	}
+
+	run("skewed", fillSkewed, 70)
+	run("even", fillEven, 70)
+	run("aged", fillAged, 10)
+	run("million", func(f *usageFleet, days int) {
+		for range days {
+			f.skipToNextDay()
+			f.run(1,
+				usageLoad{name: "a", labelSets: 20_000, nodes: 1, values: 10, hasPodLabel: true},
+				usageLoad{name: "b", labelSets: 5000, nodes: 1, values: 10, hasPodLabel: true})
+		}
+	}, 41)
 }
 
 // The bytes of a name include its totals and its quarantined values.
