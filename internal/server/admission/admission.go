@@ -32,6 +32,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
+	"github.com/distributed-median-tracker/dmt/internal/server/resend"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
@@ -112,6 +113,7 @@ func (c *Controller) admitAndServe(next http.Handler, w http.ResponseWriter, r *
 	// WithContext copies r, so net/http keeps the original body, which it needs to close the
 	// connection cleanly.
 	r = r.WithContext(context.WithValue(r.Context(), requestResourcesKey{}, t))
+	t.request = r
 	if r.ContentLength != 0 {
 		r.Body = http.MaxBytesReader(w, r.Body, maxDrainBytes)
 	}
@@ -162,6 +164,8 @@ func isTemporary(err error) bool {
 type requestResources struct {
 	controller           *Controller
 	responseWriter       http.ResponseWriter
+	request              *http.Request
+	received             resend.Body      // zero unless the request is a client's write
 	firstArrival         time.Time        // of this request, or of its first attempt if it is a retried write
 	bufferedAt           time.Time        // when the upload of the body ended
 	fingerprint          writeFingerprint // 0 unless the request is a client's write
@@ -191,25 +195,42 @@ func (res *requestResources) admit(r *http.Request) error {
 		return err
 	}
 	r.Body = io.NopCloser(&res.body)
+	return res.reserveAndDecompress(encoding)
+}
+
+// reserveAndDecompress reserves memory for decoding the buffered body, and decompresses gzip. Its
+// errors are those of admit.
+func (res *requestResources) reserveAndDecompress(encoding bodyEncoding) error {
+	r := res.request
 	for size := encoding.declaredDecompressedSize(&res.body); ; size = api.MaxRequestBytes {
 		if err := res.reserveCapacity(r, size); err != nil {
 			return err
 		}
+		if isClientWrite(r) {
+			res.received = describeBody(r, encoding, &res.body)
+		}
 		if err := encoding.decompress(&res.body, size); !errors.Is(err, errTooLong) || size == api.MaxRequestBytes {
 			return err
 		}
+		res.received = resend.Body{}
 		res.releaseCapacity() // the declared decompressed size was too low, so queue again with the maximum size
+	}
+}
+
+// resetBuffer empties the buffer, and makes it count against the budget for bodies.
+func (res *requestResources) resetBuffer() {
+	res.body.free()
+	res.body = bodyBuffer{allRequestsBufferedBytes: &res.controller.bufferedBytes, allRequestsLimitBytes: res.controller.maxBufferedBytes}
+	if isFromMember(res.request) {
+		// Requests from members get a higher limit, so that the leader's own clients cannot lock
+		// out forwarded requests.
+		res.body.allRequestsLimitBytes += res.body.allRequestsLimitBytes / 2
 	}
 }
 
 // bufferBody reads a body of at most limit bytes into memory.
 func (res *requestResources) bufferBody(r *http.Request, limit int64) error {
-	res.body = bodyBuffer{allRequestsBufferedBytes: &res.controller.bufferedBytes, allRequestsLimitBytes: res.controller.maxBufferedBytes}
-	if isFromMember(r) {
-		// Requests from members get a higher limit, so that the leader's own clients cannot lock
-		// out forwarded requests.
-		res.body.allRequestsLimitBytes += res.body.allRequestsLimitBytes / 2
-	}
+	res.resetBuffer()
 	body := stallTimeoutReader{r.Body, &res.body, res.responseWriter}
 	// Stop one byte short of a full chunk, which would already claim the next one from the budget.
 	err := res.body.fillFrom(io.LimitReader(body, chunkBytes-1), limit)
@@ -232,6 +253,10 @@ func (res *requestResources) bufferBody(r *http.Request, limit int64) error {
 	if isClientWrite(r) {
 		return res.rejectWrite(r, size)
 	}
+	return errBuffersOverloaded()
+}
+
+func errBuffersOverloaded() error {
 	return errOverloaded(shortRetryDelay, "too many large requests are arriving")
 }
 

@@ -28,6 +28,7 @@ const (
 type bodyEncoding struct {
 	envelopeSizeBytes int64 // size of the prefix before each gRPC or Connect stream message; 0 for other protocols
 	compression       string
+	header            string // the header that declares the compression
 }
 
 // extractEncoding returns the body encoding that the header declares. It removes a gzip declaration
@@ -40,6 +41,7 @@ func extractEncoding(h http.Header) bodyEncoding {
 	case strings.HasPrefix(contentType, "application/connect+"):
 		e.envelopeSizeBytes, name = envelopeBytes, "Connect-Content-Encoding"
 	}
+	e.header = name
 	if e.compression = h.Get(name); e.compression == "gzip" {
 		h.Del(name)
 	}

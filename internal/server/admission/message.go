@@ -45,7 +45,7 @@ func ShrinkToDecoded(ctx context.Context, size, elements int) {
 
 func shrinkReservation(ctx context.Context, size int64) {
 	if t, ok := ctx.Value(requestResourcesKey{}).(*requestResources); ok {
-		t.memoryReservation.Shrink(size)
+		t.memoryReservation.Shrink(size + int64(len(t.received.Gzip)))
 	}
 }
 

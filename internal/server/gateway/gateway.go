@@ -26,6 +26,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
+	"github.com/distributed-median-tracker/dmt/internal/server/resend"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -159,7 +160,7 @@ func New(cfg Config) (*Clusters, error) {
 
 		if c.name == cfg.WriteTo {
 			g.writeTo = c
-			g.writer = dmtv1connect.NewTrackerClient(writeTransport{c, client}, "http://"+c.name, limit)
+			g.writer = resend.NewTrackerClient(writeTransport{c, client}, "http://"+c.name, limit)
 		}
 	}
 	return g, nil

@@ -18,7 +18,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/admission"
 	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
+	"github.com/distributed-median-tracker/dmt/internal/server/resend"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
@@ -64,6 +66,7 @@ func forwardRPC[Q, R any](
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 
+	ctx = resend.NewContext(ctx, admission.ReceivedBody(ctx))
 	res, err := method(g.writer, ctx, connect.NewRequest(req.Msg))
 	if err != nil {
 		return nil, g.writeError(err)
@@ -119,6 +122,9 @@ func (g *Clusters) WriteHandler(
 			}
 			route.Reject(w, r, wire)
 			return
+		}
+		if received := admission.ReceivedBody(r.Context()); received.Gzip != nil {
+			body = received.Restore(r.Header)
 		}
 		newBody := func() io.ReadCloser {
 			return io.NopCloser(bytes.NewReader(body))

@@ -8,8 +8,10 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/server/admission"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
+	"github.com/distributed-median-tracker/dmt/internal/server/resend"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -32,6 +34,7 @@ func (in *Ingester) IngestBatches(ctx context.Context, req *connect.Request[dmtv
 	if err := in.checkEntriesSupported(req.Msg); err != nil {
 		return nil, err
 	}
+	ctx = resend.NewContext(ctx, admission.ReceivedBody(ctx))
 	forwarded := api.IsForwarded(req.Header())
 	res, err := forward.Retry(ctx, in.forwarder, forwarded, func(ctx context.Context) (*dmtv1.IngestResponse, error) {
 		return in.submitRequest(ctx, req.Msg, forwarded)

@@ -10,6 +10,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/server/admission"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
+	"github.com/distributed-median-tracker/dmt/internal/server/resend"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
@@ -61,6 +62,7 @@ type queuedRequests struct {
 	sizeBytes   int // estimated size of all requests in reqs
 	queuedAt    time.Time
 	isAnonymous bool
+	received    resend.Body
 	callerDone  <-chan struct{}      // closed when the caller stops waiting
 	results     chan []requestResult // buffered; receives the results exactly once
 }
@@ -120,6 +122,7 @@ func (c *coalescer) ingestGroup(ctx context.Context, reqs []*dmtv1.IngestRequest
 // enqueueAndWait adds requests to the queue, and waits until their results arrive or ctx ends.
 func (c *coalescer) enqueueAndWait(ctx context.Context, w *queuedRequests) []requestResult {
 	w.isAnonymous, w.callerDone, w.results = forward.IsAnonymous(ctx), ctx.Done(), make(chan []requestResult, 1)
+	w.received = resend.FromContext(ctx)
 	if !c.enqueue(w) {
 		return failedResults(len(w.reqs), raftfsm.ErrClosed, false)
 	}
@@ -242,10 +245,23 @@ func (c *coalescer) sendGroup(group []*queuedRequests) {
 	if slices.ContainsFunc(group, func(w *queuedRequests) bool { return w.isAnonymous }) {
 		ctx = forward.WithAnonymous(ctx)
 	}
-	results := c.send(ctx, reqs)
+	results := c.send(resend.NewContext(ctx, receivedBodyOf(group)), reqs)
 	for _, w := range group {
 		n := len(w.reqs)
 		w.results <- results[:n:n]
 		results = results[n:]
 	}
+}
+
+// receivedBodyOf returns the body of a lone request, or else the size of all bodies together.
+func receivedBodyOf(group []*queuedRequests) resend.Body {
+	if len(group) == 1 {
+		return group[0].received
+	}
+
+	var all resend.Body
+	for _, w := range group {
+		all.SizeBytes += w.received.SizeBytes
+	}
+	return all
 }

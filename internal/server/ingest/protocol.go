@@ -57,7 +57,8 @@ type Payload struct {
 	// Buffers is reusable memory for the decoded points. It is set when Protocol.Decode is called.
 	Buffers *intake.Buffers
 
-	release func() // if not nil, lets another request reuse Body
+	snappy  []byte // the body as it was received, if that was in Snappy's block format
+	release func() // if not nil, lets another request reuse the bodies
 }
 
 // Report collects the outcomes of a request's points, and builds the response from them. It
@@ -88,7 +89,7 @@ func (in *Ingester) HTTPHandler(p Protocol) http.Handler {
 		if payload.release != nil {
 			defer payload.release()
 		}
-		admission.ShrinkToDecoded(r.Context(), len(payload.Body), 0)
+		admission.ShrinkToDecoded(r.Context(), max(len(payload.Body), len(payload.snappy)), 0)
 		body, err := in.submitPayload(r.Context(), &p, payload)
 		if err != nil {
 			return err
@@ -129,8 +130,15 @@ func (in *Ingester) submitPayload(ctx context.Context, protocol *Protocol, p Pay
 	if c := auth.CallerOf(ctx); c.Scoped {
 		req.Token = c.Name
 	}
+
+	send := func(
+		ctx context.Context, c *peer.Clients, r *connect.Request[dmtv1.PeerExportRequest],
+	) (*connect.Response[dmtv1.PeerExportResponse], error) {
+		r.Msg = in.withReceivedBody(ctx, req, p)
+		return c.Peer.Export(ctx, r)
+	}
 	res, err := forward.Retry(ctx, in.forwarder, false, func(ctx context.Context) (*dmtv1.PeerExportResponse, error) {
-		return forward.Attempt(ctx, in.forwarder, false, req, in.commitPayload, sendPayloadToLeader)
+		return forward.Attempt(ctx, in.forwarder, false, req, in.commitPayload, send)
 	})
 
 	recordRejectedPoints(ctx, res.GetRefusals())
@@ -141,15 +149,22 @@ func (in *Ingester) submitPayload(ctx context.Context, protocol *Protocol, p Pay
 	return res.GetBody(), err
 }
 
-func sendPayloadToLeader(ctx context.Context, c *peer.Clients, req *connect.Request[dmtv1.PeerExportRequest]) (*connect.Response[dmtv1.PeerExportResponse], error) {
-	return c.Peer.Export(ctx, req)
-}
-
 // IngestForwardedPoints ingests a payload that a follower has forwarded.
 func (in *Ingester) IngestForwardedPoints(ctx context.Context, req *connect.Request[dmtv1.PeerExportRequest]) (*connect.Response[dmtv1.PeerExportResponse], error) {
 	if !in.raftNode.IsLeader() {
 		return nil, in.errMapper.Map(rpcerr.ErrNotLeader)
 	}
+
+	payload, err := decompressForwarded(ctx, req.Msg)
+	if err != nil {
+		return nil, in.errMapper.Map(err)
+	}
+	if payload.release != nil {
+		defer payload.release()
+	}
+	req.Msg.Encoding, req.Msg.Body = "", payload.Body
+	admission.ShrinkToDecoded(ctx, len(payload.Body), 0)
+
 	res, err := in.commitPayload(ctx, req.Msg)
 	if err != nil {
 		return nil, in.errMapper.Map(err)

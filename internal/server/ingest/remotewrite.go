@@ -197,17 +197,33 @@ func readRemoteWrite(r *http.Request) (Payload, error) {
 		return Payload{}, err
 	}
 	compressed := compressedBodyPool.Get().(*bytes.Buffer)
-	defer func() {
+	releaseCompressed := func() {
 		compressed.Reset()
 		if compressed.Cap() <= maxReusedBodyBytes {
 			compressedBodyPool.Put(compressed)
 		}
-	}()
-	if _, err := compressed.ReadFrom(r.Body); err != nil {
+	}
+
+	var p Payload
+	_, err := compressed.ReadFrom(r.Body)
+	if err == nil {
+		p, err = decompressRemoteWrite(compressed.Bytes())
+	}
+	if err != nil {
+		releaseCompressed()
 		return Payload{}, err
 	}
+
+	return Payload{Body: p.Body, snappy: compressed.Bytes(), release: func() {
+		p.release()
+		releaseCompressed()
+	}}, nil
+}
+
+// decompressRemoteWrite decompresses a body into a pooled buffer.
+func decompressRemoteWrite(compressed []byte) (Payload, error) {
 	buffer := bodyPool.Get().(*[]byte)
-	body, err := remotewrite.Decompress(*buffer, compressed.Bytes(), api.MaxRequestBytes)
+	body, err := remotewrite.Decompress(*buffer, compressed, api.MaxRequestBytes)
 	switch {
 	case errors.Is(err, intake.ErrTooLarge):
 		return Payload{}, errWriteTooLarge()

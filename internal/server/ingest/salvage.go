@@ -9,8 +9,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/admission"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
+	"github.com/distributed-median-tracker/dmt/internal/server/resend"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
@@ -55,6 +57,7 @@ func (in *Ingester) IngestSalvagedStreams(ctx context.Context, req *connect.Requ
 	if err := in.checkSalvagedSupported(req.Msg); err != nil {
 		return nil, err
 	}
+	ctx = resend.NewContext(ctx, admission.ReceivedBody(ctx))
 	res, err := forward.AtLeader(ctx, in.forwarder, req, in.commitSalvagedStreams, dmtv1connect.TrackerClient.HandInStreams)
 	if err != nil {
 		return nil, err

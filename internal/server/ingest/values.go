@@ -14,9 +14,11 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/server/admission"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
+	"github.com/distributed-median-tracker/dmt/internal/server/resend"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -43,8 +45,10 @@ func (in *Ingester) AddValues(ctx context.Context, req *connect.Request[dmtv1.Ad
 	if err := in.CheckMetric(v.metric); err != nil {
 		return nil, err
 	}
+
+	received := admission.ReceivedBody(ctx)
 	if req.Msg.GetRequestId() == "" && req.Msg.GetCaller() == "" {
-		atProducerLimit, err := in.addWithoutIdempotencyKey(ctx, v)
+		atProducerLimit, err := in.addWithoutIdempotencyKey(resend.NewContext(ctx, received), v)
 		if err == nil {
 			return connect.NewResponse(&dmtv1.AddValuesResponse{Count: v.valueCount()}), nil
 		}
@@ -52,12 +56,13 @@ func (in *Ingester) AddValues(ctx context.Context, req *connect.Request[dmtv1.Ad
 			return nil, in.errMapper.Map(err)
 		}
 		req.Msg.RequestId = rand.Text()
+		received = resend.Body{SizeBytes: received.SizeBytes} // the received bytes lack the ID
 	}
 	if req.Msg.GetCaller() != "" && !in.raftNode.SharesRequests() {
 		return nil, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonMemberTooOld, "caller", ""),
 			"caller: a member runs a release without support for this field, and would ingest a repeated call twice; send a request_id, or upgrade that member first")
 	}
-	return forward.AtLeader(ctx, in.forwarder, req, in.addWithIdempotencyKey, dmtv1connect.TrackerClient.AddValues)
+	return forward.AtLeader(resend.NewContext(ctx, received), in.forwarder, req, in.addWithIdempotencyKey, dmtv1connect.TrackerClient.AddValues)
 }
 
 // validatedValues is a validated AddValuesRequest.

@@ -20,6 +20,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/resend"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -55,7 +56,7 @@ func NewPool(log *slog.Logger, dial func(ctx context.Context, address string) (n
 		MaxIdleConnsPerHost:   128, // keeps connections open for concurrent forwarded requests
 		IdleConnTimeout:       time.Minute,
 		ResponseHeaderTimeout: 30 * time.Second,
-		// Sketches hardly compress, and the links between members are fast.
+		// This concerns only responses, which are small or hold sketches that hardly compress.
 		DisableCompression: true,
 	}
 	return &Pool{
@@ -90,8 +91,8 @@ func (p *Pool) Clients(address string) (*Clients, error) {
 		}
 		readLimit := connect.WithReadMaxBytes(api.MaxRequestBytes)
 		c = &Clients{
-			Tracker: dmtv1connect.NewTrackerClient(memberRouteHTTPClient{p}, "http://"+address+api.MemberPrefix, readLimit),
-			Peer:    dmtv1connect.NewPeerClient(p.httpClient, "http://"+address, connect.WithReadMaxBytes(api.MaxResponseBytes)),
+			Tracker: resend.NewTrackerClient(memberRouteHTTPClient{p}, "http://"+address+api.MemberPrefix, readLimit),
+			Peer:    dmtv1connect.NewPeerClient(resend.Client{Next: p.httpClient}, "http://"+address, connect.WithReadMaxBytes(api.MaxResponseBytes)),
 		}
 		p.clientsByAddress[address] = c
 	}
