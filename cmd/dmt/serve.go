@@ -18,6 +18,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/member"
 	"github.com/distributed-median-tracker/dmt/internal/base/certs"
 	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/otlp"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
@@ -46,6 +47,7 @@ type serveArgs struct {
 	minFreeDisk                         int64
 	holdUpgrade                         bool
 	otlp                                otlp.Options
+	ignoreMetrics                       []string
 }
 
 func newServeCmd(s cli.Streams) *cobra.Command {
@@ -113,6 +115,8 @@ func (a *serveArgs) addFlags(cmd *cobra.Command) {
 	f.StringSliceVar(&a.otlp.ResourceLabels, "otlp-resource-labels", nil, "OpenTelemetry resource `attributes` to keep as labels, besides the service and the unit")
 	f.BoolVar(&a.otlp.Values, "otlp-values", false, "also ingest OpenTelemetry gauges and sums, one value per point")
 	f.BoolVar(&a.remoteWrite.IgnoreClassic, "prometheus-ignore-classic", false, "ignore the series of classic histograms in remote writes")
+	f.StringSliceVar(&a.ignoreMetrics, "ignore-metrics", nil,
+		"drop the points of OTLP and remote write whose name matches this `glob`, such as debug_*; may be repeated")
 	cli.Must(cmd.MarkFlagDirname("dir"))
 }
 
@@ -178,8 +182,12 @@ func (a *serveArgs) check() error {
 			return cli.Usagef("--join: %q is not host:port; separate addresses with commas", address)
 		}
 	}
+	if a.remoteWrite.IgnoreRules, err = intake.ParseIgnoreRules(a.ignoreMetrics); err != nil {
+		return cli.Usagef("--ignore-metrics: %v", err)
+	}
 	err = a.serverFlags.check()
 	a.otlp.MergeRules = a.remoteWrite.MergeRules
+	a.otlp.IgnoreRules = a.remoteWrite.IgnoreRules
 	return err
 }
 
@@ -195,6 +203,11 @@ func (a *serveArgs) options(stderr io.Writer) (server.Options, error) {
 	o, err := a.serverFlags.options(stderr)
 	if err != nil {
 		return server.Options{}, err
+	}
+	for _, pattern := range a.ignoreMetrics {
+		if strings.HasSuffix(pattern, "_bucket") {
+			o.Logger.Warn("--ignore-metrics matches the name of a classic histogram without _bucket", "pattern", pattern)
+		}
 	}
 	secret, err := openMemberSecret(a.memberSecret, o.Logger)
 	if err != nil {

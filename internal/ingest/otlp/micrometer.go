@@ -3,7 +3,6 @@ package otlp
 import (
 	"strings"
 
-	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
 )
 
@@ -19,18 +18,11 @@ var reasonLongTaskTimer = outcome.Reason{Kind: outcome.Ignored, Code: "gauge_his
 
 // ignoreLongTaskTimer reports whether a histogram is one of Micrometer's long task timers. If so, it
 // records the outcomes of the points.
-func ignoreLongTaskTimer[P histogramDataPoint](d *decoder, in *instrument, points []P) bool {
+func ignoreLongTaskTimer[P dataPoint](d *decoder, in *instrument, points []P) bool {
 	if !d.currentResource.isMicrometer || !strings.HasSuffix(in.name, ".active") {
 		return false
 	}
 
-	described := outcome.Point{Metric: intake.MetricOrName("", in.name), Node: d.currentResource.node}
-	for _, p := range points {
-		if hasRecordedValue(p.GetFlags()) {
-			described.At = max(0, int64(p.GetTimeUnixNano()))
-			d.exportResponse.outcomes.Add(reasonLongTaskTimer, described)
-		}
-	}
-
+	ignorePoints(d, in.name, reasonLongTaskTimer, points)
 	return true
 }

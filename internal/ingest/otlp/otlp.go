@@ -69,6 +69,9 @@ type Options struct {
 	// MergeRules name the labels that are left out of the stored metrics.
 	MergeRules intake.MergeRules
 
+	// IgnoreRules select the names whose points are dropped.
+	IgnoreRules intake.IgnoreRules
+
 	// Values enables the ingestion of gauges and sums, with each point as one value:
 	//
 	//  - A gauge or a non-monotonic cumulative sum is the current level at the time of the point.
@@ -164,6 +167,11 @@ func (d *decoder) decodeResource(r *metrics.ResourceMetrics) {
 // decodeMetric decodes the points of an OTLP metric. The argument scope holds the bytes that
 // identify the sending process and its instrumentation scope.
 func (d *decoder) decodeMetric(m *metrics.Metric, scope identityBytes) {
+	if d.options.IgnoreRules.Match(m.Name) {
+		d.ignoreMetric(m)
+		return
+	}
+
 	in := instrument{name: m.Name, identity: scope, resourceLabels: appendResourceLabel(d.currentResource.labels, "unit", m.Unit)}
 	in.mergedLabels = d.options.MergeRules.LabelsOf(m.Name)
 	in.identity.appendString(m.Name)

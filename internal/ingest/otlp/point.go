@@ -22,8 +22,8 @@ const (
 	maxZeroDurationValues = 10_000
 )
 
-// histogramDataPoint is a data point of an exponential or explicit histogram.
-type histogramDataPoint interface {
+// dataPoint is a data point of any type.
+type dataPoint interface {
 	GetStartTimeUnixNano() uint64
 	GetTimeUnixNano() uint64
 	GetFlags() uint32
@@ -31,7 +31,7 @@ type histogramDataPoint interface {
 
 // convertHistogramHeader converts the times, temporality and flags of a histogram point, but not
 // its values.
-func convertHistogramHeader(p histogramDataPoint, t metrics.AggregationTemporality) (stream.Point, *intake.Rejection) {
+func convertHistogramHeader(p dataPoint, t metrics.AggregationTemporality) (stream.Point, *intake.Rejection) {
 	var point stream.Point
 	switch t {
 	case metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_DELTA:

@@ -45,6 +45,8 @@ func (d *decoder) addClassicSamples() (isBucket bool, err error) {
 		return false, nil
 	case !ok:
 		return false, d.ignoreOtherSeries()
+	case d.ignoresName(name):
+		return isBucket, d.ignoreClassicSeries(Samples, intake.ReasonIgnoredName, name, isTotal)
 	case d.options.IgnoreClassic:
 		return false, d.ignoreClassicSeries(Samples, reasonClassicDisabled, name, isTotal)
 	case d.options.Flat:
@@ -80,7 +82,9 @@ func (d *decoder) ignoreOtherSeries() error {
 	t, reason := &d.currentSeries, reasonBadEdge
 	name, _ := t.labels.nameAndEdge()
 	name, isNamedBucket := strings.CutSuffix(name, "_bucket")
-	if isNamedBucket && labelValueOf(t.labels.all(), "vmrange") != "" {
+	if isNamedBucket && d.ignoresName(name) {
+		reason = intake.ReasonIgnoredName
+	} else if isNamedBucket && labelValueOf(t.labels.all(), "vmrange") != "" {
 		reason = reasonVMRange
 	} else if t.metricType == gaugeType {
 		reason = assembly.ReasonGauge

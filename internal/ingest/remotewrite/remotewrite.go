@@ -33,6 +33,9 @@ type Options struct {
 	// MergeRules name the labels that are left out of the stored metrics.
 	MergeRules intake.MergeRules
 
+	// IgnoreRules select the names whose points are dropped.
+	IgnoreRules intake.IgnoreRules
+
 	// IgnoreClassic ignores the series of classic histograms.
 	IgnoreClassic bool
 
@@ -131,6 +134,10 @@ type decoder struct {
 	key, lastKey    []byte  // encoded labels of the current and the previous classic series
 	labelBuffer     []label // labels of the current classic histogram
 	histogramBuffer histogram
+
+	// the last name that was compared with Options.IgnoreRules, and the result
+	lastName          string
+	isLastNameIgnored bool
 
 	histogramCount int
 	memoryEstimate intake.MemoryEstimate
@@ -261,7 +268,7 @@ func (d *decoder) addNativeHistograms(endedMs int64) error {
 			return err
 		}
 	}
-	if at := timestampToNanos(endedMs); at != 0 && seriesRejection == nil {
+	if at := timestampToNanos(endedMs); at != 0 && seriesRejection == nil && !d.ignoresName(name) {
 		return d.addPoint(&s, stream.Point{At: at, Cumulative: true, End: true})
 	}
 	return nil
@@ -271,6 +278,8 @@ func (d *decoder) addNativeHistograms(endedMs int64) error {
 // Kind under which it is then counted. The reason is nil if h is ingested.
 func (d *decoder) ignoresHistogram(name string, h *histogram) (Kind, *outcome.Reason) {
 	switch {
+	case d.ignoresName(name):
+		return IgnoredNames, &intake.ReasonIgnoredName
 	case h.resetHint == gaugeHint || d.currentSeries.metricType == gaugeHistogramType || h.isConvertedActiveTimer(name):
 		return GaugeHistograms, &assembly.ReasonGauge
 	case h.hasInvalidFloatCount || h.hasFloatCounts && d.lacksNodeLabel():
@@ -279,6 +288,19 @@ func (d *decoder) ignoresHistogram(name string, h *histogram) (Kind, *outcome.Re
 		return CustomBuckets, &reasonNeedsUpgrade
 	}
 	return 0, nil
+}
+
+// ignoresName reports whether the name of a histogram matches Options.IgnoreRules. That name has no
+// _bucket, _sum or _count, so the series of a classic histogram are dropped together or not at all.
+func (d *decoder) ignoresName(name string) bool {
+	if d.options.IgnoreRules.IsEmpty() {
+		return false
+	}
+
+	if name != d.lastName {
+		d.lastName, d.isLastNameIgnored = name, d.options.IgnoreRules.Match(name)
+	}
+	return d.isLastNameIgnored
 }
 
 // lacksNodeLabel reports whether the current series has no label that names its node, as after an

@@ -263,7 +263,7 @@ func (r *remoteWriteReport) Finish() []byte {
 	r.metrics.ObserveRemoteWrite(r.Report)
 	for kind, n := range r.Ignored {
 		kind := remotewrite.Kind(kind)
-		if n > 0 && kind != remotewrite.Metadata && r.logLimiter.Allow(kind.String(), time.Hour) {
+		if n > 0 && kind != remotewrite.Metadata && kind != remotewrite.IgnoredNames && r.logLimiter.Allow(kind.String(), time.Hour) {
 			r.log.Info("ignored remote write data other than histograms; write_relabel_configs can stop Prometheus from sending it", "kind", kind)
 		}
 	}
