@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sort"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/share"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -50,6 +51,7 @@ type recentSeriesIndex struct {
 
 	metricsWithSeries rows.NodeSet // numbers of the metrics that have a series in the index
 	openSeriesCounts  openSeriesCounts
+	shares            share.Tree // the live and the open items by name, whatever the time of their data
 
 	// lastBackfilledSeries describes the latest backfill: the arrival of a new series with data
 	// more than an hour old. The minute field is the log clock at the arrival. The dataTime field
@@ -67,6 +69,7 @@ type liveSeriesSummary struct {
 type nodeGroupCensus struct {
 	seriesCount int // number of live series of these 64 nodes
 	nodes       [rows.GroupSize]liveSeriesSummary
+	owners      [rows.GroupSize]share.ID // the name that each live node counts for
 }
 
 // metricRecentSeries is the part of recentSeriesIndex that belongs to one metric.
@@ -166,9 +169,9 @@ func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSp
 	}
 	switch {
 	case s.hasNotEnded() && !wasTracked:
-		x.openSeriesCounts.add(m, node)
+		x.openSeriesCounts.add(&x.shares, m, node)
 	case wasTracked && !s.hasNotEnded():
-		x.openSeriesCounts.remove(m, node)
+		x.openSeriesCounts.remove(&x.shares, m, node)
 	}
 	switch {
 	case before.isCountedInCensus() && s.isCountedInCensus():
@@ -200,6 +203,7 @@ func (x *recentSeriesIndex) restoreFromRow(m *metric, group uint32, row *rows.Li
 // addToCensus adds a series to the census counts.
 func (x *recentSeriesIndex) addToCensus(m *metric, node uint32, last int64) {
 	x.seriesLastActiveTimes.Add(last, 1)
+	x.shares.Add(share.LiveSeries, m.family.name)
 	group := node / rows.GroupSize
 	if more := int(group) + 1 - len(x.censusByNodeGroup); more > 0 {
 		x.censusByNodeGroup = append(x.censusByNodeGroup, make([]*nodeGroupCensus, more)...)
@@ -211,6 +215,7 @@ func (x *recentSeriesIndex) addToCensus(m *metric, node uint32, last int64) {
 	if n := x.liveSeriesOfNode(node); n.seriesCount == 0 {
 		n.lastValueOrReportAt = last
 		x.nodeLastActiveTimes.Add(last, 1)
+		x.censusByNodeGroup[group].owners[node%rows.GroupSize] = x.shares.Add(share.LiveNodes, m.family.name)
 	}
 	if a := &m.recentSeries; a.seriesCount == 0 {
 		if a.lastActiveTimesOfSameName = x.lastActiveTimesByName[m.family.name]; a.lastActiveTimesOfSameName == nil {
@@ -220,6 +225,7 @@ func (x *recentSeriesIndex) addToCensus(m *metric, node uint32, last int64) {
 		a.lastValueOrReportAt = last
 		a.lastActiveTimesOfSameName.Add(last, 1)
 		x.metricLastActiveTimes.Add(last, 1)
+		x.shares.Add(share.LiveMetrics, m.family.name)
 	}
 	x.liveSeriesOfNode(node).seriesCount++
 	m.recentSeries.seriesCount++
@@ -248,18 +254,22 @@ func (x *recentSeriesIndex) advanceLastActiveTime(m *metric, node uint32, last i
 
 // removeFromCensus removes a series from the census counts.
 func (x *recentSeriesIndex) removeFromCensus(m *metric, node uint32, last int64) {
+	name := x.shares.Find(m.family.name)
+	x.shares.Remove(share.LiveSeries, name)
 	x.seriesLastActiveTimes.Add(last, -1)
+	group := node / rows.GroupSize
 	n, a := x.liveSeriesOfNode(node), &m.recentSeries
 	if n.seriesCount--; n.seriesCount == 0 {
 		x.nodeLastActiveTimes.Add(n.lastValueOrReportAt, -1)
+		x.shares.Remove(share.LiveNodes, x.censusByNodeGroup[group].owners[node%rows.GroupSize])
 	}
-	group := node / rows.GroupSize
 	if x.censusByNodeGroup[group].seriesCount--; x.censusByNodeGroup[group].seriesCount == 0 {
 		x.censusByNodeGroup[group] = nil
 	}
 	if a.seriesCount--; a.seriesCount > 0 {
 		return
 	}
+	x.shares.Remove(share.LiveMetrics, name)
 	x.metricLastActiveTimes.Add(a.lastValueOrReportAt, -1)
 	a.lastActiveTimesOfSameName.Add(a.lastValueOrReportAt, -1)
 	if a.lastActiveTimesOfSameName.Empty() {
@@ -282,7 +292,7 @@ func (x *recentSeriesIndex) removeSeries(m *metric, group uint32, mask uint64) {
 			continue
 		}
 		if s.hasNotEnded() {
-			x.openSeriesCounts.remove(m, node)
+			x.openSeriesCounts.remove(&x.shares, m, node)
 		}
 		if s.isCountedInCensus() {
 			x.removeFromCensus(m, node, s.Last)
@@ -327,44 +337,70 @@ func (c *catalogue) evictInactiveSeries(clockMs int64) {
 type openSeriesCounts struct {
 	seriesCount, metricCount, nodeCount int
 	// byNodeGroup counts the series of 64 consecutive nodes, which usually send together. Empty groups are removed.
-	byNodeGroup map[uint32]*[rows.GroupSize]int32
+	byNodeGroup map[uint32]*[rows.GroupSize]openNode
 }
 
-func (t *openSeriesCounts) hasNode(node uint32) bool {
-	g := t.byNodeGroup[node/rows.GroupSize]
-	return g != nil && g[node%rows.GroupSize] > 0
+// openNode is zero for a node without open series.
+type openNode struct {
+	seriesCount int32
+	owner       share.ID // the name that the node counts for
 }
 
-func (t *openSeriesCounts) add(m *metric, node uint32) {
+// ofNode returns the number of open series of a node.
+func (t *openSeriesCounts) ofNode(node uint32) int {
+	if g := t.byNodeGroup[node/rows.GroupSize]; g != nil {
+		return int(g[node%rows.GroupSize].seriesCount)
+	}
+	return 0
+}
+
+func (t *openSeriesCounts) hasNode(node uint32) bool { return t.ofNode(node) > 0 }
+
+func (t *openSeriesCounts) add(shares *share.Tree, m *metric, node uint32) {
 	if t.byNodeGroup == nil {
-		t.byNodeGroup = make(map[uint32]*[rows.GroupSize]int32)
+		t.byNodeGroup = make(map[uint32]*[rows.GroupSize]openNode)
 	}
 	g := t.byNodeGroup[node/rows.GroupSize]
 	if g == nil {
-		g = new([rows.GroupSize]int32)
+		g = new([rows.GroupSize]openNode)
 		t.byNodeGroup[node/rows.GroupSize] = g
 	}
+
 	t.seriesCount++
-	if g[node%rows.GroupSize]++; g[node%rows.GroupSize] == 1 {
+	shares.Add(share.OpenSeries, m.family.name)
+
+	n := &g[node%rows.GroupSize]
+	if n.seriesCount++; n.seriesCount == 1 {
 		t.nodeCount++
+		n.owner = shares.Add(share.OpenNodes, m.family.name)
 	}
+
 	if m.recentSeries.openSeriesCount++; m.recentSeries.openSeriesCount == 1 {
 		t.metricCount++
 		m.family.activeMetricCount++
+		shares.Add(share.OpenMetrics, m.family.name)
 	}
 }
 
-func (t *openSeriesCounts) remove(m *metric, node uint32) {
+func (t *openSeriesCounts) remove(shares *share.Tree, m *metric, node uint32) {
+	name := shares.Find(m.family.name)
 	t.seriesCount--
+	shares.Remove(share.OpenSeries, name)
+
 	g := t.byNodeGroup[node/rows.GroupSize]
-	if g[node%rows.GroupSize]--; g[node%rows.GroupSize] == 0 {
+	n := &g[node%rows.GroupSize]
+	if n.seriesCount--; n.seriesCount == 0 {
 		t.nodeCount--
-		if *g == [rows.GroupSize]int32{} {
+		shares.Remove(share.OpenNodes, n.owner)
+		n.owner = 0
+		if *g == [rows.GroupSize]openNode{} {
 			delete(t.byNodeGroup, node/rows.GroupSize)
 		}
 	}
+
 	if m.recentSeries.openSeriesCount--; m.recentSeries.openSeriesCount == 0 {
 		t.metricCount--
 		m.family.activeMetricCount--
+		shares.Remove(share.OpenMetrics, name)
 	}
 }

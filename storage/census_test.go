@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/share"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -99,6 +100,14 @@ func TestCensus_MatchesARecount(t *testing.T) {
 			t.Fatalf("Tracked = %+v with %d of name m, want %+v", got, db.TrackedLabelled("m"), want)
 		}
 		got, all := db.CensusAt(at), db.CensusAt(window.MinTime)
+		for kind, want := range map[share.Kind]int{
+			share.LiveMetrics: all.Metrics, share.LiveNodes: all.Nodes, share.LiveSeries: all.Series,
+			share.OpenMetrics: len(trackedMetrics), share.OpenNodes: len(trackedNodes), share.OpenSeries: tracked,
+		} {
+			if size := db.Shares().Sizes(kind, "m", share.Source{}).Name; size != want {
+				t.Fatalf("Sizes(%d, m) = %d, want %d", kind, size, want)
+			}
+		}
 		if got.Series != series || all.Metrics != len(metrics) || all.Nodes != len(nodes) || db.LabelledAt("m", at) != got.Metrics {
 			t.Fatalf("CensusAt(%d) = %+v, and %+v in all, want %d series, and %d metrics and %d nodes in all", at, got, all, series, len(metrics), len(nodes))
 		}

@@ -119,7 +119,7 @@ func TestLimits_ExactUnderLoad(t *testing.T) {
 
 // One service has raw paths as labels. Other names can still get new metrics, and the alarm names
 // the offending metric. Deleting its label sets frees their capacity.
-func TestLimits_OneNameCannotUseAllMetrics(t *testing.T) {
+func TestLimits_OneNameCannotBlockOthers(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		srv := startWithLimits(t, server.Limits{Metrics: 100})
@@ -138,11 +138,11 @@ func TestLimits_OneNameCannotUseAllMetrics(t *testing.T) {
 			}
 			return res.Msg.Results[0].Accepted
 		}
-		if n := add(150, `paths_us{path="/%d"}`); n != 80 {
-			t.Errorf("%d metrics of one name are accepted, want 80 of 100", n)
+		if n := add(150, `paths_us{path="/%d"}`); n != 100 {
+			t.Errorf("%d metrics of one name are accepted, want 100", n)
 		}
-		if n := add(30, "other_%d"); n != 20 {
-			t.Errorf("%d metrics of other names are accepted, want the 20 that are left", n)
+		if n := add(30, "other_%d"); n != 25 {
+			t.Errorf("%d metrics of other names are accepted, want the 25 that the reserve has for this node", n)
 		}
 		status := func() string {
 			t.Helper()
@@ -152,10 +152,10 @@ func TestLimits_OneNameCannotUseAllMetrics(t *testing.T) {
 			}
 			return fmt.Sprint(res.Msg.AlarmDetails)
 		}
-		if got := status(); !strings.Contains(got, "80 of them are label sets of paths_us") {
+		if got := status(); !strings.Contains(got, "100 of them are label sets of paths_us") {
 			t.Errorf("alarms are %s, want one that names paths_us", got)
 		}
-		for i := range 80 {
+		for i := range 100 {
 			if _, err := tracker.Delete(t.Context(), connect.NewRequest(&dmtv1.DeleteRequest{Metric: fmt.Sprintf(`paths_us{path="/%d"}`, i), WholeMetric: true})); err != nil {
 				t.Fatal(err)
 			}
@@ -163,8 +163,8 @@ func TestLimits_OneNameCannotUseAllMetrics(t *testing.T) {
 		if got := status(); strings.Contains(got, "paths_us") {
 			t.Errorf("alarms after the delete are %s", got)
 		}
-		if n := add(80, "new_%d"); n != 80 {
-			t.Errorf("%d metrics are accepted where 80 were deleted", n)
+		if n := add(75, "new_%d"); n != 75 {
+			t.Errorf("%d metrics are accepted where 100 were deleted", n)
 		}
 	})
 }

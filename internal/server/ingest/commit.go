@@ -37,6 +37,7 @@ func (in *Ingester) commit(ctx context.Context, batches []*validate.Batch, field
 	if err := in.raftNode.Coarsen(ctx, coarse); err != nil {
 		return nil, makeFormatErrorRetryable(err)
 	}
+	in.nameStreams(batches)
 	release, err := in.reserveCapacity(ctx, batches, field)
 	if err != nil {
 		return nil, err
@@ -98,6 +99,7 @@ func (in *Ingester) proposeStreamBatches(ctx context.Context, batches []*validat
 	if err != nil {
 		return nil, makeFormatErrorRetryable(err)
 	}
+	in.nameStreams(batches)
 	for k, i := range indexes {
 		outcomes[i] = proposed[k]
 		if len(list[k].Marks) == 0 {
@@ -107,6 +109,22 @@ func (in *Ingester) proposeStreamBatches(ctx context.Context, batches []*validat
 		}
 	}
 	return outcomes, nil
+}
+
+// nameStreams makes those streams of the batches that have a checkpoint count for their names. A new
+// leader learns the names of old streams before it checks the limits, and of new ones after their commit.
+func (in *Ingester) nameStreams(batches []*validate.Batch) {
+	if !batches[0].Stream {
+		return
+	}
+
+	in.raftNode.Store().Shares().NameStreams(func(yield func(storage.MarkKey, string) bool) {
+		for _, b := range batches {
+			if b.MetricName != "" && !yield(b.StreamKey, b.MetricName) {
+				return
+			}
+		}
+	})
 }
 
 // observeCommit updates the ingest metrics after a commit.

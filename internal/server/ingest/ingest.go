@@ -5,9 +5,11 @@ package ingest
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/ingest/assembly"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
@@ -27,6 +29,10 @@ type Config struct {
 
 	// AssemblyBytes limits the memory for classic histograms. Zero means assembly.DefaultMaxBytes.
 	AssemblyBytes int
+
+	// MergeRules and IgnoreRules are those of the protocols. Series that they replace may be ended.
+	MergeRules  intake.MergeRules
+	IgnoreRules intake.IgnoreRules
 
 	// CallerByName returns the holder of the named token, or nil.
 	CallerByName func(name string) *auth.Caller
@@ -56,6 +62,10 @@ type Ingester struct {
 	requestIDQuota   requestIDQuota
 	assembler        assembly.Assembler // rebuilds classic histograms from their series; used only on the leader
 
+	mergeRules   intake.MergeRules
+	ignoreRules  intake.IgnoreRules
+	retiredUnder atomic.Pointer[forward.Leader] // the leadership in which retireSeries has last returned
+
 	// evictionLock is held while streams are selected and evicted. It is a channel so that waiting
 	// for it can be cancelled.
 	evictionLock    chan struct{}
@@ -70,6 +80,8 @@ func New(cfg Config) *Ingester {
 		protocolsByName: make(map[string]Protocol),
 		producers:       producerPool{now: cfg.Node.Now},
 		assembler:       assembly.Assembler{MaxBytes: cfg.AssemblyBytes},
+		mergeRules:      cfg.MergeRules,
+		ignoreRules:     cfg.IgnoreRules,
 		evictionLock:    make(chan struct{}, 1),
 	}
 	if in.recordOutcomes = cfg.RecordOutcomes; in.recordOutcomes == nil {
@@ -83,6 +95,9 @@ func New(cfg Config) *Ingester {
 	in.backgroundTasks.Go(func() { in.runStreamExpiryLoop(ctx) })
 	in.backgroundTasks.Go(func() { in.runAssemblyLoop(ctx) })
 	in.backgroundTasks.Go(func() { in.runJumpTimeoutLoop(ctx) })
+	if in.hasImportRules() {
+		in.backgroundTasks.Go(func() { in.runRetirementLoop(ctx) })
+	}
 	return in
 }
 

@@ -170,6 +170,8 @@ func (c *pointCommitter) commitNextLogEntry(ctx context.Context) error {
 	}
 	batches := make([]*validate.Batch, len(prepared))
 	for i, u := range prepared {
+		u.batch.StreamKey = c.checkpointKey(&u.points[0])
+		u.batch.MetricName = u.points[0].Metric.Name()
 		batches[i] = &u.batch
 	}
 	if err := c.ingester.confirmGaps(ctx, batches); err != nil {

@@ -189,6 +189,8 @@ func (in *Ingester) commitPayload(ctx context.Context, req *dmtv1.PeerExportRequ
 	if err := in.raftNode.WaitLeading(ctx); err != nil {
 		return nil, err
 	}
+	in.awaitRetirement(ctx)
+
 	memory, err := admission.ReservePoints(ctx, intake.MaxEstimate(len(req.GetBody())))
 	if err != nil {
 		return nil, err

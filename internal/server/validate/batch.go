@@ -28,6 +28,11 @@ type Batch struct {
 	Stream      bool
 	Checkpoints []storage.Mark
 
+	// StreamKey and MetricName identify the stream, also if its checkpoint does not change. They are
+	// unset for a salvaged stream.
+	StreamKey  storage.MarkKey
+	MetricName string
+
 	// StreamFields holds the sender's record and the liveness reports of a stream's batch, from
 	// cluster format 2 on. Leave StreamFields.Marks and StreamFields.Deltas unset. They are filled
 	// in when the batch is proposed.

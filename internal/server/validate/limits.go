@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -12,9 +11,8 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/base/share"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
-	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -24,7 +22,8 @@ import (
 // negative number disables the limit. The leader enforces its own settings, so all members should
 // have the same limits.
 //
-// At a limit, existing series continue, but additions fail as follows:
+// At a limit, existing series continue, and small names may use a reserve; see fitsReserve. Other
+// additions fail as follows:
 //   - A sketch for a new metric, node or series is rejected. The rest of its batch is stored.
 //   - A batch from a new producer or metric stream is rejected whole.
 //   - A liveness report for a new series is dropped.
@@ -41,9 +40,8 @@ const (
 	// memory, and add 2 to 4 s to each flush. Each client incarnation and each named AddValues
 	// caller counts as a producer for a week.
 	DefaultMaxProducers = 1_000_000
-	// DefaultMaxMetrics is the default limit on metrics. Each label set counts as one metric. A
-	// single metric name may have four fifths of them, or 200,000. For comparison, a million series
-	// with ten pods per label set need 100,000.
+	// DefaultMaxMetrics is the default limit on metrics. Each label set counts as one metric. For
+	// comparison, a million series with ten pods per label set need 100,000.
 	DefaultMaxMetrics = 250_000
 	// DefaultMaxNodes is the default limit on nodes, and the largest fleet that a cluster is
 	// designed for.
@@ -112,11 +110,14 @@ type Limiter struct {
 	// reservedExact is the capacity reserved by requests near a limit. Such a request looks up each
 	// entry, and reserves capacity only for the new ones.
 	reservedExact   limitCounts
+	reservedShares  reservedShares // reservedExact by name
+	rejectedNames   [numLimitKinds]rejectedNames
 	lastRefillAt    time.Time // time of the last refill of valueRateTokens
 	valueRateTokens uint64    // number of values that the rate limit allows now
 
-	reportsMu                 sync.Mutex  // guards reservedByLivenessReports; never held together with mu
-	reservedByLivenessReports limitCounts // capacity reserved for the new series in uncommitted liveness reports
+	reportsMu                 sync.Mutex     // guards the fields below; never held together with mu
+	reservedByLivenessReports limitCounts    // capacity reserved for the new series in uncommitted liveness reports
+	reportShares              reservedShares // the same by name
 }
 
 // NewLimiter returns a Limiter with nothing reserved.
@@ -127,6 +128,7 @@ func NewLimiter(limits Limits) *Limiter {
 		{limits.Producers, DefaultMaxProducers}, {limits.Metrics, DefaultMaxMetrics}, {limits.Nodes, DefaultMaxNodes},
 		{limits.Series, DefaultMaxSeries}, {limits.Streams, DefaultMaxStreams},
 	} {
+		l.rejectedNames[k] = make(rejectedNames)
 		switch {
 		case limit.configured == 0:
 			l.limits[k] = limit.defaultValue
@@ -147,8 +149,7 @@ type State interface {
 	LiveStreams() int
 	KnowsProducer(storage.ProducerID) bool
 	Knows(metric, node string) (m, n, series bool)
-	LabelledAt(name string, t int64) int
-	MostLabelled() (name string, metrics int)
+	Shares() share.Index
 }
 
 // reportedUsage returns how much of each cardinality limit is used, for the status output and for
@@ -213,9 +214,16 @@ func (l *Limiter) Reserve(state State, batches []*Batch, field func(i int) strin
 			refund(mayBeStored)
 		}, nil
 	}
-	r := perEntryLimitCheck{storedState: state, limits: l.limits, reservedByOtherRequests: l.reservedWorstCase.plus(l.reservedExact), createdNames: make(map[string]bool), usageByTime: make(map[int64]limitCounts)}
+	r := perEntryLimitCheck{
+		Limiter:                 l,
+		storedState:             state,
+		reservedByOtherRequests: l.reservedWorstCase.plus(l.reservedExact),
+		createdNames:            make(map[string]bool),
+		usageByTime:             make(map[int64]limitCounts),
+	}
 	for i, b := range batches {
 		if err := r.checkBatch(b, field(i)); err != nil {
+			l.reservedShares.remove(r.addedShares)
 			refund(false)
 			return nil, err
 		}
@@ -225,6 +233,7 @@ func (l *Limiter) Reserve(state State, batches []*Batch, field func(i int) strin
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		l.reservedExact = l.reservedExact.minus(r.addedCardinality)
+		l.reservedShares.remove(r.addedShares)
 		refund(mayBeStored)
 	}, nil
 }
@@ -318,10 +327,10 @@ func (c limitCounts) minus(o limitCounts) limitCounts {
 }
 
 // perEntryLimitCheck checks one request against the cardinality limits, by looking up whether each
-// entry's metric, node and series already exist. It is used only near a limit.
+// entry's metric, node and series already exist. It is used only near a limit, under Limiter.mu.
 type perEntryLimitCheck struct {
+	*Limiter
 	storedState             State
-	limits                  limitCounts
 	reservedByOtherRequests limitCounts           // capacity that other requests have reserved
 	usageByTime             map[int64]limitCounts // cache of the method usageAt, keyed by its argument
 	// createdDataTimes has one list each for the metrics, nodes and series that this request
@@ -329,6 +338,7 @@ type perEntryLimitCheck struct {
 	createdDataTimes [numLimitKinds][]int64
 	// how many producers, metrics, nodes, series and streams this request has created so far
 	addedCardinality limitCounts
+	addedShares      []reservedItem
 	// createdNames is the set of producers, metrics, nodes and series that this request creates.
 	// Each name has a one-letter prefix for its kind, such as "m" for a metric.
 	createdNames map[string]bool
@@ -339,18 +349,44 @@ func (c *perEntryLimitCheck) checkBatch(b *Batch, field string) error {
 	if err := c.checkProducer(b, field); err != nil {
 		return err
 	}
+	if !b.createsNewStream() {
+		b.filterDeltas(c.checkDelta)
+		return nil
+	}
+
 	// The batch of a salvaged stream is not atomic. It may exceed the stream limit, because it
 	// restores writes that the cluster has already acknowledged.
-	if b.Atomic && b.createsNewStream() && !c.hasCapacity(streamLimit) {
+	header, _ := stream.Split(b.Checkpoints[0].Value)
+	it := item{share.Streams, b.MetricName, share.Source{Sender: header.Sender}}
+	if b.Atomic && !c.admit(streamLimit, c.usageNow(streamLimit), it) {
 		rejection := c.limitRejection(streamLimit)
 		b.RejectAll(rejection.Reason, rejection.Message)
 		return nil
 	}
+
 	b.filterDeltas(c.checkDelta)
-	if b.createsNewStream() && !b.Rejected() {
+	if !b.Rejected() {
 		c.addedCardinality[streamLimit]++
+		c.addedShares = append(c.addedShares, c.reservedShares.add(it))
 	}
 	return nil
+}
+
+// admit reports whether an item fits under limit k, of which used is taken. If not, it remembers the
+// item's name for the alarm.
+func (c *perEntryLimitCheck) admit(k limitKind, used int64, it item) bool {
+	if used < c.limits[k] {
+		return true
+	}
+
+	sizes := c.reservedShares.sizes(c.storedState.Shares(), it)
+	sizes.Name += int(c.reservedWorstCase[k]) // the names of these reservations are unknown
+	if fitsReserve(c.limits[k], used, sizes) {
+		return true
+	}
+
+	c.rejectedNames[k].add(it.name, c.now())
+	return false
 }
 
 func (c *perEntryLimitCheck) limitRejection(k limitKind) *dmtv1.Refusal {
@@ -364,7 +400,7 @@ func (c *perEntryLimitCheck) checkProducer(b *Batch, field string) error {
 	if b.Stream || id.SharedByRequests() || c.storedState.KnowsProducer(id) || c.createdNames["p"+string(id[:])] {
 		return nil
 	}
-	if !c.hasCapacity(producerLimit) {
+	if c.usageNow(producerLimit) >= c.limits[producerLimit] {
 		noun := "producers"
 		if b.Atomic {
 			noun = "callers and clients"
@@ -383,23 +419,23 @@ func (c *perEntryLimitCheck) checkProducer(b *Batch, field string) error {
 // checkDelta returns the reason for rejecting d, or nil.
 func (c *perEntryLimitCheck) checkDelta(d *storage.Delta) *dmtv1.Refusal {
 	metric, node, series := c.storedState.Knows(d.Metric, d.Node)
-	if name, labels, _ := strings.Cut(d.Metric, "{"); labels != "" && !metric && !c.createdNames["m"+d.Metric] {
-		if limit := c.limits[metricLimit] / 5 * thresholdFifths; int64(c.storedState.LabelledAt(name, d.Start))+c.countCreatedLiveAt(metricLimit, d.Start) >= limit && limit > 0 {
-			return &dmtv1.Refusal{Reason: metricLimit.errorReason(), Message: fmt.Sprintf(
-				"%s has %d label sets, and the rest of the limit of %d metrics is reserved for other names: check for a label that holds a path or an ID", name, limit, c.limits[metricLimit])}
-		}
+	if series {
+		return nil
 	}
-	isNew := [numLimitKinds]bool{metricLimit: !metric, nodeLimit: !node, seriesLimit: !series}
+
+	itemOf := func(k limitKind) item { return seriesItem(liveKinds[k], d.Metric, d.Node) }
+	isNew := [numLimitKinds]bool{metricLimit: !metric, nodeLimit: !node, seriesLimit: true}
 	keys := [numLimitKinds]string{metricLimit: "m" + d.Metric, nodeLimit: "n" + d.Node, seriesLimit: "s" + d.Metric + "\x00" + d.Node}
 	for k := metricLimit; k <= seriesLimit; k++ {
 		isNew[k] = isNew[k] && !c.createdNames[keys[k]]
-		if isNew[k] && !c.hasCapacityAt(k, d.Start) {
+		if isNew[k] && !c.admit(k, c.usageAt(d.Start)[k]+c.countCreatedLiveAt(k, d.Start), itemOf(k)) {
 			return c.limitRejection(k)
 		}
 	}
 	for k := metricLimit; k <= seriesLimit; k++ {
 		if isNew[k] {
 			c.countTowardsLimit(k, keys[k])
+			c.addedShares = append(c.addedShares, c.reservedShares.add(itemOf(k)))
 			at, _ := slices.BinarySearch(c.createdDataTimes[k], d.Start+1)
 			c.createdDataTimes[k] = slices.Insert(c.createdDataTimes[k], at, d.Start)
 		}
@@ -407,15 +443,9 @@ func (c *perEntryLimitCheck) checkDelta(d *storage.Delta) *dmtv1.Refusal {
 	return nil
 }
 
-// hasCapacity reports whether a producer or a stream can be added.
-func (c *perEntryLimitCheck) hasCapacity(k limitKind) bool {
-	return c.usageAt(window.MaxTime)[k]+c.addedCardinality[k] < c.limits[k]
-}
-
-// hasCapacityAt reports whether one more metric, node or series fits under limit k. The time t is
-// the timestamp of the new data.
-func (c *perEntryLimitCheck) hasCapacityAt(k limitKind, t int64) bool {
-	return c.usageAt(t)[k]+c.countCreatedLiveAt(k, t) < c.limits[k]
+// usageNow returns how many producers or streams are stored or reserved.
+func (c *perEntryLimitCheck) usageNow(k limitKind) int64 {
+	return c.usageAt(window.MaxTime)[k] + c.addedCardinality[k]
 }
 
 // usageAt returns how much of each limit is taken at time t. It adds the reservations of other
@@ -449,25 +479,6 @@ func IsLimit(reason string) bool {
 		}
 	}
 	return false
-}
-
-// thresholdFifths is a fraction of a limit, in fifths. An alarm is raised when that fraction of any
-// cardinality limit is used. It is also the fraction of the metric limit that a single metric name
-// may use.
-const thresholdFifths = 4
-
-// Alarms returns an alarm for each limit that is nearly reached.
-func (l *Limiter) Alarms(s State) (list []raftfsm.Alarm) {
-	for k, n := range reportedUsage(s) {
-		if limit := l.limits[k]; n >= limit-limit/5*(5-thresholdFifths) {
-			text := fmt.Sprintf("%d %s of at most %d: new ones are rejected at the limit; see --max-%s of dmt serve", n, limitNames[k], limit, limitNames[k])
-			if name, labelSets := s.MostLabelled(); limitKind(k) == metricLimit && labelSets > 1 {
-				text += fmt.Sprintf("; %d of them are label sets of %s, which \"dmt delete %s\" deletes", labelSets, name, shell.Quote(name+"{*}"))
-			}
-			list = append(list, raftfsm.Alarm{Name: "limit", Text: text})
-		}
-	}
-	return list
 }
 
 // Usage returns each limit with its current usage. A disabled limit is reported as 0.

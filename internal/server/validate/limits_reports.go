@@ -3,8 +3,8 @@ package validate
 import (
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/share"
 	"github.com/distributed-median-tracker/dmt/storage"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // A liveness report can add a series to the catalogue, with its metric and node, although the
@@ -13,12 +13,12 @@ import (
 //
 // Reports are checked against all series in the catalogue. Values are checked only against the
 // census, and ignore the reservations of reports. The catalogue can therefore grow to twice the
-// limits.
+// limits and their reserves.
 
 // ReportState is the part of a storage.DB that ReserveReports reads.
 type ReportState interface {
 	Tracked() storage.Tracked
-	TrackedLabelled(window.Metric) int
+	Shares() share.Index
 	Tracks(metric, node string) (m, n, series bool)
 }
 
@@ -62,6 +62,7 @@ type livenessReportLimitCheck struct {
 	*Limiter
 	storedState      ReportState
 	addedCardinality limitCounts
+	addedShares      []reservedItem
 	// createdNames is the set of items that this request creates. A metric has the
 	// key {metric, ""}, a node has {"", node}, and a series has {metric, node}.
 	createdNames map[[2]string]bool
@@ -85,30 +86,27 @@ func (c *livenessReportLimitCheck) reserveForLivenessReport(r storage.SeriesRepo
 	t := c.storedState.Tracked()
 	usage := limitCounts{metricLimit: int64(t.Metrics), nodeLimit: int64(t.Nodes), seriesLimit: int64(t.Series)}.plus(c.reservedByLivenessReports)
 	for k := metricLimit; k <= seriesLimit; k++ {
-		if adds[k] > 0 && usage[k] >= c.limits[k] {
+		if adds[k] == 0 || usage[k] < c.limits[k] {
+			continue
+		}
+		sizes := c.reportShares.sizes(c.storedState.Shares(), seriesItem(openKinds[k], r.Metric, r.Node))
+		if !fitsReserve(c.limits[k], usage[k], sizes) {
 			return false
 		}
-	}
-	if m, maxLabelSets := window.Metric(r.Metric), c.maxLabelSetsPerName(); adds[metricLimit] > 0 && m.Name() != r.Metric && maxLabelSets > 0 &&
-		int64(c.storedState.TrackedLabelled(m))+c.reservedByLivenessReports[metricLimit] >= maxLabelSets {
-		return false
 	}
 	for k := metricLimit; k <= seriesLimit; k++ {
 		if adds[k] > 0 {
 			c.createdNames[keys[k]] = true
+			c.addedShares = append(c.addedShares, c.reportShares.add(seriesItem(openKinds[k], r.Metric, r.Node)))
 		}
 	}
 	c.reservedByLivenessReports, c.addedCardinality = c.reservedByLivenessReports.plus(adds), c.addedCardinality.plus(adds)
 	return true
 }
 
-// maxLabelSetsPerName returns how many label sets one metric name may have.
-func (c *livenessReportLimitCheck) maxLabelSetsPerName() int64 {
-	return c.limits[metricLimit] / 5 * thresholdFifths
-}
-
 func (c *livenessReportLimitCheck) release() {
 	c.reportsMu.Lock()
 	defer c.reportsMu.Unlock()
 	c.reservedByLivenessReports = c.reservedByLivenessReports.minus(c.addedCardinality)
+	c.reportShares.remove(c.addedShares)
 }

@@ -73,7 +73,7 @@ func TestReserveReports_YieldsToValues(t *testing.T) {
 }
 
 func TestReserveReports_KeepsCapacityForOtherNames(t *testing.T) {
-	b := newBackfill(t, Limits{Metrics: 5})
+	b := newBackfill(t, Limits{Metrics: 4})
 	for i := range 6 {
 		b.wantDropped(i/4, fmt.Sprintf(`m{id="%d"}`, i), "a")
 	}

@@ -11,8 +11,8 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/share"
 	"github.com/distributed-median-tracker/dmt/storage"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // fakeState is an in-memory State.
@@ -39,15 +39,14 @@ func (f *fakeState) Knows(m, n string) (metric, node, series bool) {
 	return f.metrics[m], f.nodes[n], f.series[[2]string{m, n}]
 }
 
-func (f *fakeState) LabelledAt(name string, _ int64) (n int) {
-	for m := range f.metrics {
-		if window.Metric(m).Name() == name {
-			n++
-		}
-	}
-	return n
+func (f *fakeState) Shares() share.Index { return hugeShares{} }
+
+// hugeShares is a share.Index in which every name is too large for the reserve.
+type hugeShares struct{ share.Index }
+
+func (hugeShares) Sizes(share.Kind, string, share.Source) share.Sizes {
+	return share.Sizes{Name: 1 << 30}
 }
-func (f *fakeState) MostLabelled() (name string, metrics int) { return "", 0 }
 
 func (f *fakeState) apply(list []*Batch) {
 	for _, c := range list {
@@ -154,7 +153,7 @@ func TestLimiter_NeverExceedsAndAcceptsKnownSeries(t *testing.T) {
 		for _, f := range flights {
 			f.release(false)
 		}
-		if c.reservedWorstCase != (limitCounts{}) || c.reservedExact != (limitCounts{}) {
+		if c.reservedWorstCase != (limitCounts{}) || c.reservedExact != (limitCounts{}) || len(c.reservedShares.sources) > 0 {
 			t.Fatalf("no request is in flight, but %v and %v are reserved", c.reservedWorstCase, c.reservedExact)
 		}
 		// With nothing in flight, each limit can be filled exactly.

@@ -105,6 +105,7 @@ type Table struct {
 	streamsByGroup            map[groupKey][]uint32
 	streamsByFamily           map[uint64][]uint32
 
+	names     streamNames
 	edges     sharedEdges
 	watermark Watermark
 }
@@ -250,6 +251,7 @@ func (x *Table) set(key Key, value []byte, changedMs int64, edges edgesID) (prev
 	case exists:
 		x.markNumbersByKey.Remove(key, x.keyAt)
 		x.freeMarkNumbers = append(x.freeMarkNumbers, number)
+		x.names.remove(number)
 	default:
 		return 0
 	}

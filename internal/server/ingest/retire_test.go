@@ -1,0 +1,36 @@
+package ingest
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
+	"github.com/distributed-median-tracker/dmt/internal/server/validate"
+)
+
+func TestAwaitRetirement_DelaysImportsForALimitedTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		in := newTestIngester(t, validate.Limits{})
+		h := in.HTTPHandler(wordProtocol(time.Now()))
+		f := func(want time.Duration) {
+			t.Helper()
+			began := time.Now()
+			post(t, h, "")
+			if got := time.Since(began); got != want {
+				t.Errorf("the import waited for %v, want %v", got, want)
+			}
+		}
+		f(0)
+
+		// The Ingester has started without rules, so no loop ends any series.
+		var err error
+		if in.ignoreRules, err = intake.ParseIgnoreRules([]string{"x"}); err != nil {
+			t.Fatal(err)
+		}
+		f(retirementWait)
+
+		in.retiredUnder.Store(in.forwarder.Leader())
+		f(0)
+	})
+}

@@ -1,0 +1,118 @@
+package storage
+
+import (
+	"iter"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/share"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Shares returns the usage of the cardinality limits by metric name.
+func (db *DB) Shares() share.Index { return shareIndex{db} }
+
+// shareIndex implements share.Index.
+type shareIndex struct{ db *DB }
+
+func (s shareIndex) Sizes(k share.Kind, name string, source share.Source) share.Sizes {
+	s.db.mu.RLock()
+	defer s.db.mu.RUnlock()
+
+	x := &s.db.catalogue.recentSeries
+	if k == share.Streams {
+		sizes := s.db.marks.Sizes(name, source.Sender)
+		if s.db.marks.HasUnnamedStreams() {
+			// A new leader does not know the names yet. Each imported series has at least one stream.
+			sizes = sizes.Max(x.shares.Sizes(share.OpenSeries, name))
+		}
+		return sizes
+	}
+
+	sizes := x.shares.Sizes(k, name)
+	if node, ok := s.db.catalogue.nodeNumber(source.Node); ok {
+		sizes.Source = x.openSeriesCounts.ofNode(node)
+	}
+	return sizes
+}
+
+func (s shareIndex) Largest(k share.Kind) share.Largest {
+	s.db.mu.RLock()
+	if k != share.Streams {
+		defer s.db.mu.RUnlock()
+		return s.db.catalogue.recentSeries.shares.Largest(k)
+	}
+
+	table, clockMs := s.db.marks, s.db.appliedState.clockMs
+	s.db.mu.RUnlock()
+	return table.Largest(s.db.mu.RLocker(), clockMs)
+}
+
+func (s shareIndex) NameStreams(namesByKey iter.Seq2[MarkKey, string]) {
+	if !s.hasUnnamedStream(namesByKey) {
+		return // the usual case needs no exclusive lock
+	}
+
+	s.db.mu.Lock()
+	defer s.db.mu.Unlock()
+	for key, name := range namesByKey {
+		s.db.marks.NameStream(key, name)
+	}
+}
+
+func (s shareIndex) hasUnnamedStream(namesByKey iter.Seq2[MarkKey, string]) bool {
+	s.db.mu.RLock()
+	defer s.db.mu.RUnlock()
+
+	if !s.db.marks.HasUnnamedStreams() {
+		return false
+	}
+	for key := range namesByKey {
+		if s.db.marks.IsUnnamedStream(key) {
+			return true
+		}
+	}
+	return false
+}
+
+func (s shareIndex) OpenMetrics(match func(name string) bool) []window.Metric {
+	s.db.mu.RLock()
+	defer s.db.mu.RUnlock()
+
+	var found []window.Metric
+	for name, list := range s.db.catalogue.listsByName {
+		if list.recentlyWritten.Count == 0 || !match(name) {
+			continue
+		}
+
+		for _, position := range list.recentlyWritten.AppendTo(nil) {
+			if m := list.metrics[position]; m.recentSeries.openSeriesCount > 0 {
+				found = append(found, window.Metric(m.name))
+			}
+		}
+	}
+	return found
+}
+
+func (s shareIndex) OpenSeries(metric window.Metric, limit int) []share.Series {
+	s.db.mu.RLock()
+	defer s.db.mu.RUnlock()
+
+	m := s.db.catalogue.metricsByName[string(metric)]
+	if m == nil {
+		return nil
+	}
+
+	var found []share.Series
+	for _, g := range m.recentSeries.seriesByNodeGroup {
+		ids := s.db.catalogue.groupOf(g.number * rows.GroupSize).ids
+		for slot := range rows.SetBits(g.nodeMask) {
+			if len(found) == limit {
+				return found
+			}
+			if series := &g.series[g.indexOfNode(uint32(slot))]; series.hasNotEnded() {
+				found = append(found, share.Series{Node: ids[slot], Last: series.Last})
+			}
+		}
+	}
+	return found
+}
