@@ -34,7 +34,7 @@ Bytes are estimated from a sample of the state file, and lack the values of the 
 minutes. Daily growth is the expected change in the next 24 hours, after expiry. A label
 set or series is live if it has reported in the last hour. Streams are those of remote
 write. The top label is the one with the most values.`,
-		Example: "  dmt usage\n  dmt usage 'http_*' --limit 100\n  dmt usage --addr 10.0.0.2:7171 --json",
+		Example: "  dmt usage\n  dmt usage 'http_*' --limit 100\n  dmt usage --json",
 		Args:    cli.AtMost("PATTERN"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
