@@ -153,11 +153,12 @@ func TestLimits_RulesEndSeriesOnlyDuringTheAlarm(t *testing.T) {
 
 func TestLimits_StreamsOfOneTeamDoNotBlockOthers(t *testing.T) {
 	t.Parallel()
-	forEachImporter(t, server.Limits{Streams: 40, Metrics: 12}, func(t *testing.T, m *importer) {
-		for range 2 { // the second leader has to learn the names of the streams
+	forEachImporter(t, server.Limits{Streams: 40}, func(t *testing.T, m *importer) {
+		// With a merged label, the second leader can learn the size of ads only from its points.
+		for range 2 {
+			m.restart([]string{"ads:route"}, nil)
 			m.scrape(60, "ads")
 			m.wantAlarm("40 streams of at most 40: .*40 of them are streams of ads;")
-			m.restart(nil, nil)
 		}
 		m.scrape(2, "pay")
 		m.scrape(2, "pay")
