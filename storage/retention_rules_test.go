@@ -240,6 +240,24 @@ func TestRetentionRule_SweepSurvivesRestarts(t *testing.T) {
 	}
 }
 
+func TestRetentionRule_TotalsAreNotBuiltForExpiredTime(t *testing.T) {
+	t.Parallel()
+	f := newRuleFixture(t).fill(20)
+	f.limit("debug", 3)
+	f.maintenanceRowsPerTx = 300
+	mustFlush(t, f.DB) // the sweep has removed only some rows
+
+	f.maintenanceRowsPerTx = defaultRowsPerTx
+	if err := f.buildTotals(100); err != nil || f.Stats().UnbuiltTotals > 0 {
+		t.Errorf("buildTotals = %v, and leaves %d totals unbuilt, want none", err, f.Stats().UnbuiltTotals)
+	}
+
+	f.settle()
+	if got := f.storedDays("debug"); len(got) != 4 {
+		t.Errorf("the file has rows of the days %v, want four", got)
+	}
+}
+
 func TestRetentionRule_LateValuesAddNoRows(t *testing.T) {
 	t.Parallel()
 	f := newRuleFixture(t).fill(1)
@@ -253,6 +271,73 @@ func TestRetentionRule_LateValuesAddNoRows(t *testing.T) {
 	f.wantCount("debug", 9)
 	if got := f.storedDays("debug"); len(got) != 4 {
 		t.Errorf("the file has rows of the days %v, want four", got)
+	}
+}
+
+func TestRetentionRule_IsPartOfTheHash(t *testing.T) {
+	t.Parallel()
+	a, b := newRuleFixture(t), newRuleFixture(t)
+	a.limit("debug", 3)
+	b.limit("debug", 4)
+
+	if hashOf(t, a.DB) == hashOf(t, b.DB) {
+		t.Error("different rules give the same hash")
+	}
+}
+
+// Members flush and sweep at different times, which must change neither counters nor rows.
+func TestRetentionRule_AnyScheduleGivesTheSameState(t *testing.T) {
+	t.Parallel()
+	run := func(afterEachEntry func(*ruleFixture)) (*ruleFixture, []MetricInfo) {
+		f := newRuleFixture(t)
+		ingest := func(node string, hours int64) {
+			var deltas []Delta
+			for hour := range hours {
+				for _, name := range []string{"debug", "orders"} {
+					deltas = append(deltas, newDelta(name, node, f.today-hour*3600, hour))
+				}
+			}
+			f.ingest(deltas...)
+		}
+		hide := &Quarantine{Deletion: Deletion{Metric: "debug", Nodes: []string{"a"}, Span: allTime}}
+
+		for _, step := range []func(){
+			func() { ingest("a", 120) },
+			func() { f.limit("debug", 3) },
+			func() { ingest("b", 140) },
+			func() { f.apply(&Entry{Kind: KindQuarantine, Quarantine: hide}); ingest("c", 140) },
+			func() { f.limit("debug", 1) },
+			f.passDay,
+		} {
+			step()
+			afterEachEntry(f)
+		}
+
+		f.maintenanceRowsPerTx = defaultRowsPerTx
+		f.settle()
+		metrics, _, err := f.Metrics(ctx)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		f.wantCount("orders", 400)
+		if got := slices.Concat(f.storedDays("debug"), f.storedDays(rows.ShadowMark+"debug")); !slices.Equal(got, []int64{0, 0}) {
+			t.Errorf("the file has rows of the days %v, want only today's", got)
+		}
+		return f, metrics
+	}
+
+	want, wantMetrics := run(func(*ruleFixture) {})
+	for _, rowsPerTx := range []int{1, 200, defaultRowsPerTx} {
+		got, metrics := run(func(f *ruleFixture) {
+			f.maintenanceRowsPerTx = rowsPerTx
+			mustFlush(t, f.DB)
+			f.verify()
+		})
+
+		if hashOf(t, got.DB) != hashOf(t, want.DB) || !slices.Equal(metrics, wantMetrics) {
+			t.Errorf("with %d rows a transaction, the hash differs, or the metrics are %v, want %v", rowsPerTx, metrics, wantMetrics)
+		}
 	}
 }
 

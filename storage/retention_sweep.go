@@ -57,6 +57,7 @@ func (f *flushTx) sweepExpiredNames() error {
 	}
 
 	f.newState.sweptRules = d.sweep.target
+	d.hasMaintenanceBacklog = d.hasMaintenanceBacklog || rules.MayHaveAdvancedSince(d.sweep.target)
 	d.sweep = nil
 	return nil
 }
