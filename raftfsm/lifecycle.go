@@ -204,12 +204,18 @@ func (n *Node) storageOptions() storage.Options {
 	return so
 }
 
-// isDiskTooFullToBuildTotals reports whether the free disk space is below twice
-// Options.MinFreeDisk. Storage then stops building totals (pre-aggregated metrics), so that they
-// never push the free space below MinFreeDisk.
+// isDiskTooFullToBuildTotals reports whether the member lacks its reserve, or has less than twice
+// Options.MinFreeDisk in free disk and reusable pages. Storage then stops building totals (pre-aggregated
+// metrics) and archiving, so that they never use up the reserve.
 func (n *Node) isDiskTooFullToBuildTotals() bool {
 	free := n.o.freeDiskBytes(n.dir)
-	return free >= 0 && free/2 < n.o.MinFreeDisk
+	if free < 0 || free/2 >= n.o.MinFreeDisk {
+		return false
+	}
+	if !n.raftStarted.Load() { // storage also calls this while it opens
+		return true
+	}
+	return n.isLowOnDisk() || (free+n.db.ReusableBytes())/2 < n.o.MinFreeDisk
 }
 
 func (n *Node) openRaft() error {
