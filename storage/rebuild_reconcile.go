@@ -57,10 +57,6 @@ func (r *reconciler) run() error {
 }
 
 func (r *rebuilder) addLosses(kind LossKind, m *metric, spans spanset.Set) {
-	if cutoff := r.fileState.ruleCutoffOf(m); cutoff > window.MinTime {
-		spans = spanset.Subtract(spans, spanset.Set{{From: window.MinTime, To: cutoff}})
-	}
-
 	for _, span := range spans {
 		r.losses = append(r.losses, Loss{kind, unshadowedName(m), span})
 	}

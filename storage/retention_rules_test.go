@@ -111,8 +111,8 @@ func (f *ruleFixture) settle() {
 
 func (f *ruleFixture) verify() {
 	f.t.Helper()
-	if r, err := f.Check(ctx, nil); err != nil || len(r.Damaged) > 0 {
-		f.t.Fatalf("Check: %v, %v", r.Damaged, err)
+	if r, err := f.Check(ctx, nil); err != nil || len(r.Damaged) > 0 || f.flusher.corruptionLogged {
+		f.t.Fatalf("Check: %v, %v; maintenance has met damage: %v", r.Damaged, err, f.flusher.corruptionLogged)
 	}
 }
 
@@ -240,6 +240,26 @@ func TestRetentionRule_SweepSurvivesRestarts(t *testing.T) {
 	}
 }
 
+func TestRetentionRule_SweepWaitsForRollups(t *testing.T) {
+	t.Parallel()
+	f := newRuleFixture(t)
+	f.limit("debug", 1)
+	for i := range int64(20) {
+		f.ingest(newDelta("debug", "n", window.TenSeconds.Floor(epoch.Unix())+600*i, 1))
+	}
+	mustFlush(t, f.DB)
+
+	for range 3 {
+		f.passDay()
+	}
+	f.maintenanceRowsPerTx = 2
+	f.settle()
+
+	if got := f.storedDays("debug"); len(got) > 0 {
+		t.Errorf("the file has rows of the days %v, want none", got)
+	}
+}
+
 func TestRetentionRule_TotalsAreNotBuiltForExpiredTime(t *testing.T) {
 	t.Parallel()
 	f := newRuleFixture(t).fill(20)
@@ -294,18 +314,20 @@ func TestRetentionRule_AnyScheduleGivesTheSameState(t *testing.T) {
 			var deltas []Delta
 			for hour := range hours {
 				for _, name := range []string{"debug", "orders"} {
-					deltas = append(deltas, newDelta(name, node, f.today-hour*3600, hour))
+					deltas = append(deltas, newDelta(name, node, f.today-hour*3600+10*int64(node[0]), hour))
 				}
 			}
 			f.ingest(deltas...)
 		}
 		hide := &Quarantine{Deletion: Deletion{Metric: "debug", Nodes: []string{"a"}, Span: allTime}}
+		release := &Quarantine{Deletion: hide.Deletion, Release: true}
 
 		for _, step := range []func(){
 			func() { ingest("a", 120) },
 			func() { f.limit("debug", 3) },
 			func() { ingest("b", 140) },
 			func() { f.apply(&Entry{Kind: KindQuarantine, Quarantine: hide}); ingest("c", 140) },
+			func() { f.apply(&Entry{Kind: KindQuarantine, Quarantine: release}) },
 			func() { f.limit("debug", 1) },
 			f.passDay,
 		} {
@@ -321,7 +343,7 @@ func TestRetentionRule_AnyScheduleGivesTheSameState(t *testing.T) {
 		}
 
 		f.wantCount("orders", 400)
-		if got := slices.Concat(f.storedDays("debug"), f.storedDays(rows.ShadowMark+"debug")); !slices.Equal(got, []int64{0, 0}) {
+		if got := f.storedDays("debug"); !slices.Equal(got, []int64{0}) {
 			t.Errorf("the file has rows of the days %v, want only today's", got)
 		}
 		return f, metrics

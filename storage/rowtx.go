@@ -164,7 +164,7 @@ func (tx *rowTx) eachFleetRow(m *metric, tier int, span window.Span, fn func(row
 	for span = ends.Clip(span); !span.Empty(); {
 		row, err := cursor.Next(span)
 		if err == nil {
-			err = tx.checkNoRowSkipped(tier, m, ends, span, &row)
+			err = tx.checkNoRowSkipped(tier, ends, span, &row)
 		}
 		if err == nil && row.Sketch == nil {
 			break
@@ -187,12 +187,8 @@ func (tx *rowTx) eachFleetRow(m *metric, tier int, span window.Span, fn func(row
 // catalogue records in ends. The row argument is the row that a scan has just returned. If the scan
 // skipped a lost row, checkNoRowSkipped returns rows.ErrMissing, and sets row.Start to the lost
 // row's start. Expired rows do not count as lost.
-func (tx *rowTx) checkNoRowSkipped(tier int, m *metric, ends rows.Ends, span window.Span, row *rows.FleetRowAt) error {
+func (tx *rowTx) checkNoRowSkipped(tier int, ends rows.Ends, span window.Span, row *rows.FleetRowAt) error {
 	span.From = max(span.From, tx.fileState.rowDropCutoff(tier, fleetRows))
-	if span.From < tx.fileState.retentionRules.LatestCutoff() {
-		span.From = max(span.From, tx.fileState.ruleCutoffOf(m))
-	}
-
 	if start, ok := ends.CheckNoneSkipped(span, row.Start, row.Sketch != nil); ok {
 		row.Start = start
 		return rows.ErrMissing

@@ -94,7 +94,7 @@ func (tx *rowTx) checkNoRowLost(tier int, span window.Span, number uint32) error
 	}
 
 	var row rows.FleetRowAt
-	if err := tx.checkNoRowSkipped(tier, m, record.Ends[tier], span, &row); err != nil {
+	if err := tx.checkNoRowSkipped(tier, record.Ends[tier], span, &row); err != nil {
 		return tx.rowError(tier, m, fleetRowNodeNumber, row.Start, err)
 	}
 	return nil
