@@ -5,6 +5,7 @@
 package share
 
 import (
+	"cmp"
 	"iter"
 	"strings"
 
@@ -100,7 +101,8 @@ type Largest struct {
 	// Prefix is the longest prefix with more than half of all items, or empty.
 	Prefix     string
 	PrefixSize int
-	// Names is the number of names that begin with Prefix and have items.
+	// Names is the number of names that begin with Prefix and have items. Each item whose name was
+	// not recorded counts as one more.
 	Names int
 	// Name is the name with the most items among those that begin with Prefix. It is empty if
 	// there are no items.
@@ -159,7 +161,28 @@ func (t *Tree) Add(k Kind, name string) ID {
 	if id == 0 {
 		id = t.insertName(strings.Clone(name))
 	}
+	return t.addTo(k, id)
+}
 
+// AddBounded is like Add while the tree has fewer than maxGroups names and prefixes. From then on, the
+// item of a new name counts only for the prefixes that the tree already has.
+func (t *Tree) AddBounded(k Kind, name string, maxGroups int) ID {
+	if len(t.ids) < maxGroups || t.Find(name) != 0 {
+		return t.Add(k, name)
+	}
+
+	noPrefix := groupKey{isPrefix: true}
+	longest := t.ids[noPrefix]
+	for _, prefix := range Prefixes(name) {
+		longest = cmp.Or(t.ids[groupKey{prefix, true}], longest)
+	}
+	if longest == 0 {
+		longest = t.insertGroup(noPrefix, 0)
+	}
+	return t.addTo(k, longest)
+}
+
+func (t *Tree) addTo(k Kind, id ID) ID {
 	t.groups[0].sizes[k]++
 	for g := id; g != 0; g = t.groups[g].parent {
 		t.groups[g].sizes[k]++
@@ -187,8 +210,13 @@ func (t *Tree) Remove(k Kind, id ID) {
 // Find returns the ID of a name, or 0 if it has no items.
 func (t *Tree) Find(name string) ID { return t.ids[groupKey{text: name}] }
 
-// Name is the inverse of Find.
-func (t *Tree) Name(id ID) string { return t.groups[id].text }
+// Name is the inverse of Find. It returns "" for 0, and if AddBounded has not recorded the name.
+func (t *Tree) Name(id ID) string {
+	if id == 0 || t.groups[id].isPrefix {
+		return ""
+	}
+	return t.groups[id].text
+}
 
 // Total returns the number of items of all names.
 func (t *Tree) Total(k Kind) int {
@@ -248,23 +276,48 @@ func (t *Tree) Sizes(k Kind, name string) Sizes {
 
 // Largest returns the main user of a limit. Of two equal names, it returns the first in sort order.
 func (t *Tree) Largest(k Kind) Largest {
+	return t.findLargest(func(id ID) int { return int(t.groups[id].sizes[k]) })
+}
+
+// LargestAmong is like Largest for some of the items. Their counts are indexed by the ID that Add or
+// AddBounded has returned.
+func (t *Tree) LargestAmong(counts []int32) Largest {
+	counts = counts[:min(len(counts), len(t.groups))]
+	sizes := make([]int32, len(t.groups))
+	for id, n := range counts {
+		sizes[0] += n
+		for g := ID(id); g != 0; g = t.groups[g].parent {
+			sizes[g] += n
+		}
+	}
+
+	l := t.findLargest(func(id ID) int { return int(sizes[id]) })
+	for id, n := range counts {
+		if g := &t.groups[id]; g.isPrefix && strings.HasPrefix(g.text, l.Prefix) {
+			l.Names += int(n)
+		}
+	}
+	return l
+}
+
+func (t *Tree) findLargest(sizeOf func(ID) int) Largest {
 	var l Largest
 	for i := range t.groups {
 		g := &t.groups[i]
-		size := int(g.sizes[k])
-		if g.isPrefix && 2*size > t.Total(k) && len(g.text) > len(l.Prefix) {
+		size := sizeOf(ID(i))
+		if g.isPrefix && 2*size > sizeOf(0) && len(g.text) > len(l.Prefix) {
 			l.Prefix, l.PrefixSize = g.text, size
 		}
 	}
 
 	for i := range t.groups {
 		g := &t.groups[i]
-		if i == 0 || g.isPrefix || !strings.HasPrefix(g.text, l.Prefix) {
+		size := sizeOf(ID(i))
+		if size == 0 || g.isPrefix || g.text == "" || !strings.HasPrefix(g.text, l.Prefix) {
 			continue
 		}
 
-		size := int(g.sizes[k])
-		l.Names += min(1, size)
+		l.Names++
 		if size > l.NameSize || size == l.NameSize && g.text < l.Name {
 			l.Name, l.NameSize = g.text, size
 		}

@@ -10,6 +10,10 @@ import (
 // A checkpoint does not hold its metric name. The leader learns the name from the stream's points, and
 // records it here to share the stream limit among the names. The names are neither replicated nor stored.
 
+// maxNameGroups bounds the names and prefixes of streams, which take about 200 bytes each. With an ID in
+// the name, every stream has a name of its own. With a smaller value, more names count only for their prefixes.
+const maxNameGroups = 1 << 18
+
 // streamNames holds the known metric names of streams.
 type streamNames struct {
 	shares       share.Tree
@@ -50,7 +54,7 @@ func (x *Table) NameStream(key Key, name string) {
 	if more := int(number) + 1 - len(s.byMarkNumber); more > 0 {
 		s.byMarkNumber = append(s.byMarkNumber, make([]share.ID, more)...)
 	}
-	s.byMarkNumber[number] = s.shares.Add(share.Streams, name)
+	s.byMarkNumber[number] = s.shares.AddBounded(share.Streams, name, maxNameGroups)
 }
 
 // Sizes returns the numbers of streams of a name, of its prefixes and of a sender.
@@ -63,23 +67,42 @@ func (x *Table) Sizes(name string, sender uint64) share.Sizes {
 // Largest returns the main user of the streams that LiveStreams counts at atMs. It takes the given
 // lock, which guards the table.
 func (x *Table) Largest(lock sync.Locker, atMs int64) share.Largest {
+	var counts []int32 // by share.ID
+	x.scanLiveStreams(lock, atMs, func(number uint32) {
+		id := x.names.get(number)
+		if id == 0 {
+			return
+		}
+
+		if more := int(id) + 1 - len(counts); more > 0 {
+			counts = append(counts, make([]int32, more)...)
+		}
+		counts[id]++
+	})
+
+	lock.Lock()
+	defer lock.Unlock()
+	return x.names.shares.LargestAmong(counts)
+}
+
+// scanLiveStreams calls fn with the mark number of each stream that LiveStreams counts. It takes the given
+// lock, which guards the table, for a few marks at a time.
+func (x *Table) scanLiveStreams(lock sync.Locker, atMs int64, fn func(number uint32)) {
 	lock.Lock()
 	all := x.headerChunks
 	lock.Unlock()
 
-	var live share.Tree
 	var number uint32
-	slot := oldestActiveStreamMinute(atMs)
+	oldest := oldestActiveStreamMinute(atMs)
 	for chunks := range slices.Chunk(all, chunksPerLock) {
 		lock.Lock()
 		for range len(chunks) * marksPerChunk {
-			m, id := x.headerAt(number), x.names.get(number)
-			if id != 0 && !m.streamEnded && m.lastPointMinute() >= slot {
-				live.Add(share.Streams, x.names.shares.Name(id))
+			m := x.headerAt(number)
+			if m.hash != 0 && !m.streamEnded && m.lastPointMinute() >= oldest && IsStreamKey(m.key) {
+				fn(number)
 			}
 			number++
 		}
 		lock.Unlock()
 	}
-	return live.Largest(share.Streams)
 }
