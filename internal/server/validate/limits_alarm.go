@@ -253,9 +253,17 @@ func findWidestLabel(index share.Index, k limitKind, metrics []window.Metric) st
 type rejectedNames map[string]time.Time
 
 func (r rejectedNames) add(name string, now time.Time) {
-	if _, ok := r[name]; ok || len(r) < maxRejectedNames {
+	_, isKnown := r[name]
+	if !isKnown && len(r) == maxRejectedNames {
+		r.expire(now)
+	}
+	if isKnown || len(r) < maxRejectedNames {
 		r[strings.Clone(name)] = now
 	}
+}
+
+func (r rejectedNames) expire(now time.Time) {
+	maps.DeleteFunc(r, func(_ string, at time.Time) bool { return now.Sub(at) > rejectionMemory })
 }
 
 // listRejectedNames returns the names that limit k has recently rejected, sorted. It forgets the others.
@@ -263,8 +271,6 @@ func (l *Limiter) listRejectedNames(k limitKind) []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	maps.DeleteFunc(l.rejectedNames[k], func(_ string, at time.Time) bool {
-		return l.now().Sub(at) > rejectionMemory
-	})
+	l.rejectedNames[k].expire(l.now())
 	return slices.Sorted(maps.Keys(l.rejectedNames[k]))
 }

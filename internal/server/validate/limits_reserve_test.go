@@ -150,6 +150,15 @@ func TestAlarms_BlameNoInnocentNameOrLabel(t *testing.T) {
 	b.wantAlarm(`acme_\* have [^-]*--max-metrics`, "--ignore")
 }
 
+func TestAlarms_NameNewRejectionsAfterAnOldIncident(t *testing.T) {
+	b := newBackfill(t, Limits{Metrics: 100})
+	b.send(deltasOf(400, `old_#`, "a"), nil)
+
+	b.limiter.now = func() time.Time { return time.Now().Add(rejectionMemory + time.Minute) }
+	b.send(deltasOf(100, `new{path="#"}`, "a"), nil)
+	b.wantAlarm("recently rejected: new;", "and others")
+}
+
 // sizesByName is a share.Index that knows only the sizes of names.
 type sizesByName struct {
 	share.Index
