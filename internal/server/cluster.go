@@ -16,6 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
+	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -72,7 +73,7 @@ func (s *Server) clusterStatus(ctx context.Context) *dmtv1.StatusResponse {
 
 // localStatus returns this member's own view of the cluster, without calling the leader.
 func (s *Server) localStatus() *dmtv1.StatusResponse {
-	st := s.nodeStatus()
+	st := s.nodeStatus(s.cardinalityLimiter.Alarms(s.raftNode.Store()))
 	res := &dmtv1.StatusResponse{
 		ClusterId: st.ClusterID, History: st.History, Id: st.ID, Uuid: s.raftNode.Identity().UUID, Address: st.Address,
 		LeaderId: st.LeaderID, LeaderAddress: st.LeaderAddress,
@@ -99,9 +100,9 @@ func (s *Server) localStatus() *dmtv1.StatusResponse {
 
 // nodeStatus returns the status of the Raft node, with the server's alarms about limits,
 // certificates and tokens added.
-func (s *Server) nodeStatus() raftfsm.Status {
+func (s *Server) nodeStatus(limitAlarms []raftfsm.Alarm) raftfsm.Status {
 	st := s.raftNode.Status()
-	for _, a := range slices.Concat(s.cardinalityLimiter.Alarms(s.raftNode.Store()), s.certificateAlarms(), tokenExpiryAlarms(s.raftNode.Store().Tokens(), s.raftNode.Now())) {
+	for _, a := range slices.Concat(limitAlarms, s.certificateAlarms(), tokenExpiryAlarms(s.raftNode.Store().Tokens(), s.raftNode.Now())) {
 		if !slices.Contains(st.Alarms, a.Name) {
 			st.Alarms = append(st.Alarms, a.Name)
 		}
@@ -114,8 +115,14 @@ func (s *Server) nodeStatus() raftfsm.Status {
 
 // stateForScrape returns the state that /metrics exports.
 func (s *Server) stateForScrape() *metrics.State {
+	// A scrape exports only the name of an alarm. Its text would cost a search of all names and streams.
+	var limitAlarms []raftfsm.Alarm
+	if s.cardinalityLimiter.HasAlarm(s.raftNode.Store()) {
+		limitAlarms = []raftfsm.Alarm{{Name: validate.AlarmLimit}}
+	}
+
 	st := &metrics.State{
-		Status: s.nodeStatus(), Stats: s.raftNode.Stats(), VerifiedAt: s.raftNode.Store().Health().VerifiedAt, Version: s.version,
+		Status: s.nodeStatus(limitAlarms), Stats: s.raftNode.Stats(), VerifiedAt: s.raftNode.Store().Health().VerifiedAt, Version: s.version,
 		SendSpread:  s.ingester.SendSpread(),
 		Connections: s.listener.Stats(), Limits: s.cardinalityLimiter.Usage(s.raftNode.Store()), MetricStreams: s.raftNode.Store().LiveStreams(),
 		TokenExpiry: earliestTokenExpiry(s.raftNode.Store().Tokens()), LosingNames: len(s.senders.ContinuingLoss(context.Background())),

@@ -14,6 +14,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
+// AlarmLimit is the name of the alarms that Limiter.Alarms returns.
+const AlarmLimit = "limit"
+
 const (
 	// maxRejectedNames bounds the rejected names that an alarm considers for each limit. More make a
 	// longer text, and with fewer, the advice may need a second round.
@@ -70,7 +73,7 @@ func (l *Limiter) Alarms(s State) (list []raftfsm.Alarm) {
 			text += c.describe()
 			remedy = c.advise(s.Shares(), remedy)
 		}
-		list = append(list, raftfsm.Alarm{Name: "limit", Text: text + "; " + remedy})
+		list = append(list, raftfsm.Alarm{Name: AlarmLimit, Text: text + "; " + remedy})
 	}
 	return list
 }
