@@ -40,7 +40,7 @@ type NameUsage struct {
 
 	LiveLabelSets, LiveSeries uint64
 	PastLabelSets             uint64 // all others that the name ever had; an estimate if there are many
-	Streams                   uint64 // live streams of remote write
+	Streams                   uint64 // live streams; only the leader knows the names of all OTLP streams
 
 	TopLabel       string // the label with the most values; empty if there are no labels
 	TopLabelValues uint64
@@ -57,7 +57,7 @@ type MemberUsage struct {
 	Forecast  string        // one of the Forecast constants
 	UntilFull time.Duration // time until writes are rejected; 0 unless Forecast is ForecastFilling
 
-	UnnamedStreams  uint64 // live streams that no name accounts for, such as those of OTLP
+	UnnamedStreams  uint64 // live streams that no name accounts for, such as those of OTLP on a follower
 	PendingRemovals uint64 // label sets whose delete or quarantine is unfinished, and whose bytes are still included
 }
 

@@ -99,10 +99,19 @@ func (u *usedNames) ensureName(name string) *usedName {
 	return n
 }
 
+// nameOfStream returns the entry of a stream's name, or nil. Only a leader learns the names from the
+// points, so the group hash remains for the other members.
+func (u *usedNames) nameOfStream(origin marks.Origin) *usedName {
+	if origin.Name != "" {
+		return u.byName[origin.Name]
+	}
+	return u.byGroup[origin.Group]
+}
+
 // countStreams counts the live streams of each name, and returns the number of the others.
 func (u *usedNames) countStreams(clockMs int64) (unnamed int) {
-	u.marks.EachLiveStream(u.view.headLock, clockMs, func(group uint32) {
-		if n := u.byGroup[group]; n != nil {
+	u.marks.EachLiveStream(u.view.headLock, clockMs, func(origin marks.Origin) {
+		if n := u.nameOfStream(origin); n != nil {
 			n.streams++
 		} else {
 			unnamed++

@@ -210,10 +210,10 @@ func (a *byteAttributor) creditMark(e boltfile.Element) {
 	}
 
 	a.view.headLock.Lock()
-	group := a.marks.GroupOf(marks.Key(e.Key))
+	origin := a.marks.OriginOf(marks.Key(e.Key))
 	a.view.headLock.Unlock()
 
-	if n := a.byGroup[group]; n != nil {
+	if n := a.nameOfStream(origin); n != nil {
 		n.bytes += e.Bytes
 	}
 }

@@ -65,6 +65,15 @@ func TestUsage_CountsTheStreamsOfRemoteWrite(t *testing.T) {
 	})
 }
 
+func TestUsage_LeaderCountsTheStreamsOfEveryProtocol(t *testing.T) {
+	t.Parallel()
+	forEachImporter(t, server.Limits{}, func(t *testing.T, m *importer) {
+		m.scrape(3, "lat")
+		m.scrape(3, "lat")
+		wantResponse(t, dial(t, m.server.Addr()), "Usage", `{}`, `"streams":"3"`)
+	})
+}
+
 func TestUsage_RejectsBadRequests(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {

@@ -10,7 +10,7 @@ type Report struct {
 	// The remaining fields describe the whole file, whichever names were selected.
 
 	Forecast       *Forecast // nil if the data is too young; see MinHistory
-	UnnamedStreams int       // live streams whose checkpoint identifies no name
+	UnnamedStreams int       // live streams that count for no name
 }
 
 // Name is the cost of one metric name.
@@ -24,7 +24,7 @@ type Name struct {
 
 	LiveLabelSets, LiveSeries int
 	PastLabelSets             int // all others that the name ever had; an estimate if there are many
-	Streams                   int // live streams of remote write
+	Streams                   int // live streams; those of OTLP only if this member has learned their name as the leader
 
 	TopLabel       string // the label with the most values; empty if there are no labels
 	TopLabelValues int

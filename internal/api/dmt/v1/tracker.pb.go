@@ -10020,7 +10020,7 @@ func (x *UsageResponse) GetMember() *MemberUsage {
 type NameUsage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Includes totals, quarantined values, the catalogue and the checkpoints of remote write.
+	// Includes totals, quarantined values, the catalogue and the checkpoints of its streams.
 	Bytes int64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// The expected change of bytes in the next 24 hours, after expiry. Absent while the data is too young.
 	DailyGrowthBytes *int64 `protobuf:"zigzag64,3,opt,name=daily_growth_bytes,json=dailyGrowthBytes,proto3,oneof" json:"daily_growth_bytes,omitempty"`
@@ -10028,7 +10028,7 @@ type NameUsage struct {
 	// All other label sets that the name ever had. An estimate if there are many.
 	PastLabelSets uint64 `protobuf:"varint,5,opt,name=past_label_sets,json=pastLabelSets,proto3" json:"past_label_sets,omitempty"`
 	LiveSeries    uint64 `protobuf:"varint,6,opt,name=live_series,json=liveSeries,proto3" json:"live_series,omitempty"`
-	// The live streams of remote write. The checkpoint of an OTLP stream does not record its name.
+	// The live streams. Only the leader knows the names of all OTLP streams.
 	Streams uint64 `protobuf:"varint,7,opt,name=streams,proto3" json:"streams,omitempty"`
 	// The label with the most values among the live label sets, or else among the latest past ones.
 	TopLabel       string `protobuf:"bytes,8,opt,name=top_label,json=topLabel,proto3" json:"top_label,omitempty"`
@@ -10146,7 +10146,7 @@ type MemberUsage struct {
 	Forecast string `protobuf:"bytes,6,opt,name=forecast,proto3" json:"forecast,omitempty"`
 	// The time until the member rejects writes. Present if forecast is "full" or "filling".
 	DaysUntilFull *float64 `protobuf:"fixed64,7,opt,name=days_until_full,json=daysUntilFull,proto3,oneof" json:"days_until_full,omitempty"`
-	// The live streams that no name accounts for, such as those of OTLP.
+	// The live streams that no name accounts for, such as those of OTLP on a follower.
 	UnnamedStreams uint64 `protobuf:"varint,8,opt,name=unnamed_streams,json=unnamedStreams,proto3" json:"unnamed_streams,omitempty"`
 	// The label sets whose delete or quarantine is unfinished. Their bytes are still included.
 	PendingRemovals uint64 `protobuf:"varint,9,opt,name=pending_removals,json=pendingRemovals,proto3" json:"pending_removals,omitempty"`

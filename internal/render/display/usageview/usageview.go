@@ -53,7 +53,7 @@ func New(res *dmtv1.UsageResponse) Report {
 		r.Notes = append(r.Notes, fmt.Sprintf("Label sets with an unfinished delete or quarantine: %d. Their bytes are still included.", n))
 	}
 	if n := m.GetUnnamedStreams(); n > 0 {
-		r.Notes = append(r.Notes, fmt.Sprintf("Streams without a name, such as those of OTLP: %d. Compare the live series instead.", n))
+		r.Notes = append(r.Notes, fmt.Sprintf("Streams without a name, such as those of OTLP: %d. The leader learns names from points.", n))
 	}
 	return r
 }
