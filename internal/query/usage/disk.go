@@ -15,9 +15,12 @@ type Disk struct {
 	CopyBytes     int64 // taken by a running compaction, which returns at least as much
 }
 
-// workingPagesDivisor gives the part of the file that flushes and verifications free and use again, and
-// that thus never holds more data. A larger value would let a disk fill up ahead of its forecast.
-const workingPagesDivisor = 16
+// These constants must equal those of raftfsm's reduceReserve, which decides when a disk is full.
+const (
+	maxFlushPagesBytes  = 128 << 20
+	pinnedPagesDivisor  = 16
+	lastResortPageRatio = 4
+)
 
 // Never is the result of TimeUntilFull for a disk that lasts longer than Horizon.
 const Never = time.Duration(math.MaxInt64)
@@ -35,6 +38,19 @@ func (d Disk) TimeUntilFull(f *Forecast) (_ time.Duration, isKnown bool) {
 		return 0, false
 	}
 
-	spare := max(0, d.ReusableBytes-d.FileBytes/workingPagesDivisor)
-	return f.timeToGrow(max(free+spare-d.MinFreeBytes, free-d.NeededBytes)), true
+	return f.timeToGrow(max(1, d.roomBytes(free))), true
+}
+
+// roomBytes returns how much data fits before the member rejects writes. New data fills the spare pages
+// first, so they stop counting towards the reserve before the free space shrinks.
+func (d Disk) roomBytes(freeBytes int64) int64 {
+	half := d.MinFreeBytes / 2
+	allowance := max(min(half, maxFlushPagesBytes), d.FileBytes/pinnedPagesDivisor)
+	spare := max(0, d.ReusableBytes-allowance)
+
+	missing := d.MinFreeBytes - freeBytes
+	if missing > half {
+		missing = half + (missing-half)*lastResortPageRatio
+	}
+	return spare - missing
 }
