@@ -216,3 +216,72 @@ func TestForward_LeaderLimitsDecompression(t *testing.T) {
 		}
 	})
 }
+
+// At the limit on producers, a follower gives a call a request ID. The received bytes lack that ID, so
+// with them the leader could not recognise the follower's retries.
+func TestForward_SendsAGeneratedRequestID(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		leader := startWithLimits(t, server.Limits{Producers: 1})
+		if _, err := dial(t, leader.Addr()).tracker().Ingest(t.Context(), ingestRequest(batchOf(1, 1, entry(t, "m", "n", 1)))); err != nil {
+			t.Fatal(err)
+		}
+
+		var loser responseLoser
+		follower, err := startServer(t, server.Options{
+			Listen: "127.0.0.1:0", Dial: loser.dial,
+			Raft: raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1, Join: []string{leader.Addr()}},
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer follower.Shutdown(context.Background())
+		for deadline := time.Now().Add(hangTimeout); !follower.Node().FormatEnabled(storage.ClusterFormat8); time.Sleep(time.Second) {
+			if time.Now().After(deadline) {
+				t.Fatal("the follower has not joined")
+			}
+		}
+
+		const n = 10_000
+		body := gzipOf([]byte(`{"metric":"m","node":"n","floats":[` + strings.Repeat("1.5,", n-1) + `1.5]}`))
+		w := compressedWrite{dmtv1connect.TrackerAddValuesProcedure, "application/json", "gzip", body, n}
+		if status, response := w.post(t, follower.Addr()); status != http.StatusOK || !loser.hasLost.Load() {
+			t.Fatalf("AddValues = %d %q, response lost = %t, want success after a retry", status, response, loser.hasLost.Load())
+		}
+		if got := storedValueCount(t, leader); got != 1+n {
+			t.Errorf("%d values are stored, want %d", got, 1+n)
+		}
+	})
+}
+
+// responseLoser breaks a connection when the first response to AddValues arrives.
+type responseLoser struct{ hasLost atomic.Bool }
+
+func (l *responseLoser) dial(ctx context.Context, address string) (net.Conn, error) {
+	conn, err := memnet.Shared.Dial(ctx, address)
+	if err != nil {
+		return nil, err
+	}
+	return &losingConn{Conn: conn, loser: l}, nil
+}
+
+type losingConn struct {
+	net.Conn
+	loser         *responseLoser
+	hasSentValues atomic.Bool
+}
+
+func (c *losingConn) Write(b []byte) (int, error) {
+	if bytes.Contains(b, []byte(dmtv1connect.TrackerAddValuesProcedure)) {
+		c.hasSentValues.Store(true)
+	}
+	return c.Conn.Write(b)
+}
+
+func (c *losingConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if c.hasSentValues.Load() && c.loser.hasLost.CompareAndSwap(false, true) {
+		return 0, io.ErrUnexpectedEOF
+	}
+	return n, err
+}
