@@ -35,6 +35,9 @@ func (s *Server) refreshForecasts() {
 		if err != nil && ctx.Err() == nil && !errors.Is(err, storage.ErrNotInitialised) {
 			s.log.Warn("cannot forecast the disk usage", "error", err)
 		}
+		if report.Forecast != nil {
+			report.Forecast.Prepare()
+		}
 		s.forecasts.latest.Store(report.Forecast)
 
 		select {

@@ -111,14 +111,20 @@ func (f *Forecast) Growth(d time.Duration) (bytes float64) {
 	return bytes
 }
 
-// timeToGrow returns how long the file takes to grow by a positive number of bytes, or Never.
-func (f *Forecast) timeToGrow(bytes int64) time.Duration {
+// Prepare does the part of Disk.TimeUntilFull whose time depends on the size of the sample. Calling it is
+// optional.
+func (f *Forecast) Prepare() {
 	f.computeCurve.Do(func() {
 		for d := time.Duration(0); d < Horizon; {
 			d = min(d+d/8+time.Minute, Horizon).Truncate(time.Second)
 			f.curve = append(f.curve, curvePoint{d, f.Growth(d)})
 		}
 	})
+}
+
+// timeToGrow returns how long the file takes to grow by a positive number of bytes, or Never.
+func (f *Forecast) timeToGrow(bytes int64) time.Duration {
+	f.Prepare()
 
 	// The file may grow and shrink again, which rules out a bisection.
 	var before curvePoint
