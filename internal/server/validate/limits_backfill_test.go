@@ -17,13 +17,13 @@ const (
 
 // backfill sends old data through a Limiter into a store whose clock stands still.
 type backfill struct {
-	t       *testing.T
+	t       testing.TB
 	db      *storage.DB
 	limiter *Limiter
 	index   uint64
 }
 
-func newBackfill(t *testing.T, limits Limits) *backfill {
+func newBackfill(t testing.TB, limits Limits) *backfill {
 	db, err := storage.Open(filepath.Join(t.TempDir(), "state.db"), storage.Options{FlushEvery: -1})
 	if err != nil {
 		t.Fatal(err)

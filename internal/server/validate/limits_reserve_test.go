@@ -3,12 +3,15 @@ package validate
 import (
 	"fmt"
 	"regexp"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/share"
 	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 func TestFitsReserve_Bounds(t *testing.T) {
@@ -182,4 +185,63 @@ func (b *backfill) wantNoAlarm() {
 	if got := b.limiter.Alarms(b.db); len(got) > 0 || b.limiter.HasAlarm(b.db) {
 		b.t.Errorf("Alarms = %v, HasAlarm = %t, want none", got, b.limiter.HasAlarm(b.db))
 	}
+}
+
+// BenchmarkAlarms measures the text of the alarm at a default limit, and the memory of the state.
+func BenchmarkAlarms(b *testing.B) {
+	one := sketch.New(sketch.DefaultPrecision)
+	one.AddInt(1)
+	encoded, err := one.AppendBinary(nil)
+	if err != nil {
+		b.Fatal(err)
+	}
+
+	for _, c := range []struct {
+		name, metric, node string
+		series             int
+	}{
+		{"label sets", `ads_seconds{path="#"}`, "a", DefaultMaxMetrics},
+		{"names", "ads_user_#_request_seconds", "a", DefaultMaxMetrics},
+		{"nodes", "ads_seconds", "a#", DefaultMaxNodes},
+	} {
+		b.Run(c.name, func(b *testing.B) {
+			f := newBackfill(b, Limits{})
+			var names share.Tree
+			for i := range c.series {
+				names.Add(share.LiveSeries, window.Metric(strings.ReplaceAll(c.metric, "#", fmt.Sprint(i))).Name())
+			}
+			withNames := heapBytes()
+			runtime.KeepAlive(&names)
+			before := heapBytes()
+
+			var deltas []storage.Delta
+			for i := range c.series {
+				metric, node := strings.ReplaceAll(c.metric, "#", fmt.Sprint(i)), strings.ReplaceAll(c.node, "#", fmt.Sprint(i))
+				deltas = append(deltas, storage.Delta{Metric: metric, Node: node, Start: backfillNow, Sketch: encoded, Count: 1})
+				if len(deltas) == 1000 {
+					f.send(deltas, nil)
+					deltas = nil
+				}
+			}
+			if err := f.db.Flush(b.Context()); err != nil {
+				b.Fatal(err)
+			}
+			state := heapBytes() - before
+
+			for b.Loop() {
+				if got := f.limiter.Alarms(f.db); len(got) != 1 {
+					b.Fatalf("Alarms = %v, want one", got)
+				}
+			}
+			b.ReportMetric(state/(1<<20), "MiB-of-state")
+			b.ReportMetric((withNames-before)/(1<<20), "MiB-of-shares")
+		})
+	}
+}
+
+func heapBytes() float64 {
+	runtime.GC()
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return float64(m.HeapAlloc)
 }
