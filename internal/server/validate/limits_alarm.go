@@ -10,6 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/share"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -194,8 +195,11 @@ func findMergeRules(index share.Index, k limitKind, names []string) (rules []str
 		largest := slices.MaxFunc(related, func(a, b string) int {
 			return cmp.Compare(len(metricsByName[a]), len(metricsByName[b]))
 		})
-		if label := findWidestLabel(index, k, metricsByName[largest]); label != "" {
-			rules = append(rules, commonPattern(related)+":"+label)
+
+		// There may be no such label, or one that cannot be merged, such as instance.
+		rule := commonPattern(related) + ":" + findWidestLabel(index, k, metricsByName[largest])
+		if _, err := intake.ParseMergeRules([]string{rule}); err == nil {
+			rules = append(rules, rule)
 		}
 	}
 	slices.Sort(rules)

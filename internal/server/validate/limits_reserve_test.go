@@ -162,6 +162,15 @@ func TestAlarms_NameNewRejectionsAfterAnOldIncident(t *testing.T) {
 	b.wantAlarm("recently rejected: new;", "and others")
 }
 
+// A member would refuse to start with such a rule.
+func TestAlarms_AdviseNoInvalidMergeRule(t *testing.T) {
+	for _, label := range []string{"instance", "le"} {
+		b := newBackfill(t, Limits{Metrics: 100})
+		b.send(deltasOf(100, `m{`+label+`="#"}`, "a"), nil)
+		b.wantAlarm("remove any path or ID", "--merge-labels")
+	}
+}
+
 // sizesByName is a share.Index that knows only the sizes of names.
 type sizesByName struct {
 	share.Index
