@@ -3,6 +3,7 @@ package raftfsm
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -49,6 +50,14 @@ const (
 		addDiskAdvice
 )
 
+// belowFloorSuffix ends the alarm of a member that is below its floor. The leader recognises the alarm by
+// it, so it must not change.
+const belowFloorSuffix = " of free disk for its log, so deleting data is not enough"
+
+func isBelowFloorAlarm(a Alarm) bool {
+	return a.Name == alarmDiskFull && strings.HasSuffix(a.Text, belowFloorSuffix)
+}
+
 // diskFloor returns the part of a reserve that must be real free space.
 func diskFloor(reserveBytes int64) int64 { return max(1, reserveBytes/4) }
 
@@ -90,8 +99,7 @@ func (n *Node) diskAlarms(member string) (alarms []Alarm) {
 		alarms = append(alarms, Alarm{alarmDiskFull, text})
 	}
 	if floor := diskFloor(n.o.MinFreeDisk); n.o.freeDiskBytes(n.dir) < floor {
-		text := fmt.Sprintf("%s needs %s of free disk for its log, so deleting data is not enough", member, formatMiB(floor))
-		alarms = append(alarms, Alarm{alarmDiskFull, text})
+		alarms = append(alarms, Alarm{alarmDiskFull, member + " needs " + formatMiB(floor) + belowFloorSuffix})
 	}
 	return alarms
 }
@@ -182,6 +190,12 @@ func (n *Node) findDiskShortage(id raft.ServerID, h Heartbeat) diskShortage {
 		return shortage
 	}
 
+	// Only the voter knows its floor, because its reserve may exceed the leader's.
+	shortage.advice = addDiskAdvice
+	if slices.ContainsFunc(h.Alarms, isBelowFloorAlarm) {
+		return shortage
+	}
+
 	// A suspended voter would never learn of a delete. The pages that are free here will be reusable
 	// there, once it has applied the same entries.
 	_, backlog := n.logStore.SizeFrom(h.AppliedIndex + 1)
@@ -189,7 +203,6 @@ func (n *Node) findDiskShortage(id raft.ServerID, h Heartbeat) diskShortage {
 	fullReserve := max(reserve, n.o.MinFreeDisk) // the voter reports its reserve less its own reusable pages
 	shortage.mayCatchUp = remaining >= reduceReserve(fullReserve, n.db.FreeBytes(), n.db.SizeBytes())
 
-	shortage.advice = addDiskAdvice
 	if remaining >= diskFloor(fullReserve) {
 		shortage.advice = freeDataAdvice
 	}
@@ -203,7 +216,10 @@ func (n *Node) checkSnapshotFits(id raft.ServerID, sizeBytes int64) error {
 	if h.MinFreeDisk <= 0 || h.FreeDiskBytes < 0 || !roster.Contains(n.voters(), id) {
 		return nil
 	}
-	if h.FreeDiskBytes >= sizeBytes+diskFloor(h.MinFreeDisk) {
+
+	// The voter reports its reserve less its reusable pages, but never less than its floor.
+	floor := min(h.MinFreeDisk, diskFloor(max(h.MinFreeDisk, n.o.MinFreeDisk)))
+	if h.FreeDiskBytes >= sizeBytes+floor {
 		return nil
 	}
 	n.memberHealth.addLowDisk(id, diskShortage{text: "has no room for " + formatMiB(sizeBytes), advice: snapshotDiskAdvice})

@@ -248,3 +248,44 @@ func TestFullDisk_NamesTheDamagedFile(t *testing.T) {
 		f.wantRejection(m.addr + " keeps 1.0 MiB in group-0/state.db.damaged")
 	})
 }
+
+// A voter reports its reserve less its reusable pages, so the leader cannot compute its floor.
+func TestFullDisk_VoterWithALargerReserveKeepsItsFloor(t *testing.T) {
+	runFullDiskTest(t, 3, func(t *testing.T, f *fullDiskTest) {
+		const reserve = smallReserve * 3 / 2
+		m := f.followers()[0]
+		m.stop()
+		n := m.start(func(o *Options) { o.MinFreeDisk = reserve })
+		f.deleteAll()
+		f.disks.set(reserve-1, m) // makes it release its free pages
+		time.Sleep(2 * DefaultSnapshotInterval)
+
+		f.disks.set(diskFloor(reserve)-1, m)
+		before := appliedIndex(n.db)
+		f.ingest(testBatch(t, 1, 1, "n", 1))
+		time.Sleep(2 * tickInterval)
+		if after := appliedIndex(n.db); after != before {
+			t.Errorf("below its floor, the voter went from entry %d to %d", before, after)
+		}
+		if texts := strings.Join(diskAlarms(f.testCluster), "\n"); strings.Contains(texts, "dmt delete") {
+			t.Errorf("alarms = %q, want no advice to delete", texts)
+		}
+	})
+}
+
+func TestFullDisk_SnapshotLeavesTheFloorOfTheFullReserve(t *testing.T) {
+	runFullDiskTest(t, 3, func(t *testing.T, f *fullDiskTest) {
+		const freeBytes = smallReserve * 3 / 4
+		f.disks.set(freeBytes, f.members...)
+		f.deleteAll() // the voters now report less than their reserve
+
+		leader, voter := f.leader().running(), f.followers()[0].running().localID
+		largest := freeBytes - diskFloor(smallReserve)
+		if err := leader.checkSnapshotFits(voter, largest); err != nil {
+			t.Errorf("checkSnapshotFits down to the floor = %v, want nil", err)
+		}
+		if err := leader.checkSnapshotFits(voter, largest+1); !errors.Is(err, errSuspended) {
+			t.Errorf("checkSnapshotFits below the floor = %v, want errSuspended", err)
+		}
+	})
+}
