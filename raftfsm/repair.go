@@ -192,7 +192,13 @@ func (r *repairer) probe(s raft.Server, index uint64) (repairSource, bool) {
 }
 
 func (r *repairer) checkDiskSpace(moreBytes int64) error {
-	if free := r.o.freeDiskBytes(r.dir); free >= 0 && free-moreBytes < max(0, r.o.MinFreeDisk) {
+	reserve := max(0, r.o.MinFreeDisk)
+	// The copy takes the place of a lost file, whose reusable pages may have stood in for most of the reserve.
+	if reserve > 0 && fileops.Size(datadir.StatePath(r.o.Dir)) == 0 {
+		reserve = diskFloor(reserve)
+	}
+
+	if free := r.o.freeDiskBytes(r.dir); free >= 0 && free-moreBytes < reserve {
 		return errors.New("the disk has no room for a second state file: delete any state.db.damaged, " + addDiskAdvice)
 	}
 	return nil

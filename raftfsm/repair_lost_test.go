@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -207,5 +208,23 @@ func TestLostState_DeletedUnderARunningMember(t *testing.T) {
 			r.wantHealthy()
 			r.wantRepairs(m, 0)
 		}
+	})
+}
+
+// After a delete, members run with less real space than their reserve. The copy only takes the place of the lost file.
+func TestLostState_NeedsOnlyTheFloorOfDiskSpace(t *testing.T) {
+	runRepairTest(t, func(_ *testing.T, r *repairTest) {
+		const reserve = 64 << 20
+		var free atomic.Int64
+		free.Store(diskFloor(reserve) - 1)
+
+		m := r.followers()[0]
+		r.loseState(m)
+		m.start(func(o *Options) { o.MinFreeDisk, o.freeDiskBytes = reserve, func(string) int64 { return free.Load() } })
+		r.wantAlarm(r.leader(), "no room for a second state file")
+
+		free.Store(reserve / 2)
+		time.Sleep(time.Minute)
+		r.wantRepairs(m, 1)
 	})
 }
