@@ -228,3 +228,26 @@ func TestLostState_NeedsOnlyTheFloorOfDiskSpace(t *testing.T) {
 		r.wantRepairs(m, 1)
 	})
 }
+
+func TestLostState_OutdatedLogIsNotReplayed(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		r := &repairTest{testCluster: startInmemCluster(t, 3, nil)}
+		r.write(5)
+		m := r.followers()[0]
+		logPath := filepath.Join(datadir.GroupDir(m.dir), raftlog.FileName)
+		m.stop()
+		oldLog, err := os.ReadFile(logPath)
+		r.must(err)
+
+		m.start()
+		r.write(5)
+		r.wantHealthy()
+		m.stop()
+		m.start() // records the base of the log
+		m.stop()
+
+		r.loseState(m)
+		r.must(os.WriteFile(logPath, oldLog, 0o600))
+		r.wantStartChangesNothing(m, "dmt remove")
+	})
+}

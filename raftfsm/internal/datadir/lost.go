@@ -29,10 +29,14 @@ func IsStateLost(dir string) (isLost bool, err error) {
 	}
 
 	err = raftlog.View(GroupDir(dir), func(log raftlog.Reader, journalErr error) error {
-		first, err := log.FirstIndex()
-		if err := errors.Join(err, journalErr); err != nil || first == 1 {
+		first, last, err := raftlog.Bounds(log)
+		if err := errors.Join(err, journalErr); err != nil {
 			return err
 		}
+		if first == 1 && last >= member.LogBase.Index {
+			return nil
+		}
+
 		isLost = true
 		return checkRepairable(log, member)
 	})
