@@ -39,8 +39,9 @@ func (db *DB) FreeBytes() int64 {
 		return 0
 	}
 	defer file.Release()
-	s := file.Stats()
-	return int64(s.FreePageN+s.PendingPageN) * int64(file.Info().PageSize)
+
+	reusable, pending := file.FreeBytes()
+	return reusable + pending
 }
 
 // ReusableBytes returns the part of FreeBytes that the next flush can use. Freed pages become reusable
@@ -51,7 +52,9 @@ func (db *DB) ReusableBytes() int64 {
 		return 0
 	}
 	defer file.Release()
-	return int64(file.Stats().FreePageN) * int64(file.Info().PageSize)
+
+	reusable, _ := file.FreeBytes()
+	return reusable
 }
 
 var (

@@ -213,7 +213,7 @@ func (s *snapshotReader) abortIfHolding(most int64, current *boltfile.File) {
 	held, ended := s.sizeBytes, s.released
 	s.mu.Unlock()
 	if s.file == current {
-		held = int64(current.Stats().PendingPageN) * int64(current.Info().PageSize)
+		_, held = current.FreeBytes()
 	}
 	if held > most && !ended {
 		s.log.Warn("snapshot stream aborted: it pins too much disk space", "held_bytes", held, "most", most)

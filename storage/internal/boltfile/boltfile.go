@@ -53,6 +53,7 @@ type File struct {
 	Closed   chan struct{}
 	CloseErr error
 
+	pageSize      int64        // bbolt's Info has it too, but faults while the file is being mapped again
 	reservedBytes int64        // initial size of the mapping
 	committedTxID atomic.Int64 // lower bound on the ID of the last committed transaction
 
@@ -111,9 +112,18 @@ func (f *File) openBolt(path string, open OpenFunc, o bbolt.Options) error {
 		return f.Disk, err
 	}
 	return fileops.Guard(func() (err error) {
-		f.DB, err = bbolt.Open(path, 0o600, &o)
+		if f.DB, err = bbolt.Open(path, 0o600, &o); err == nil {
+			f.pageSize = int64(f.Info().PageSize)
+		}
 		return err
 	})
+}
+
+// FreeBytes returns the size of the free pages that the next transaction can reuse, and of those that readers
+// still need.
+func (f *File) FreeBytes() (reusable, pending int64) {
+	s := f.Stats()
+	return int64(s.FreePageN) * f.pageSize, int64(s.PendingPageN) * f.pageSize
 }
 
 // isMmapDenied reports whether err may mean that the system denied the address space, so that a

@@ -30,7 +30,7 @@ func (f *File) IsWorthCompacting() bool {
 
 // SizeAndFree returns the total size of the file's pages, and the size of the free ones.
 func (f *File) SizeAndFree() (size, free int64) {
-	s := f.Stats()
+	reusable, pending := f.FreeBytes()
 	// Use the size that a transaction sees; the file on disk may be longer.
 	err := f.View(func(tx *bbolt.Tx) error {
 		size = tx.Size()
@@ -39,7 +39,7 @@ func (f *File) SizeAndFree() (size, free int64) {
 	if err != nil {
 		return 0, 0 // the file is being closed
 	}
-	return size, int64(s.FreePageN+s.PendingPageN) * int64(f.Info().PageSize)
+	return size, reusable + pending
 }
 
 // RemoveCompacted removes the temporary file of an interrupted compaction.
