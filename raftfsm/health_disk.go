@@ -9,29 +9,17 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/diskreserve"
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
-// A member keeps a reserve of disk space, Options.MinFreeDisk. Deleting data leaves the state file
-// as large as it was, so the file's reusable pages count towards the reserve. A quarter of it, the
-// floor, is always real space: for the log, and for rows that fit in no run of free pages.
+// A member keeps a reserve of disk space, Options.MinFreeDisk. Package diskreserve says how far the reusable
+// pages of the state file count towards it.
 
 const (
 	alarmDiskFull = "disk_full"
-
-	// The first reusable pages do not count, because flushes and the background verification need them
-	// again and again. Flushes get up to maxFlushPagesBytes, and the verification pins up to a sixteenth of
-	// the file. With a smaller allowance, a member would get closer to its floor before it first rejects
-	// writes. With a larger one, more data must be deleted before writes resume.
-	maxFlushPagesBytes = 128 << 20
-	pinnedPagesDivisor = 16
-
-	// Pages replace the first half of the reserve byte for byte, but the next quarter only at this ratio.
-	// A member that ordinary writes have taken below one half thus still resumes after a large delete.
-	// With a smaller ratio, ordinary writes would use up that quarter too.
-	lastResortPageRatio = 4
 
 	// backlogDiskFactor estimates the disk space that a member needs to catch up, per byte of log. With a
 	// smaller value it may fall below its floor. With a larger one it misses more deletes.
@@ -58,28 +46,9 @@ func isBelowFloorAlarm(a Alarm) bool {
 	return a.Name == alarmDiskFull && strings.HasSuffix(a.Text, belowFloorSuffix)
 }
 
-// diskFloor returns the part of a reserve that must be real free space.
-func diskFloor(reserveBytes int64) int64 { return max(1, reserveBytes/4) }
-
-// reduceReserve returns the real free space that satisfies a reserve, given the reusable pages and the
-// size of the state file. A negative reserve, which disables the check, is returned unchanged.
-func reduceReserve(reserveBytes, reusableBytes, fileBytes int64) int64 {
-	if reserveBytes < 0 {
-		return reserveBytes
-	}
-
-	half := reserveBytes / 2
-	allowance := max(min(half, maxFlushPagesBytes), fileBytes/pinnedPagesDivisor)
-	spare := max(0, reusableBytes-allowance)
-	if spare > half {
-		spare = half + (spare-half)/lastResortPageRatio
-	}
-	return max(diskFloor(reserveBytes), reserveBytes-spare)
-}
-
 // diskReserve returns the real free space that this member needs now.
 func (n *Node) diskReserve() int64 {
-	return reduceReserve(n.o.MinFreeDisk, n.db.ReusableBytes(), n.db.SizeBytes())
+	return diskreserve.Reduce(n.o.MinFreeDisk, n.db.ReusableBytes(), n.db.SizeBytes())
 }
 
 // isLowOnDisk reports whether this member lacks its reserve of disk space.
@@ -98,7 +67,7 @@ func (n *Node) diskAlarms(member string) (alarms []Alarm) {
 		text := fmt.Sprintf("%s keeps %s in group-0/state.db.damaged since a repair: delete that file", member, formatMiB(size))
 		alarms = append(alarms, Alarm{alarmDiskFull, text})
 	}
-	if floor := diskFloor(n.o.MinFreeDisk); n.o.freeDiskBytes(n.dir) < floor {
+	if floor := diskreserve.Floor(n.o.MinFreeDisk); n.o.freeDiskBytes(n.dir) < floor {
 		alarms = append(alarms, Alarm{alarmDiskFull, member + " needs " + formatMiB(floor) + belowFloorSuffix})
 	}
 	return alarms
@@ -201,9 +170,9 @@ func (n *Node) findDiskShortage(id raft.ServerID, h Heartbeat) diskShortage {
 	_, backlog := n.logStore.SizeFrom(h.AppliedIndex + 1)
 	remaining := h.FreeDiskBytes - backlogDiskFactor*backlog
 	fullReserve := max(reserve, n.o.MinFreeDisk) // the voter reports its reserve less its own reusable pages
-	shortage.mayCatchUp = remaining >= reduceReserve(fullReserve, n.db.FreeBytes(), n.db.SizeBytes())
+	shortage.mayCatchUp = remaining >= diskreserve.Reduce(fullReserve, n.db.FreeBytes(), n.db.SizeBytes())
 
-	if remaining >= diskFloor(fullReserve) {
+	if remaining >= diskreserve.Floor(fullReserve) {
 		shortage.advice = freeDataAdvice
 	}
 	return shortage
@@ -218,7 +187,7 @@ func (n *Node) checkSnapshotFits(id raft.ServerID, sizeBytes int64) error {
 	}
 
 	// The voter reports its reserve less its reusable pages, but never less than its floor.
-	floor := min(h.MinFreeDisk, diskFloor(max(h.MinFreeDisk, n.o.MinFreeDisk)))
+	floor := min(h.MinFreeDisk, diskreserve.Floor(max(h.MinFreeDisk, n.o.MinFreeDisk)))
 	if h.FreeDiskBytes >= sizeBytes+floor {
 		return nil
 	}

@@ -7,29 +7,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/diskreserve"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 )
-
-func TestReduceReserve_CountsSparePagesDownToTheFloor(t *testing.T) {
-	const mib = 1 << 20
-	for _, c := range []struct{ reserve, reusable, file, want int64 }{
-		{-1, 100, 100, -1},
-		{1, 100, 100, 1}, // 0 would mean that the member is too old to report it
-		{8 * mib, 4 * mib, 20 * mib, 8 * mib},
-		{8 * mib, 5 * mib, 20 * mib, 7 * mib},
-		{8 * mib, 8 * mib, 20 * mib, 4 * mib},
-		{8 * mib, 12 * mib, 20 * mib, 3 * mib},
-		{8 * mib, 19 * mib, 20 * mib, 2 * mib},
-		{1024 * mib, 128 * mib, 1024 * mib, 1024 * mib},
-		{1024 * mib, 228 * mib, 1024 * mib, 924 * mib},
-		{1024 * mib, 1100 * mib, 16000 * mib, 924 * mib},
-		{1024 * mib, 1 << 40, 1 << 40, 256 * mib},
-	} {
-		if got := reduceReserve(c.reserve, c.reusable, c.file); got != c.want {
-			t.Errorf("reduceReserve(%d, %d, %d) = %d, want %d", c.reserve, c.reusable, c.file, got, c.want)
-		}
-	}
-}
 
 // smallReserve is the reserve in a fullDiskTest. The data exceeds it.
 const smallReserve = 512 << 10
@@ -260,7 +240,7 @@ func TestFullDisk_VoterWithALargerReserveKeepsItsFloor(t *testing.T) {
 		f.disks.set(reserve-1, m) // makes it release its free pages
 		time.Sleep(2 * DefaultSnapshotInterval)
 
-		f.disks.set(diskFloor(reserve)-1, m)
+		f.disks.set(diskreserve.Floor(reserve)-1, m)
 		before := appliedIndex(n.db)
 		f.ingest(testBatch(t, 1, 1, "n", 1))
 		time.Sleep(2 * tickInterval)
@@ -280,7 +260,7 @@ func TestFullDisk_SnapshotLeavesTheFloorOfTheFullReserve(t *testing.T) {
 		f.deleteAll() // the voters now report less than their reserve
 
 		leader, voter := f.leader().running(), f.followers()[0].running().localID
-		largest := freeBytes - diskFloor(smallReserve)
+		largest := freeBytes - diskreserve.Floor(smallReserve)
 		if err := leader.checkSnapshotFits(voter, largest); err != nil {
 			t.Errorf("checkSnapshotFits down to the floor = %v, want nil", err)
 		}

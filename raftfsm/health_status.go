@@ -169,7 +169,7 @@ func (n *Node) alarmsExceptVoterHealth(s Status) []Alarm {
 	var alarms []Alarm
 	raise := func(name, text string) { alarms = append(alarms, Alarm{name, text}) }
 	if n.memberHealth.diskFullError() != nil {
-		raise(alarmDiskFull, "writes are rejected: no quorum of voters has enough free disk space")
+		raise(alarmDiskFull, "writes are rejected: too few voters have enough free disk space")
 	}
 	if n.memberHealth.clockSkewed.Load() {
 		raise("clock_skew", "")

@@ -17,11 +17,11 @@ func beforeArchive(o *Options) {
 	secondRelease(o)
 	o.reportedFormats[clusterFormatKey] = uint32(storage.ClusterFormat7)
 	o.Version = "0.4.0"
-	holdLayout(o)
+	holdUpgrade(o)
 }
 
-// holdLayout gives a member the setting of --hold-upgrade.
-func holdLayout(o *Options) { o.Storage.HoldLayout = true }
+// holdUpgrade gives a member the setting of --hold-upgrade.
+func holdUpgrade(o *Options) { o.Storage.HoldUpgrade = true }
 
 // addCrowd commits enough past nodes for an archive, which a member creates at its next start.
 func (c *testCluster) addCrowd() {
@@ -78,7 +78,7 @@ func TestWithhold_ArchiveWaitsForTheUpgrade(t *testing.T) {
 
 func TestWithhold_HeldLayoutIsSentToTheOldMember(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		c := startAgedMixedCluster(t, holdLayout)
+		c := startAgedMixedCluster(t, holdUpgrade)
 		c.old.start(beforeArchive)
 		c.awaitCounts(map[string]uint64{"n": 5})
 		c.awaitVoter(c.old, "old_member", 1, true)
@@ -94,7 +94,7 @@ func TestRestore_KeepsTheLayoutOfTheBackup(t *testing.T) {
 	for name, isHeld := range map[string]bool{"archive": false, "held layout": true} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
-				c := startInmemCluster(t, 3, func(o *Options) { o.Storage.HoldLayout = isHeld })
+				c := startInmemCluster(t, 3, func(o *Options) { o.Storage.HoldUpgrade = isHeld })
 				c.addCrowd()
 				c.ingest(testBatch(t, 1, 1, "n", 5))
 

@@ -107,7 +107,7 @@ const heldClusterFormat = storage.ClusterFormat7
 
 // holdsUpgrade reports whether this member keeps the cluster at heldClusterFormat.
 func (n *Node) holdsUpgrade() bool {
-	return n.o.Storage.HoldLayout && !n.FormatEnabled(heldClusterFormat+1)
+	return n.o.Storage.HoldUpgrade && !n.FormatEnabled(heldClusterFormat+1)
 }
 
 // highestSupportedClusterFormat returns the highest cluster format that this member accepts.

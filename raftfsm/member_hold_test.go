@@ -14,7 +14,7 @@ func TestHold_KeepsTheFormatUntilTheLastMemberLetsGo(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startOldCluster(t, beforeArchive)
 		for _, m := range c.members {
-			m.restartAs(holdLayout)
+			m.restartAs(holdUpgrade)
 			c.ready()
 		}
 		c.wantFormat(storage.ClusterFormat7)
@@ -46,7 +46,7 @@ func TestHold_KeepsTheFormatUntilTheLastMemberLetsGo(t *testing.T) {
 
 		// A hold that comes too late must not make the member look too old.
 		late := c.followers()[0]
-		late.restartAs(holdLayout)
+		late.restartAs(holdUpgrade)
 		c.ready()
 		if got := late.running().reportedFormats()[clusterFormatKey]; got != uint32(storage.ClusterFormat8) {
 			t.Errorf("the member reports format %d, want 8", got)
@@ -55,5 +55,5 @@ func TestHold_KeepsTheFormatUntilTheLastMemberLetsGo(t *testing.T) {
 }
 
 func TestHold_NewClusterBeginsWithTheOldFormat(t *testing.T) {
-	bubble(t, func(t *testing.T) { startOldCluster(t, holdLayout).wantFormat(storage.ClusterFormat7) })
+	bubble(t, func(t *testing.T) { startOldCluster(t, holdUpgrade).wantFormat(storage.ClusterFormat7) })
 }

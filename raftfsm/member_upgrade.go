@@ -25,7 +25,7 @@ const formatPollInterval = 500 * time.Millisecond
 // version is enabled.
 func (n *Node) upgradeFormatLoop() {
 	defer func() {
-		if n.o.Storage.HoldLayout && !n.holdsUpgrade() {
+		if n.o.Storage.HoldUpgrade && !n.holdsUpgrade() {
 			n.log.Warn("the upgrade is not held: the new cluster format is already enabled")
 		}
 	}()

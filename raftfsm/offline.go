@@ -199,7 +199,7 @@ func CompactDir(dir string) (DirCompaction, error) {
 	began := time.Now()
 	r.State.Before = fileops.Size(path)
 	// The lock on the state file keeps the member from starting until the log is compacted too.
-	db, err := storage.Open(path, storage.Options{FlushEvery: -1, HoldLayout: true, OnFatal: func(error) {}})
+	db, err := storage.Open(path, storage.Options{FlushEvery: -1, HoldUpgrade: true, OnFatal: func(error) {}})
 	if err != nil {
 		return r, fmt.Errorf("raftfsm: compact: %w", err)
 	}

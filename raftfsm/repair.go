@@ -17,6 +17,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/diskreserve"
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
@@ -195,7 +196,7 @@ func (r *repairer) checkDiskSpace(moreBytes int64) error {
 	reserve := max(0, r.o.MinFreeDisk)
 	// The copy takes the place of a lost file, whose reusable pages may have stood in for most of the reserve.
 	if reserve > 0 && fileops.Size(datadir.StatePath(r.o.Dir)) == 0 {
-		reserve = diskFloor(reserve)
+		reserve = diskreserve.Floor(reserve)
 	}
 
 	if free := r.o.freeDiskBytes(r.dir); free >= 0 && free-moreBytes < reserve {

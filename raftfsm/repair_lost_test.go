@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/diskreserve"
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
@@ -216,7 +217,7 @@ func TestLostState_NeedsOnlyTheFloorOfDiskSpace(t *testing.T) {
 	runRepairTest(t, func(_ *testing.T, r *repairTest) {
 		const reserve = 64 << 20
 		var free atomic.Int64
-		free.Store(diskFloor(reserve) - 1)
+		free.Store(diskreserve.Floor(reserve) - 1)
 
 		m := r.followers()[0]
 		r.loseState(m)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/diskreserve"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/logstore"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -110,7 +111,7 @@ func (t *truncator) adaptToDiskSpace() {
 	if free >= t.diskReserve() || t.isSuspended() {
 		return
 	}
-	if free < diskFloor(t.o.MinFreeDisk) {
+	if free < diskreserve.Floor(t.o.MinFreeDisk) {
 		return // no page would help, and a write might fail
 	}
 

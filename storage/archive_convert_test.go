@@ -89,7 +89,7 @@ func TestConversion_RunsBeforeLoadingUnlessTheLayoutIsHeld(t *testing.T) {
 
 		for _, db := range []*DB{opened, installed} {
 			if got := db.Stats().ArchivedMetrics; (got == 0) != isHeld {
-				t.Errorf("HoldLayout %v: %d metrics are archived", isHeld, got)
+				t.Errorf("HoldUpgrade %v: %d metrics are archived", isHeld, got)
 			}
 		}
 	}

@@ -39,7 +39,7 @@ var eagerArchive = archivePolicy{minIdle: 1, minIdleAtFirst: 1, maxPerPass: 100}
 
 func openAged(t testing.TB, path string, holdsLayout bool) *DB {
 	o := manualFlush(t)
-	o.HoldLayout = holdsLayout
+	o.HoldUpgrade = holdsLayout
 	db := mustOpen(t, path, o)
 	db.archivePolicy = eagerArchive
 	return db
@@ -317,7 +317,7 @@ func TestArchive_ChangesNoResult(t *testing.T) {
 		}
 
 		if s := f.db.Stats(); s.ArchivedMetrics == 0 || s.ArchivedNodes == 0 || f.plain.HasArchive() {
-			t.Errorf("seed %d: %d metrics and %d nodes are archived, want some, and none with HoldLayout", seed, s.ArchivedMetrics, s.ArchivedNodes)
+			t.Errorf("seed %d: %d metrics and %d nodes are archived, want some, and none with HoldUpgrade", seed, s.ArchivedMetrics, s.ArchivedNodes)
 		}
 		f.restart()
 	}

@@ -48,9 +48,9 @@ type Options struct {
 	// IsLost means that the file once held a state, but is now missing or empty. Open then halts the DB,
 	// instead of starting with an empty state. It requires OnHealthChange.
 	IsLost bool
-	// HoldLayout keeps a file that has no archive readable for release 0.4.0. All metrics and nodes that it
-	// ever had then stay in memory.
-	HoldLayout bool
+	// HoldUpgrade keeps a file that has no archive readable for release 0.4.0. All metrics and nodes that it
+	// ever had then stay in memory. A member of a cluster also holds the cluster format.
+	HoldUpgrade bool
 	// ArchiveMemoryBytes limits the memory for past label sets in one list of metrics, and in one delete,
 	// quarantine or release; see CheckRemovalSize. Zero or less means no limit.
 	ArchiveMemoryBytes int64
@@ -149,7 +149,7 @@ func newDBWithoutFile(path string, o Options, open boltfile.OpenFunc) *DB {
 		flushInterval:  cmp.Or(o.FlushEvery, defaultFlushInterval), firstFlushDelay: o.Stagger,
 		onFlush: o.OnFlush, onFatal: o.OnFatal, isDiskLow: o.DiskLow,
 		maintenanceRowsPerTx: defaultRowsPerTx, totalsPolicy: defaultTotalsPolicy,
-		archivePolicy: defaultArchivePolicy, holdsLayout: o.HoldLayout, archiveMemoryBytes: o.ArchiveMemoryBytes,
+		archivePolicy: defaultArchivePolicy, holdsLayout: o.HoldUpgrade, archiveMemoryBytes: o.ArchiveMemoryBytes,
 		queryBatching: defaultQueryBatching, queryLimits: defaultQueryLimits,
 		writeLock: make(chan struct{}, 1), flushRequests: make(chan struct{}, 1),
 		stopSignal: stopSignal{stopped: make(chan struct{})}, stopFlushLoop: make(chan struct{}),

@@ -55,7 +55,7 @@ type DB struct {
 	totalsPolicy         totalsPolicy
 	totalsBuilderTxCount atomic.Int64 // number of transactions that the totals builder has started
 
-	holdsLayout        bool  // see Options.HoldLayout
+	holdsLayout        bool  // see Options.HoldUpgrade
 	archiveMemoryBytes int64 // see Options.ArchiveMemoryBytes
 	archivePolicy      archivePolicy
 	lastArchiveSearch  archiveSchedule // belongs to the background goroutine

@@ -106,7 +106,7 @@ func (a *serveArgs) addFlags(cmd *cobra.Command) {
 	cli.DurationVar(f, &a.keepLogForAbsentMember, "hold-log", raftfsm.DefaultHoldLog, "maximum time to retain the log for an absent member, so that it needs no snapshot; 0 disables this")
 	cli.DurationVar(f, &a.maxRoundTrip, "max-round-trip", 60*time.Millisecond, "maximum round-trip time between two members, 10ms to 500ms")
 	f.BoolVar(&a.holdUpgrade, "hold-upgrade", false, "keep the data readable for version 0.4.0, so that an upgrade can be undone; "+
-		"past label sets then stay in memory")
+		"past label sets then stay in memory, and retention rules are off")
 	a.limits.Flags(cmd)
 	cli.AutoSizeVar(f, &a.minFreeDisk, "min-free-disk", "free disk `size` below which this member rejects values, such as 200MiB; auto is the "+
 		"smaller of 1 GiB and a quarter of the volume; 0 is no limit")
@@ -220,7 +220,7 @@ func (a *serveArgs) options(stderr io.Writer) (server.Options, error) {
 		Precision: a.precision, Tiers: tiers, Version: cli.Version(),
 		SnapshotEntries: a.snapshotEntries, TrailingLogs: a.trailingLogs, SnapshotInterval: a.snapshotInterval,
 		HoldLog:     cmp.Or(a.keepLogForAbsentMember, -1),
-		Storage:     storage.Options{HoldLayout: a.holdUpgrade},
+		Storage:     storage.Options{HoldUpgrade: a.holdUpgrade},
 		MinFreeDisk: a.minFreeDisk, TimeoutScale: float64(a.maxRoundTrip) / float64(raftfsm.RoundTrip),
 	}
 	return o, nil

@@ -18,8 +18,8 @@ func TestServe_HoldUpgradeHoldsTheLayout(t *testing.T) {
 		}
 
 		o, err := a.options(io.Discard)
-		if got := o.Raft.Storage.HoldLayout; err != nil || got != want {
-			t.Errorf("with %s, HoldLayout = %v, %v, want %v", flag, got, err, want)
+		if got := o.Raft.Storage.HoldUpgrade; err != nil || got != want {
+			t.Errorf("with %s, HoldUpgrade = %v, %v, want %v", flag, got, err, want)
 		}
 	}
 }

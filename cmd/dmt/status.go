@@ -144,7 +144,7 @@ func statusTable(o *cli.Output, st *client.Status) cli.Table {
 		t.Add("log held", fmt.Sprintf("%s for %s, which needs a snapshot beyond %s", cli.Size(h.Bytes), h.Member, cli.Size(h.LimitBytes)))
 	}
 	for _, h := range st.HeldBack {
-		t.Add("held back", fmt.Sprintf("%s, until %s can read it", h.Entry, strings.Join(h.Members, ", ")))
+		t.Add("held back", fmt.Sprintf("%s, by %s (too old, unreachable, or with --hold-upgrade)", h.Entry, strings.Join(h.Members, ", ")))
 	}
 	for _, l := range st.Limits {
 		most := "no limit"

@@ -3,6 +3,8 @@ package usage
 import (
 	"math"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/diskreserve"
 )
 
 // Disk is the space of one member.
@@ -14,13 +16,6 @@ type Disk struct {
 	NeededBytes   int64 // the member rejects writes while FreeBytes is below this
 	CopyBytes     int64 // taken by a running compaction, which returns at least as much
 }
-
-// These constants must equal those of raftfsm's reduceReserve, which decides when a disk is full.
-const (
-	maxFlushPagesBytes  = 128 << 20
-	pinnedPagesDivisor  = 16
-	lastResortPageRatio = 4
-)
 
 // Never is the result of TimeUntilFull for a disk that lasts longer than Horizon.
 const Never = time.Duration(math.MaxInt64)
@@ -38,19 +33,6 @@ func (d Disk) TimeUntilFull(f *Forecast) (_ time.Duration, isKnown bool) {
 		return 0, false
 	}
 
-	return f.timeToGrow(max(1, d.roomBytes(free))), true
-}
-
-// roomBytes returns how much data fits before the member rejects writes. New data fills the spare pages
-// first, so they stop counting towards the reserve before the free space shrinks.
-func (d Disk) roomBytes(freeBytes int64) int64 {
-	half := d.MinFreeBytes / 2
-	allowance := max(min(half, maxFlushPagesBytes), d.FileBytes/pinnedPagesDivisor)
-	spare := max(0, d.ReusableBytes-allowance)
-
-	missing := d.MinFreeBytes - freeBytes
-	if missing > half {
-		missing = half + (missing-half)*lastResortPageRatio
-	}
-	return spare - missing
+	room := diskreserve.Room(d.MinFreeBytes, d.ReusableBytes, d.FileBytes, free)
+	return f.timeToGrow(max(1, room)), true
 }

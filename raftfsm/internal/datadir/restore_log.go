@@ -43,7 +43,7 @@ type logReplay struct {
 // and not an error.
 func (r *restoreJob) replayLog(ctx context.Context, path string) error {
 	// Apply and Close return any fatal error. Only the member knows whether it may change the layout.
-	db, err := storage.Open(path, storage.Options{FlushEvery: -1, HoldLayout: true, OnFatal: func(error) {}})
+	db, err := storage.Open(path, storage.Options{FlushEvery: -1, HoldUpgrade: true, OnFatal: func(error) {}})
 	if err != nil {
 		return err
 	}
