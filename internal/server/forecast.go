@@ -15,7 +15,7 @@ import (
 const forecastInterval = 5 * time.Minute
 
 // forecastCache holds the forecast for /metrics, so that a scrape never waits for the disk. A member
-// that nobody scrapes computes none.
+// without scrapes computes none.
 type forecastCache struct {
 	latest atomic.Pointer[usage.Forecast] // nil while unknown
 	wanted chan struct{}                  // unbuffered; refreshForecasts receives only when a refresh is due

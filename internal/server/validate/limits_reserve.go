@@ -19,7 +19,7 @@ func fitsReserve(limit, used int64, sizes share.Sizes) bool {
 	isDominant := func(size int) bool { return 2*int64(size) >= limit }
 	reserve := reserveOf(limit)
 
-	// One name takes at most two thirds of what is free, and so always leaves some for smaller names.
+	// One name takes at most two thirds of the free reserve, and so always leaves some for smaller names.
 	free := limit + reserve - used
 	if isDominant(sizes.Name) || int64(sizes.Name) >= 2*free {
 		return false

@@ -2,7 +2,7 @@ package marks
 
 import "sync"
 
-// Origin is what a member knows about the metric name of a stream.
+// Origin identifies the metric name of a stream, directly or by its group hash.
 type Origin struct {
 	Name  string // empty unless NameStream has recorded it
 	Group uint32 // the group hash of the checkpoint
