@@ -32,7 +32,7 @@ const (
 )
 
 // waitFor polls check until it returns nil. After waitTimeout, it fails the test with the last error.
-func waitFor(t *testing.T, condition string, check func() error) {
+func waitFor(t testing.TB, condition string, check func() error) {
 	t.Helper()
 	began := time.Now()
 	for err := check(); err != nil; err = check() {
@@ -43,7 +43,7 @@ func waitFor(t *testing.T, condition string, check func() error) {
 	}
 }
 
-func freeAddrs(t *testing.T, n int) []string {
+func freeAddrs(t testing.TB, n int) []string {
 	t.Helper()
 	addrs, err := loopback.FreeAddrs(n)
 	if err != nil {
@@ -53,7 +53,7 @@ func freeAddrs(t *testing.T, n int) []string {
 }
 
 // writeConfig returns the path of a new file with the given text.
-func writeConfig(t *testing.T, text string) string {
+func writeConfig(t testing.TB, text string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "config.yml")
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -64,7 +64,7 @@ func writeConfig(t *testing.T, text string) string {
 
 // process is a server with its own working directory. It is killed when the test ends.
 type process struct {
-	t    *testing.T
+	t    testing.TB
 	name string
 	addr string // host:port of its HTTP server
 	args []string
@@ -73,7 +73,7 @@ type process struct {
 	cmd  *exec.Cmd // nil while the process is not running
 }
 
-func startProcess(t *testing.T, name, addr string, args ...string) *process {
+func startProcess(t testing.TB, name, addr string, args ...string) *process {
 	t.Helper()
 	p := &process{t: t, name: name, addr: addr, args: args, dir: t.TempDir()}
 	var err error

@@ -107,7 +107,7 @@ remote_write:
       - {source_labels: [cluster], regex: vmagent, action: drop}
 `
 
-func startPrometheus(t *testing.T, addr, config, dataDir string) prometheus {
+func startPrometheus(t testing.TB, addr, config, dataDir string) prometheus {
 	t.Helper()
 	p := prometheus{startProcess(t, "prometheus", addr, "prometheus", "--config.file="+writeConfig(t, config),
 		"--web.listen-address="+addr, "--storage.tsdb.path="+dataDir, "--web.enable-remote-write-receiver")}
