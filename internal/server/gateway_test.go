@@ -187,7 +187,10 @@ func TestGateway_NamesAMissingCluster(t *testing.T) {
 					wantPage(t, c, path+"&partial=true", http.StatusOK, warning)
 				}
 				wantPage(t, c, instantQuery(`sum(increase(lat_count{dmt_cluster=~"c."}[5m]))`), http.StatusOK, `"3"]}]}}`)
-				for _, path := range []string{"/metric?metric=lat", "/plot.svg?metric=lat"} {
+				const near = `near=sum(increase(lat_count{dmt_cluster=~"c."}[5m]))`
+				wantPage(t, c, probePath(near), http.StatusOK, "\nnear 3\n")
+				wantPage(t, c, probePath(near)+"&partial=true", http.StatusBadRequest, "is not a parameter")
+				for _, path := range []string{"/metric?metric=lat", "/plot.svg?metric=lat", probePath(near, "all=increase(lat_count[5m])")} {
 					if status, body := c.get(path); status == http.StatusOK || !strings.Contains(body, text) {
 						t.Errorf("%s = %d %s, want %q", path, status, body, text)
 					}

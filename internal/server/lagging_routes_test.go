@@ -104,6 +104,11 @@ var readProbes = map[string][]readProbe{
 		{freshOrNotice, "/api/v1/label/__name__/values?read=$READ", "fresh_metric"},
 	},
 
+	"/probe": {
+		{freshOrError, "/probe?record=n=sum+by+(node)+(increase(lat_count[10m]))", "fresh-node"},
+		{freshOrError, "/probe?record=n=sum+by+(node)+(increase(lat_count[10m]))&read=stale", "fresh-node"},
+	},
+
 	"/metric":   {{freshOrNotice, "/metric?metric=lat{*}&last=10m&read=$READ", "fresh-node"}},
 	"/explain":  {{freshOrNotice, "/explain?metric=lat{*}&last=10m&quantile=0.5&read=$READ", `>\s*2\s*<`}},
 	"/plot.svg": {{freshOrError, "/plot.svg?metric=fresh_metric&last=10m&read=$READ", "<svg"}},

@@ -40,6 +40,8 @@ func TestQueryMemory_EveryReadRouteWaitsAndWritesDoNot(t *testing.T) {
 			{"/api/v1/series?match[]=m_count", "", "web-7"},
 			{"/api/v1/labels", "", "instance"},
 			{"/api/v1/label/instance/values", "", "web-7"},
+			{"/probe?record=n=rate(m_count[1h])", "", "web-7"},
+			{"/probe?record=n=1", "", "n 1"},
 			{"/", "", "metric=m"},
 			{"/metric?metric=m", "", "web-7"},
 			{"/plot.svg?metric=m", "", "<svg"},

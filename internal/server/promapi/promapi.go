@@ -1,6 +1,6 @@
 // Package promapi serves the query API of Prometheus, as Grafana's data source
-// uses it. It handles parameters, responses and errors; package promql
-// evaluates the expressions.
+// uses it, and /probe, from which Prometheus scrapes query results. It handles
+// parameters, responses and errors; package promql evaluates the expressions.
 package promapi
 
 import (
@@ -97,7 +97,7 @@ func constantEndpoint(s string) endpointFunc {
 	return func(*apiRequest) (dataWriter, error) { return jsonTextWriter(s), nil }
 }
 
-// Routes returns the routes of the Prometheus query API.
+// Routes returns the routes of the Prometheus query API, and /probe.
 func Routes(sources query.Opener, errMapper rpcerr.Mapper, m *metrics.Metrics, o Options) []route.Route {
 	h := &handler{sources: sources, options: o, errMapper: errMapper, metrics: m}
 	var routes []route.Route
@@ -123,7 +123,12 @@ func Routes(sources query.Opener, errMapper rpcerr.Mapper, m *metrics.Metrics, o
 			Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { h.serve(w, r, path, e) }),
 		})
 	}
-	return routes
+
+	// A probe is a query under admission control, not a health check of the kind route.Probe.
+	return append(routes, route.Route{
+		Pattern: probePath, Methods: []string{http.MethodGet}, Permission: route.Read, WriteError: route.WriteTextError,
+		Handler: http.HandlerFunc(h.serveProbe),
+	})
 }
 
 // responseBuffers holds the buffers of responses. Smaller ones would need more system calls.
@@ -182,10 +187,7 @@ func (h *handler) callEndpoint(r *http.Request, e endpointFunc) (dataWriter, pro
 	selectors, groups := promql.UsageOf(api.ClusterLabel, expressions...)
 	// Results show the cluster only on request, so that they equal those of one cluster.
 	usage := query.Request{Partial: partial, Selectors: selectors, HidesClusterLabel: r.Form.Has("query") && !groups}
-	p := &apiRequest{
-		reader: h.sources.Open(r.Context(), usage), form: r.Form, labelName: r.PathValue("name"),
-		senderNodeLabel: h.options.SenderNodeLabel, preferNodeLabel: h.options.PreferNodeLabel,
-	}
+	p := h.newRequest(r, usage)
 	timeout, err := p.parseCommonParameters()
 	if err != nil {
 		return nil, promql.Notes{}, err
@@ -202,9 +204,7 @@ func (h *handler) callEndpoint(r *http.Request, e endpointFunc) (dataWriter, pro
 	catchUpCtx, cancelCatchUp := context.WithTimeout(p.ctx, timeout)
 	defer cancelCatchUp()
 	notice, lagErr := p.reader.CatchUp(catchUpCtx, r.Form.Get("read"), time.UTC)
-	if p.reader.MayReadAll(p.ctx) {
-		p.upstream, p.coverage = h.options.Upstream, h.coverageFor(p.reader, selectors != nil)
-	}
+	h.attachUpstream(p, usage)
 	// A missing cluster may have a metric that the others would leave to the upstream.
 	notices, readsSeries := p.reader.Notices(), len(expressions) > 0
 	if lagErr != nil && (p.upstream == nil || len(notices.MissingClusters) > 0 && readsSeries) {
@@ -227,6 +227,21 @@ func (h *handler) callEndpoint(r *http.Request, e endpointFunc) (dataWriter, pro
 		p.Warn("%s", notice)
 	}
 	return write, p.Notes, cmp.Or(lagErr, err)
+}
+
+// newRequest opens a source for r, whose form must be parsed.
+func (h *handler) newRequest(r *http.Request, usage query.Request) *apiRequest {
+	return &apiRequest{
+		reader: h.sources.Open(r.Context(), usage), form: r.Form, labelName: r.PathValue("name"),
+		senderNodeLabel: h.options.SenderNodeLabel, preferNodeLabel: h.options.PreferNodeLabel,
+	}
+}
+
+// attachUpstream lets p use the upstream, unless the caller's token is limited. It must follow CatchUp.
+func (h *handler) attachUpstream(p *apiRequest, usage query.Request) {
+	if p.reader.MayReadAll(p.ctx) {
+		p.upstream, p.coverage = h.options.Upstream, h.coverageFor(p.reader, usage.Selectors != nil)
+	}
 }
 
 // coverageFor returns the comparison with the upstream for a request. That of a gateway is of all its

@@ -103,19 +103,27 @@ func applySeriesLimit[S ~[]E, E any](p *apiRequest, list S) S {
 }
 
 func (p *apiRequest) evalExpression(expression string, at promql.Instants, prometheus promql.Upstream) (*promql.Result, error) {
+	evaluator, err := p.newEvaluator(p.reader.Now(), prometheus)
+	if err != nil {
+		return nil, err
+	}
+	return evaluator.Eval(p.ctx, expression, at)
+}
+
+func (p *apiRequest) newEvaluator(now time.Time, prometheus promql.Upstream) (*promql.Evaluator, error) {
 	tiers, err := p.reader.Tiers()
 	if err != nil {
 		return nil, err
 	}
-	evaluator := promql.Evaluator{
-		Source: warningSource{p.reader, p}, Upstream: prometheus, Now: p.reader.Now(), Tiers: tiers,
+	evaluator := &promql.Evaluator{
+		Source: warningSource{p.reader, p}, Upstream: prometheus, Now: now, Tiers: tiers,
 		SenderNodeLabel: p.senderNodeLabel, PreferNodeLabel: p.preferNodeLabel, NeedsStats: p.form.Get("stats") != "",
 	}
 	evaluator.Remote, _ = p.reader.(promql.Remote) // nil on a member
 	if prometheus != nil {
 		evaluator.Coverage = p.coverage
 	}
-	return evaluator.Eval(p.ctx, expression, at)
+	return evaluator, nil
 }
 
 // warningSource adds the senders' problems to a request's warnings. The evaluator resolves the
