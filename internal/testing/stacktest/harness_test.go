@@ -1,6 +1,6 @@
 //go:build stack && linux
 
-// Package stacktest tests dmt together with real programs: Prometheus, vmagent, vmalert and etcd.
+// Package stacktest tests dmt together with real programs: Prometheus, Alertmanager, vmagent, vmalert and etcd.
 // Run it with ".ci/run stack", which puts these programs and dmt on the PATH.
 package stacktest
 

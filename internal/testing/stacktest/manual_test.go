@@ -105,6 +105,17 @@ scrape_configs: [{job_name: dmt, static_configs: [{targets: [%s]}]}]
 	return startPrometheus(r.t, freeAddrs(r.t, 1)[0], text, r.t.TempDir())
 }
 
+// recordCheckouts records n values with the Go client. They are dated back into a complete bucket, which
+// the next evaluation reads.
+func (c *cluster) recordCheckouts(route string, valueMs int64, n uint64) {
+	c.t.Helper()
+	recorder := c.client.Recorder("web-1", client.RecorderOptions{})
+	recorder.AddIntNAt(fmt.Sprintf("checkout_ms{route=%q}", route), time.Now().Add(-20*time.Second), valueMs, n)
+	if err := recorder.Flush(c.t.Context()); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
 func TestStack_DocumentedQuantileRulesFireAndResolve(t *testing.T) {
 	t.Parallel()
 	c, receiver := startCluster(t), startAlertReceiver(t)
@@ -114,19 +125,11 @@ func TestStack_DocumentedQuantileRulesFireAndResolve(t *testing.T) {
 		"127.0.0.1:9093", receiver.addr, "127.0.0.1:9090", prom.addr).Replace(findInAlertingPage(t, `(?m)^(vmalert -.*)$`))
 	startProcess(t, "vmalert", addr, append(strings.Fields(command), "-httpListenAddr="+addr)...)
 
-	// The values are dated back into a complete bucket, which the next evaluation reads.
-	addValues := func(route string, valueMs int64, n uint64) {
-		recorder := c.client.Recorder("web-1", client.RecorderOptions{})
-		recorder.AddIntNAt(fmt.Sprintf("checkout_ms{route=%q}", route), time.Now().Add(-20*time.Second), valueMs, n)
-		if err := recorder.Flush(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-	}
 	receiver.waitForAlerts("NoLatencies")
-	addValues("/cart", 100, 100)
-	addValues("/pay", 900, 100)
+	c.recordCheckouts("/cart", 100, 100)
+	c.recordCheckouts("/pay", 900, 100)
 	receiver.waitForAlerts("SlowRoute /pay", "SlowRecordedRoute /pay")
-	addValues("/pay", 100, 100_000) // the slow values are now beyond the p99
+	c.recordCheckouts("/pay", 100, 100_000) // the slow values are now beyond the p99
 	receiver.waitForAlerts()
 
 	receiver.mu.Lock()
