@@ -235,7 +235,7 @@ func TestSources_DifferencesBetweenTwoSteps(t *testing.T) {
 		s.receive(shop, "old", -30000, -16000)
 		s.scrapeAndReceive(shop, "new", -15000, present)
 		s.scrapeAndReceive(`x{job="later"}`, "a", -11000, -9000)
-		s.want(totalRate, graph(-17500, -7500, 1000), "{} 1 100 100 100 1 1 1 2 2 1 1")
+		s.want(totalRate, graph(-17500, -7500, 1000), "{} 1 1 100 100 1 1 1 2 2 1 1")
 	})
 	withTwoSources(t, remotewrite.Options{}, func(s *twoSources) { // the end of the upstream's retention
 		s.scrape(shop, "a", -15000, present)

@@ -141,12 +141,8 @@ func (c *Cache) Close() {
 // surveysFor returns the surveys that reach back to the requested time, finest first. The list ends
 // before the first one that is unavailable. The error is that of a failed or unfinished attempt.
 func (c *Cache) surveysFor(ctx context.Context, req Request) (surveys []*survey, err error) {
-	// Leave most of the time to the query.
-	if deadline, ok := ctx.Deadline(); ok {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, time.Until(deadline)/4)
-		defer cancel()
-	}
+	ctx, cancel := withShareOfDeadline(ctx)
+	defer cancel()
 
 	exclusions := c.store.Exclusions(req.Stored)
 	keptFrom := c.store.KeptFromOf(req.Stored)
@@ -174,6 +170,14 @@ func (c *Cache) surveysFor(ctx context.Context, req Request) (surveys []*survey,
 		}
 	}
 	return surveys, err
+}
+
+// withShareOfDeadline limits a wait for the upstream, so that most of the time is left to the query.
+func withShareOfDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
+	if deadline, ok := ctx.Deadline(); ok {
+		return context.WithTimeout(ctx, time.Until(deadline)/4)
+	}
+	return context.WithCancel(ctx)
 }
 
 // refresh starts a survey if one is due, and returns how long the request should wait for it.
@@ -215,9 +219,9 @@ func (c *Cache) refresh(
 		e.startedAt = time.Now()
 		e.done = make(chan struct{})
 
-		byTarget := e.survey != nil && e.survey.byTarget
+		previous := cmp.Or(e.survey, new(survey))
 		c.running.Go(func() {
-			c.runSurvey(key, e, req.Now, byTarget)
+			c.runSurvey(key, e, req.Now, previous)
 		})
 	}
 
@@ -236,12 +240,12 @@ func (c *Cache) refresh(
 	return e, e.done, wait - time.Since(e.startedAt)
 }
 
-func (c *Cache) runSurvey(key entryKey, e *entry, now time.Time, byTarget bool) {
+func (c *Cache) runSurvey(key entryKey, e *entry, now time.Time, previous *survey) {
 	c.slots <- struct{}{}
 	began := time.Now()
-	s, err := c.takeSurvey(key, e.exclusions, now, byTarget)
-	if errors.Is(err, ErrTooLarge) && !byTarget {
-		s, err = c.takeSurvey(key, e.exclusions, now, true)
+	s, err := c.takeSurvey(key, e.exclusions, now, previous.byTarget, previous.answers)
+	if errors.Is(err, ErrTooLarge) && !previous.byTarget {
+		s, err = c.takeSurvey(key, e.exclusions, now, true, nil)
 	}
 	<-c.slots
 
@@ -251,6 +255,9 @@ func (c *Cache) runSurvey(key entryKey, e *entry, now time.Time, byTarget bool) 
 	close(e.done)
 	e.done = nil
 	e.took = time.Since(began)
+	if errors.Is(err, ErrHanging) {
+		e.took = 0 // the next attempt costs nothing until the upstream is back, so it needs no rest
+	}
 	e.err = err
 	if err == nil {
 		e.survey = s

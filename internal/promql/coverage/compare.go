@@ -14,8 +14,18 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// livenessSlackSeconds is how far a live span may reach beyond the scrapes of its series.
-const livenessSlackSeconds = 60
+const (
+	// livenessSlackSeconds is how far a live span may reach beyond the scrapes of its series.
+	livenessSlackSeconds = 60
+
+	// exactLiveSpans is the number of a series' newest live spans in which storage closes no gap. Older
+	// ones may include times at which the series did not exist.
+	exactLiveSpans = 8
+
+	// minIntermittentSpans is the number of live spans from which a node counts as intermittent. A smaller
+	// value reads the upstream's history of every node that was down once.
+	minIntermittentSpans = 3
+)
 
 // pair holds the series of both sources that agree in all shared labels. Usually there is one of each.
 type pair struct {
@@ -39,7 +49,7 @@ func (s *surveyor) pairSeries() map[string]*pair {
 	// A listing may include series from outside its time, so prefer the names of the sampled series.
 	all := slices.Collect(maps.Values(s.scraped))
 	isSampled := func(series *scrapedSeries) bool {
-		return len(series.certain) > 0
+		return len(series.likely) > 0
 	}
 	hasSamples := slices.ContainsFunc(all, isSampled)
 	for _, series := range all {
@@ -87,6 +97,7 @@ func nodeOf(l labels.Labels) string {
 func (s *surveyor) compare(pairs map[string]*pair) {
 	first := window.MaxTime // the first time at which dmt has any of the upstream's series
 	var received []storedSeries
+	liveByNode := make(map[string]spanset.Set)
 	for _, p := range pairs {
 		s.removeOtherSenders(p)
 		for _, series := range p.stored {
@@ -95,11 +106,21 @@ func (s *surveyor) compare(pairs map[string]*pair) {
 
 			j := s.jobOf(p)
 			j.received = spanset.AddAll(j.received, series.live)
+
+			node := series.labels.Get(NodeLabel)
+			liveByNode[node] = spanset.AddAll(liveByNode[node], series.live)
 		}
 	}
 
 	for _, p := range pairs {
 		s.comparePair(p, first)
+
+		if len(p.stored) > 0 && len(p.scraped) > 0 {
+			node := p.stored[0].labels.Get(NodeLabel)
+			if len(liveByNode[node]) >= minIntermittentSpans {
+				s.findMissingHistory(p.scraped[0])
+			}
+		}
 	}
 	s.findAddedLabels(append(received, s.ambiguous...))
 }
@@ -168,26 +189,26 @@ func (s *surveyor) comparePair(p *pair, first int64) {
 	}
 
 	// dmt cannot have counted two series that lost their distinguishing label.
-	var certain, possible, collided spanset.Set
+	var likely, possible, collided spanset.Set
 	for _, series := range p.scraped {
-		if len(spanset.Intersect(certain, series.certain)) > 0 {
+		if len(spanset.Intersect(likely, series.likely)) > 0 {
 			both := spanset.Intersect(possible, series.possible)
 			collided = spanset.AddAll(collided, both)
 		}
-		certain = spanset.AddAll(certain, series.certain)
+		likely = spanset.AddAll(likely, series.likely)
 		possible = spanset.AddAll(possible, series.possible)
 	}
 	s.upstream = spanset.AddAll(s.upstream, possible)
 	live = spanset.Subtract(live, collided)
 
-	var interval int64
+	var t target
 	for _, series := range p.scraped {
 		s.findMissing(series, live, first)
 
 		n := len(series.possible)
 		hasEnded := n > 0 && series.possible[n-1].To != window.MaxTime
-		if !hasEnded {
-			interval = max(interval, series.job.intervalSeconds)
+		if !hasEnded && series.job.intervalSeconds > t.intervalSeconds {
+			t = target{series.job.intervalSeconds, s.nodeIdentity(series)}
 		}
 
 		if len(p.stored) == 0 {
@@ -203,26 +224,89 @@ func (s *surveyor) comparePair(p *pair, first int64) {
 
 	for _, series := range p.stored {
 		node := series.labels.Get(NodeLabel)
-		if interval > s.intervalByNode[node] {
-			s.intervalByNode[node] = interval
+		if t.intervalSeconds > s.targets[node].intervalSeconds {
+			s.targets[node] = t
 		}
-
-		// The upstream lacks the series if it lacks the whole job, or if that lasts longer than a step.
-		unconfirmed := spanset.Subtract(series.live, certain)
-		long := slices.DeleteFunc(unconfirmed, func(span window.Span) bool {
-			seconds := min(span.To, s.until) - span.From
-			return seconds <= s.stepSeconds+maxIntervalSeconds
-		})
-		j := s.jobOf(p)
-		withoutSeries := spanset.Subtract(long, j.present)
-		withoutJob := spanset.Intersect(series.live, j.absent)
-
-		own := spanset.AddAll(withoutSeries, withoutJob)
-		own = slices.DeleteFunc(own, func(span window.Span) bool {
-			return span.Seconds() <= livenessSlackSeconds
-		})
-		s.addOwn(series.labels, own)
+		s.findOwn(p, series, likely)
 	}
+}
+
+// nodeIdentity returns the labels that select all series of a series' node in the upstream.
+func (s *surveyor) nodeIdentity(series *scrapedSeries) labels.Labels {
+	for _, name := range []string{s.cache.rules.NodeLabel, instanceLabel} {
+		if value := series.identity.Get(name); value != "" {
+			return labels.FromStrings(name, value)
+		}
+	}
+	return labels.EmptyLabels()
+}
+
+// findOwn records the times at which the upstream lacks a stored series of p. likely is the time in which
+// the upstream's samples show the series.
+func (s *surveyor) findOwn(p *pair, series storedSeries, likely spanset.Set) {
+	// The upstream lacks the series if it lacks the whole job, or if that lasts longer than a step.
+	unconfirmed := spanset.Subtract(series.live, likely)
+	long := slices.DeleteFunc(unconfirmed, func(span window.Span) bool {
+		seconds := min(span.To, s.until) - span.From
+		return seconds <= s.stepSeconds+maxIntervalSeconds
+	})
+	j := s.jobOf(p)
+	withoutSeries := spanset.Subtract(long, j.present)
+	withoutJob := spanset.Intersect(series.live, j.absent)
+
+	own := spanset.AddAll(withoutSeries, withoutJob)
+	own = slices.DeleteFunc(own, func(span window.Span) bool {
+		return span.Seconds() <= livenessSlackSeconds
+	})
+	if len(p.scraped) == 0 {
+		s.addOwn(series.labels, own)
+		return
+	}
+
+	older := series.live[:max(0, len(series.live)-exactLiveSpans)]
+	if unproven := spanset.Intersect(own, older); len(unproven) > 0 {
+		s.unproven = append(s.unproven, storedSeries{series.labels, unproven})
+	}
+
+	// A target in a crash loop stays live in dmt, but the steps may all fall on its failed scrapes.
+	for _, span := range spanset.Subtract(own, older) {
+		middle := span.From + span.Seconds()/2
+		around := window.Span{From: middle - lookbackSeconds/2, To: middle + lookbackSeconds/2}
+		s.addDoubt(p.scraped[0].identity, around.Intersect(span), func(a answer) {
+			if a != hasSamples {
+				s.addOwn(series.labels, spanset.Set{span})
+			}
+		})
+	}
+}
+
+// resolveUnproven decides about the times that may be gaps which storage has closed. They are dmt's own
+// only if they precede all data of the upstream.
+func (s *surveyor) resolveUnproven() error {
+	if len(s.unproven) == 0 {
+		return nil
+	}
+
+	first := window.MaxTime
+	for _, series := range s.unproven {
+		first = min(first, series.live[0].From)
+	}
+
+	c := s.cache
+	earlier := window.Span{From: first - s.steps*s.stepSeconds, To: first + livenessSlackSeconds}
+	names, err := c.upstream.listValues(c.ctx, "__name__", s.selector(), earlier)
+	if err != nil || len(names) > 0 {
+		return err
+	}
+
+	expired := window.Span{From: first, To: window.MaxTime}
+	if len(s.upstream) > 0 {
+		expired.To = s.upstream[0].From + s.stepSeconds
+	}
+	for _, series := range s.unproven {
+		s.addOwn(series.labels, spanset.Intersect(series.live, spanset.Add(nil, expired)))
+	}
+	return nil
 }
 
 // findMissing records the times at which dmt lacks a series of the upstream.
@@ -231,24 +315,69 @@ func (s *surveyor) findMissing(series *scrapedSeries, live spanset.Set, first in
 	s.excluded.add(series.labels, spanset.Intersect(excluded, series.possible))
 
 	gaps := spanset.Subtract(series.possible, live)
-	gaps = spanset.Subtract(gaps, excluded)
+	for _, gap := range spanset.Subtract(gaps, excluded) {
+		if spanset.Overlaps(series.sampled, gap) {
+			s.addMissing(series, gap)
+			continue
+		}
 
-	// The series may not have existed during a gap, so each one needs further evidence.
-	var missing spanset.Set
-	for _, gap := range gaps {
+		// Every series begins and ends with a gap, so only suspicious ones are worth a question.
 		surveyed := window.Span{From: gap.From, To: min(gap.To, s.until)}
 		withoutJob := spanset.Subtract(spanset.Add(nil, surveyed), series.job.received)
 
-		isCertain := spanset.Overlaps(series.certain, gap)
+		interrupts := spanset.Overlaps(series.likely, gap)
 		precedesAll := gap.From < first
 		affectsJob := spanset.Seconds(withoutJob) > s.marginSeconds()
-		if isCertain || precedesAll || affectsJob {
-			// The scrape that ends a gap is a baseline, or has the values of the whole gap.
-			gap.To = min(gap.To+1, window.MaxTime)
-			missing = spanset.Add(missing, gap)
+		if !interrupts && !precedesAll && !affectsJob {
+			continue
+		}
+
+		asked := gap
+		if gap.To == window.MaxTime {
+			asked = surveyed // later scrapes may be in transit
+		}
+		s.addMissingUnlessEmpty(series, gap, series.identity, asked)
+
+		// A loss of the whole job may affect only series that no step has sampled.
+		for _, span := range withoutJob {
+			if spanset.Overlaps(series.job.sampled, span) {
+				s.addMissing(series, span)
+			} else {
+				s.addMissingUnlessEmpty(series, span, series.identity.MatchLabels(true, jobLabel), span)
+			}
 		}
 	}
-	s.missing.add(series.labels, missing)
+}
+
+// addMissingUnlessEmpty records a gap, unless the upstream confirms that it has no samples with the given
+// labels in the asked time.
+func (s *surveyor) addMissingUnlessEmpty(series *scrapedSeries, gap window.Span, l labels.Labels, asked window.Span) {
+	s.addDoubt(l, asked, func(a answer) {
+		if a != hasNoSamples {
+			s.addMissing(series, gap)
+		}
+	})
+}
+
+// findMissingHistory looks for runs of an intermittent target that no step has sampled, and that precede
+// dmt's data of its job.
+func (s *surveyor) findMissingHistory(series *scrapedSeries) {
+	history := spanset.Add(nil, window.Span{From: s.from, To: series.job.received[0].From})
+	history = spanset.Subtract(history, series.possible)
+
+	for _, gap := range spanset.Subtract(history, s.excludedTime(series.labels)) {
+		s.addDoubt(series.identity, gap, func(a answer) {
+			if a == hasSamples {
+				s.addMissing(series, gap)
+			}
+		})
+	}
+}
+
+func (s *surveyor) addMissing(series *scrapedSeries, gap window.Span) {
+	// The scrape that ends a gap is a baseline, or has the values of the whole gap.
+	gap.To = min(gap.To+1, window.MaxTime)
+	s.missing.add(series.labels, spanset.Set{gap})
 }
 
 // findAddedLabels records the labels that only dmt's copies of the upstream's series have.

@@ -5,8 +5,10 @@ package coverage
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
@@ -24,10 +26,6 @@ const (
 
 	instanceLabel = "instance"
 	jobLabel      = "job"
-
-	// deliverySeconds is how long a scrape may take to reach dmt before its sender counts as behind.
-	// A larger value delays alerts, and a smaller one sends more steps to the upstream.
-	deliverySeconds = 10
 )
 
 // Store reads dmt's own data. storage.DB implements it, and documents the methods.
@@ -46,6 +44,15 @@ type Name struct {
 	Upstream string // such as x_seconds_bucket
 }
 
+// selector selects one series of each histogram in the upstream.
+func (n Name) selector(matchers ...string) string {
+	if strings.HasSuffix(n.Upstream, "_bucket") {
+		matchers = append(matchers, `le="+Inf"`)
+	}
+	matchers = append(matchers, fmt.Sprintf("__name__=%q", n.Upstream))
+	return "{" + strings.Join(matchers, ",") + "}"
+}
+
 // Request selects the series and the time to compare.
 type Request struct {
 	Name
@@ -61,7 +68,7 @@ type Request struct {
 // Report is the difference between the sources, for the selected series.
 type Report struct {
 	Missing  spanset.Set // the upstream has data that dmt lacks
-	Behind   spanset.Set // a selected target is overdue, so the upstream may have data that dmt lacks
+	Behind   spanset.Set // a selected target is overdue, and the upstream has newer data or cannot tell
 	Own      spanset.Set // dmt has data that the upstream lacks, or has excluded data on purpose
 	Excluded spanset.Set // the upstream has data that is deleted or quarantined in dmt
 	Upstream spanset.Set // the upstream has any series of the name
@@ -78,7 +85,8 @@ type Report struct {
 }
 
 // Compare returns the difference between the sources. It waits for the upstream only if the cache has
-// no usable survey, and then for a few seconds at most. An error is of the store or of ctx.
+// no usable survey or a selected target is overdue, and then for a few seconds at most. An error is of
+// the store or of ctx.
 func (c *Cache) Compare(ctx context.Context, req Request) (*Report, error) {
 	surveys, surveyErr := c.surveysFor(ctx, req)
 	r := &Report{
@@ -138,36 +146,6 @@ func (c *Cache) Compare(ctx context.Context, req Request) (*Report, error) {
 		return c.Compare(ctx, req)
 	}
 	return r, err
-}
-
-// checkTargets covers the time since the newest survey. It ignores the conditions on other
-// labels than the target's: a new series, such as of the first errors, is in no survey yet.
-func (c *Cache) checkTargets(ctx context.Context, req Request, s *survey, r *Report) (hasNewNodes bool, _ error) {
-	since := s.until - maxIntervalSeconds
-	isRecent := req.Filter.Span.To >= since
-	if !isRecent && !req.Fresh {
-		return false, nil
-	}
-
-	f := req.Filter
-	f.Labels = OnTarget(f.Labels)
-	f.Span = window.Span{}
-	untilByNode, err := c.store.LiveUntil(ctx, f, since)
-
-	for node, until := range untilByNode {
-		interval, isKnown := s.intervalByNode[node]
-		if !isKnown {
-			hasNewNodes = true
-		}
-
-		due := until + interval + deliverySeconds
-		if interval > 0 && due <= req.Now.Unix() {
-			r.Behind = spanset.Add(r.Behind, window.Span{From: until, To: window.MaxTime})
-		}
-	}
-
-	r.HasNoTargets = isRecent && len(untilByNode) == 0 && len(s.upstream) > 0
-	return hasNewNodes, err
 }
 
 // OnTarget returns the conditions that select whole targets.

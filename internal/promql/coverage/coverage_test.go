@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -34,9 +35,15 @@ func TestCheckTargets_AllowsTenSecondsForDelivery(t *testing.T) {
 		{60, 70, behind},
 		{0, 100, nil}, // the upstream does not scrape the node
 	} {
-		cache := &Cache{store: oneTarget{oneSeries{"a"}}}
-		s := &survey{until: testSpan.To - settleSeconds, intervalByNode: map[string]int64{"a": c.intervalSeconds}}
-		req := Request{Filter: storage.Filter{Span: testSpan}, Now: time.Unix(testSpan.To+c.silentSeconds, 0)}
+		hasNewerSample := fixedAPI(`{"result":[{"metric":{"dmt_term":"0"}}]}`, "", "")
+		cache := NewCache(oneTarget{oneSeries{"a"}}, hasNewerSample, remotewrite.Options{})
+		s := &survey{
+			until:   testSpan.To - settleSeconds,
+			targets: map[string]target{"a": {intervalSeconds: c.intervalSeconds}},
+			lag:     newLagAnswers(),
+		}
+		now := testSpan.To + c.silentSeconds
+		req := Request{Filter: storage.Filter{Span: window.Span{From: testSpan.From, To: now}}, Now: time.Unix(now, 0)}
 
 		var r Report
 		_, err := cache.checkTargets(t.Context(), req, s, &r)

@@ -27,6 +27,7 @@ const (
 // job is the state of all series with one value of the label job.
 type job struct {
 	isSampled map[int64]bool // by step time: the upstream had a series
+	sampled   spanset.Set    // the sampled scrapes of all its series
 
 	// These are the upstream's state within the refined steps.
 	present spanset.Set
@@ -97,7 +98,7 @@ func (s *surveyor) locateJobs() error {
 	}
 
 	for _, series := range s.scraped {
-		series.certain = spanset.Subtract(series.certain, series.job.absent)
+		series.likely = spanset.Subtract(series.likely, series.job.absent)
 		series.possible = spanset.Subtract(series.possible, series.job.absent)
 	}
 	return nil

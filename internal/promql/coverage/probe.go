@@ -22,6 +22,9 @@ type API func(ctx context.Context, path string, form url.Values) (json.RawMessag
 // ErrTooLarge means that a call or a survey has too many series.
 var ErrTooLarge = errors.New("too many series to compare")
 
+// ErrHanging means that the API has given up a call, and fails further ones at once until the upstream is back.
+var ErrHanging = errors.New("the upstream Prometheus does not respond")
+
 // configTTL is how long the upstream's external labels, or a failure to read them, are cached.
 const configTTL = time.Minute
 
@@ -78,6 +81,11 @@ func (p *prober) listSeries(ctx context.Context, selector string, span window.Sp
 	return fetch[[]map[string]string](ctx, p.call, "series", span, form)
 }
 
+func (p *prober) listValues(ctx context.Context, label, selector string, span window.Span) ([]string, error) {
+	form := url.Values{"match[]": {selector}}
+	return fetch[[]string](ctx, p.call, "label/"+label+"/values", span, form)
+}
+
 // externalLabels returns the last known external labels. Many upstreams do not serve their
 // configuration, so a failure is no error: a survey then infers the labels.
 func (p *prober) externalLabels(ctx context.Context, now time.Time) map[string]string {
@@ -104,6 +112,5 @@ func (p *prober) externalLabels(ctx context.Context, now time.Time) map[string]s
 
 // Edges returns the values of the label le in the upstream's series. They are not cached.
 func (c *Cache) Edges(ctx context.Context, selector string, span window.Span) ([]string, error) {
-	form := url.Values{"match[]": {selector}}
-	return fetch[[]string](ctx, c.upstream.call, "label/le/values", span, form)
+	return c.upstream.listValues(ctx, "le", selector, span)
 }

@@ -36,17 +36,20 @@ const (
 	maxSeries = 50_000
 )
 
-// survey is the difference between the sources for all series of a name. It is immutable.
+// survey is the difference between the sources for all series of a name. Only lag is mutable.
 type survey struct {
 	from, until int64 // the first and last step; the state at until is taken to continue
 	byTarget    bool
 	keepsLabel  func(name string) bool // the series lack all other labels
 
-	missing        seriesBySpan
-	own            seriesBySpan
-	excluded       seriesBySpan
-	upstream       spanset.Set
-	intervalByNode map[string]int64 // recent nodes, with a scrape interval if they are the upstream's
+	missing  seriesBySpan
+	own      seriesBySpan
+	excluded seriesBySpan
+	upstream spanset.Set
+	targets  map[string]target // by node
+
+	answers map[questionKey]answer // for the next survey
+	lag     *lagAnswers
 
 	external map[string]string
 	dropped  map[string]bool
@@ -56,22 +59,26 @@ type survey struct {
 // sizeBytes estimates the memory of a cache entry. s may be nil.
 func (s *survey) sizeBytes() int {
 	const (
-		entryBytes = 2048
-		nodeBytes  = 64
+		entryBytes  = 2048
+		nodeBytes   = 128
+		answerBytes = 48
 	)
 	if s == nil {
 		return entryBytes
 	}
 
 	seriesBytes := s.missing.sizeBytes() + s.own.sizeBytes() + s.excluded.sizeBytes()
-	return entryBytes + seriesBytes + nodeBytes*len(s.intervalByNode)
+	return entryBytes + seriesBytes + nodeBytes*len(s.targets) + answerBytes*len(s.answers)
 }
 
 // scrapedSeries is a series of the upstream. Between two steps, it is unknown when it began or ended.
 type scrapedSeries struct {
 	labels   labels.Labels
+	identity labels.Labels // selects it in the upstream
 	job      *job
-	certain  spanset.Set
+
+	sampled  spanset.Set // times that are known to hold a scrape
+	likely   spanset.Set // between the scrapes of neighbouring steps
 	possible spanset.Set
 }
 
@@ -92,6 +99,8 @@ type surveyor struct {
 	jobs        map[string]*job
 	stored      []storedSeries
 	ambiguous   []storedSeries // series that match an upstream series as well as its partner does
+	doubts      map[questionKey]*doubt
+	unproven    []storedSeries // own times that may be gaps which storage has closed
 	exclusions  []exclusion
 	storedNames []string // with the resource prefix
 	sharedNames []string // sorted names of the labels by which series are paired
@@ -102,6 +111,7 @@ func (c *Cache) takeSurvey(
 	exclusions []storage.Quarantine,
 	now time.Time,
 	byTarget bool,
+	answers map[questionKey]answer,
 ) (*survey, error) {
 	compiled, err := compileExclusions(exclusions)
 	if err != nil {
@@ -111,22 +121,25 @@ func (c *Cache) takeSurvey(
 	until := now.Unix() - settleSeconds
 	s := &surveyor{
 		survey: &survey{
-			from:           until - key.steps*key.stepSeconds,
-			until:          until,
-			byTarget:       byTarget,
-			missing:        seriesBySpan{},
-			own:            seriesBySpan{},
-			excluded:       seriesBySpan{},
-			intervalByNode: map[string]int64{},
-			external:       map[string]string{},
-			dropped:        map[string]bool{},
-			varying:        map[string]bool{},
+			from:     until - key.steps*key.stepSeconds,
+			until:    until,
+			byTarget: byTarget,
+			missing:  seriesBySpan{},
+			own:      seriesBySpan{},
+			excluded: seriesBySpan{},
+			targets:  map[string]target{},
+			answers:  map[questionKey]answer{},
+			lag:      newLagAnswers(),
+			external: map[string]string{},
+			dropped:  map[string]bool{},
+			varying:  map[string]bool{},
 		},
 		entryKey:   key,
 		cache:      c,
 		configured: c.upstream.externalLabels(c.ctx, now),
 		scraped:    map[string]*scrapedSeries{},
 		jobs:       map[string]*job{},
+		doubts:     map[questionKey]*doubt{},
 		exclusions: compiled,
 	}
 
@@ -153,16 +166,11 @@ func (c *Cache) takeSurvey(
 	}
 
 	s.compare(pairs)
-	return s.survey, nil
-}
-
-// selector selects one series of each histogram in the upstream.
-func (s *surveyor) selector(matchers ...string) string {
-	if strings.HasSuffix(s.Upstream, "_bucket") {
-		matchers = append(matchers, `le="+Inf"`)
+	s.resolveDoubts(answers)
+	if err := s.resolveUnproven(); err != nil {
+		return nil, err
 	}
-	matchers = append(matchers, fmt.Sprintf("__name__=%q", s.Upstream))
-	return "{" + strings.Join(matchers, ",") + "}"
+	return s.survey, nil
 }
 
 // scrapeAges returns an expression for the time since each series' last scrape.
@@ -241,8 +249,10 @@ func (s *surveyor) addSamples(sampled sampledSeries) {
 			runStart = scrapedAt
 		}
 		previous = at
-		certain := window.Span{From: runStart, To: scrapedAt + 1}
-		series.certain = spanset.Add(series.certain, certain)
+		scrape := window.Span{From: scrapedAt, To: scrapedAt + 1}
+		series.sampled = spanset.Add(series.sampled, scrape)
+		series.job.sampled = spanset.Add(series.job.sampled, scrape)
+		series.likely = spanset.Add(series.likely, window.Span{From: runStart, To: scrapedAt + 1})
 
 		possible := window.Span{From: at - step, To: at + step}
 		if possible.To > s.until {
@@ -256,6 +266,7 @@ func (s *surveyor) addSamples(sampled sampledSeries) {
 func (s *surveyor) findOrAddScraped(metric map[string]string) *scrapedSeries {
 	rules := &s.cache.rules
 	mapped := make(map[string]string, len(metric)+len(s.configured)+1)
+	identity := labels.NewBuilder(labels.EmptyLabels())
 	for name, value := range metric {
 		if name == "__name__" || name == "le" || slices.Contains(rules.ReplicaLabels, name) {
 			continue
@@ -264,6 +275,7 @@ func (s *surveyor) findOrAddScraped(metric map[string]string) *scrapedSeries {
 		stored, _ := intake.LabelName(name) // ingestion rejects a series with an invalid name
 		if s.keepsLabel(stored) {
 			mapped[stored] = intake.RepairLabelValue(value)
+			identity.Set(name, value)
 		} else {
 			s.dropped[name] = true
 		}
@@ -281,6 +293,9 @@ func (s *surveyor) findOrAddScraped(metric map[string]string) *scrapedSeries {
 	if node != "" {
 		mapped[NodeLabel] = intake.RepairLabelValue(node)
 	}
+	if rules.NodeLabel != instanceLabel && cmp.Or(metric[rules.NodeLabel], s.configured[rules.NodeLabel]) != "" {
+		identity.Del(instanceLabel) // a node may change its instance
+	}
 	delete(mapped, instanceLabel)
 	delete(mapped, rules.NodeLabel)
 
@@ -288,8 +303,9 @@ func (s *surveyor) findOrAddScraped(metric map[string]string) *scrapedSeries {
 	key := string(l.Bytes(nil))
 	if s.scraped[key] == nil {
 		s.scraped[key] = &scrapedSeries{
-			labels: l,
-			job:    s.findOrAddJob(metric[jobLabel]),
+			labels:   l,
+			identity: identity.Labels(),
+			job:      s.findOrAddJob(metric[jobLabel]),
 		}
 	}
 	return s.scraped[key]
@@ -308,7 +324,7 @@ func (s *surveyor) readStore(span window.Span) (err error) {
 		return err
 	}
 	for node := range recent {
-		s.intervalByNode[node] = 0 // comparePair sets it for the upstream's nodes
+		s.targets[node] = target{} // comparePair sets it for the upstream's nodes
 	}
 
 	var groupBy []string
@@ -344,7 +360,7 @@ func (s *surveyor) locateShortSeries(pairs map[string]*pair) error {
 	var nodes []string
 	for _, p := range pairs {
 		for _, series := range p.scraped {
-			if len(p.stored) == 0 && len(series.certain) == 0 {
+			if len(p.stored) == 0 && len(series.likely) == 0 {
 				isShort[series] = true
 				nodes = append(nodes, series.labels.Get(NodeLabel))
 			}
@@ -368,9 +384,10 @@ func (s *surveyor) locateShortSeries(pairs map[string]*pair) error {
 
 		for _, p := range sampled.Values {
 			at := p.Timestamp.Unix()
-			series.certain = spanset.Add(series.certain, window.Span{From: at - step, To: at})
+			series.likely = spanset.Add(series.likely, window.Span{From: at - step, To: at})
 		}
-		series.possible = series.certain
+		series.sampled = series.likely
+		series.possible = series.likely
 	}
 	return err
 }

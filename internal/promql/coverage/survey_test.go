@@ -105,7 +105,7 @@ func TestTakeSurvey_StopsAtTheFirstError(t *testing.T) {
 	defer c.Close()
 
 	key := entryKey{Name{"x", "x"}, levels[0]}
-	if _, err := c.takeSurvey(key, nil, time.Unix(testSpan.To, 0), false); !errors.Is(err, errDown) {
+	if _, err := c.takeSurvey(key, nil, time.Unix(testSpan.To, 0), false, nil); !errors.Is(err, errDown) {
 		t.Errorf("takeSurvey = %v, want %v", err, errDown)
 	}
 }

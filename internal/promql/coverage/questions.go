@@ -1,0 +1,202 @@
+package coverage
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/prometheus/prometheus/model/labels"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// This file asks the upstream whether given series have samples in given times. One call carries many
+// questions, as the terms of an expression. A term reads only its own time, which usually has no samples.
+
+const (
+	// maxTermQuestions limits the questions that share a term. A term selects every combination of their
+	// label values, so a larger value reads more unrelated series. A smaller one needs more terms.
+	maxTermQuestions = 200
+
+	// maxExpressionBytes is the size from which a call takes no further term. That is about 70 terms of
+	// one series each. VictoriaMetrics rejects expressions above 16 KiB, and a smaller value needs more calls.
+	maxExpressionBytes = 12 << 10
+
+	// termLabel holds the index of a term in its results.
+	termLabel = "dmt_term"
+)
+
+// question asks whether the upstream has a sample in a span, of any series that has the given labels.
+type question struct {
+	labels labels.Labels // as the upstream has them
+	span   window.Span
+	answer answer
+}
+
+type answer uint8
+
+const (
+	unanswered answer = iota
+	hasSamples
+	hasNoSamples
+)
+
+// term is a list of questions with the same span and label names.
+type term []*question
+
+func labelNames(l labels.Labels) (names []string) {
+	l.Range(func(l labels.Label) {
+		names = append(names, l.Name)
+	})
+	return names
+}
+
+// groupQuestions returns the terms in the order of their first questions.
+func groupQuestions(questions []*question) (terms []term) {
+	indexByKey := make(map[string]int)
+	for _, q := range questions {
+		key := fmt.Sprint(q.span.From, q.span.To, labelNames(q.labels))
+		i, ok := indexByKey[key]
+		if !ok || len(terms[i]) == maxTermQuestions {
+			i = len(terms)
+			indexByKey[key] = i
+			terms = append(terms, nil)
+		}
+		terms[i] = append(terms[i], q)
+	}
+	return terms
+}
+
+// expression returns a query for the time now. Its results have the labels of the questions with samples.
+func (t term) expression(name Name, index int, now int64) string {
+	var matchers, groupBy []string
+	for _, label := range labelNames(t[0].labels) {
+		values := make([]string, len(t))
+		for i, q := range t {
+			values[i] = q.labels.Get(label)
+		}
+
+		matcher := MatchOneOf(label, values...).String()
+		matchers = append(matchers, matcher)
+
+		// The matcher quotes the name if PromQL requires it.
+		quoted, _, _ := strings.Cut(matcher, `=~"`)
+		groupBy = append(groupBy, quoted)
+	}
+
+	// Ingestion dates a scrape just before its timestamp, so a span excludes a sample at its start.
+	// The ranges of Prometheus 2 would include it.
+	span := t[0].span
+	samples := fmt.Sprintf("%s[%dms]", name.selector(matchers...), span.Seconds()*1000-1)
+	if span.To < now {
+		samples += fmt.Sprintf(" offset %ds", now-span.To)
+	}
+
+	counts := fmt.Sprintf("count by (%s) (count_over_time(%s))", strings.Join(groupBy, ","), samples)
+	return fmt.Sprintf(`label_replace(%s, %q, "%d", "", "")`, counts, termLabel, index)
+}
+
+// ask sets the answers of questions whose spans are not empty and end by now. It begins with the first,
+// and leaves unanswered those that a failure affects or that do not fit into maxCalls.
+func (p *prober) ask(ctx context.Context, name Name, questions []*question, now int64, maxCalls int) {
+	terms := groupQuestions(questions)
+	for calls := 0; calls < maxCalls && len(terms) > 0; calls++ {
+		var expressions []string
+		for size := 0; size < maxExpressionBytes && len(expressions) < len(terms); {
+			i := len(expressions)
+			expressions = append(expressions, terms[i].expression(name, i, now))
+			size += len(expressions[i])
+		}
+
+		list, err := p.sample(ctx, strings.Join(expressions, " or "), now, now, 1)
+		if err == nil {
+			setAnswers(terms[:len(expressions)], list)
+		} else if !errors.Is(err, ErrTooLarge) {
+			return
+		}
+		terms = terms[len(expressions):]
+	}
+}
+
+// setAnswers reads the result of a call. It sets no answer if the result is not that of the terms.
+func setAnswers(terms []term, list []sampledSeries) {
+	type key struct {
+		term   int
+		labels string
+	}
+
+	isFound := make(map[key]bool)
+	for _, sampled := range list {
+		i, err := strconv.Atoi(sampled.Metric[termLabel])
+		if err != nil {
+			return
+		}
+		delete(sampled.Metric, termLabel)
+		isFound[key{i, labels.FromMap(sampled.Metric).String()}] = true
+	}
+
+	for i, t := range terms {
+		for _, q := range t {
+			q.answer = hasNoSamples
+			if isFound[key{i, q.labels.String()}] {
+				q.answer = hasSamples
+			}
+		}
+	}
+}
+
+// maxSurveyCalls limits the calls for the questions of one survey. The next survey continues with the rest.
+// A larger value makes a survey slower, and a smaller one forwards steps for longer after a start.
+const maxSurveyCalls = 8
+
+// doubt stands for differences between the sources that the sampled scrapes neither prove nor refute.
+type doubt struct {
+	question
+	resolvers []func(answer) // each records a difference, if the answer confirms it
+}
+
+// questionKey identifies a question across surveys.
+type questionKey struct {
+	labelsHash uint64
+	span       window.Span
+}
+
+// addDoubt has resolveDoubts call resolve with the answer to a question.
+func (s *surveyor) addDoubt(l labels.Labels, span window.Span, resolve func(answer)) {
+	span.To = min(span.To, s.until+settleSeconds)
+	key := questionKey{l.Hash(), span}
+	if s.doubts[key] == nil {
+		s.doubts[key] = &doubt{question: question{labels: l, span: span}}
+	}
+
+	d := s.doubts[key]
+	d.resolvers = append(d.resolvers, resolve)
+}
+
+// resolveDoubts asks the questions that the previous survey has not answered, the most recent times first.
+func (s *surveyor) resolveDoubts(previous map[questionKey]answer) {
+	var open []*question
+	for key, d := range s.doubts {
+		d.answer = previous[key]
+		if d.answer == unanswered && !d.span.Empty() {
+			open = append(open, &d.question)
+		}
+	}
+	slices.SortFunc(open, func(a, b *question) int {
+		return cmp.Or(cmp.Compare(b.span.To, a.span.To), labels.Compare(a.labels, b.labels))
+	})
+
+	c := s.cache
+	c.upstream.ask(c.ctx, s.Name, open, s.until+settleSeconds, maxSurveyCalls)
+
+	for key, d := range s.doubts {
+		s.answers[key] = d.answer
+		for _, resolve := range d.resolvers {
+			resolve(d.answer)
+		}
+	}
+}
