@@ -83,13 +83,21 @@ func Optionally(ctx context.Context, call func(context.Context) error) error {
 	return waitAtMost(ctx, maxOptionalWait, call)
 }
 
+type optionalKey struct{}
+
+// IsOptional reports whether ctx is that of an upstream request that the response does not strictly need.
+func IsOptional(ctx context.Context) bool {
+	return ctx.Value(optionalKey{}) != nil
+}
+
+// waitAtMost runs an optional upstream request.
 func waitAtMost(ctx context.Context, wait time.Duration, call func(context.Context) error) error {
 	if deadline, ok := ctx.Deadline(); ok {
 		wait = min(wait, time.Until(deadline)/2)
 	}
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
-	err := call(ctx)
+	err := call(context.WithValue(ctx, optionalKey{}, true))
 	if err != nil && ctx.Err() != nil {
 		return fmt.Errorf("the upstream Prometheus has not answered within %v", wait.Round(time.Millisecond))
 	}

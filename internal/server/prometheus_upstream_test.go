@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -141,6 +142,57 @@ func TestPrometheus_Upstream(t *testing.T) {
 		f("query", mixed, 503, "upstream Prometheus at", "")
 		f("label/job/values", "", 200, `["shop"],"warnings":["the list has only dmt's metrics: upstream Prometheus at`, "")
 		f("label/job/values", "match[]=up", 503, "upstream Prometheus at", "")
+	})
+}
+
+func TestPrometheus_HangingUpstreamDelaysOneQuery(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		var isBack atomic.Bool
+		prometheus := serveInBubble(t, func(w http.ResponseWriter, r *http.Request) {
+			r.ParseForm()
+			if !isBack.Load() {
+				<-r.Context().Done()
+			}
+			new(fakePrometheus).ServeHTTP(w, r)
+		})
+		srv := startWithUpstream(t, prometheus)
+		gateway := startGateway(t, func(o *server.GatewayOptions) {
+			withCluster("c0", srv.Addr())(o)
+			o.Upstream = upstream.Config{URL: "http://" + prometheus, Dial: memnet.Shared.DialContext}
+		})
+
+		for _, metric := range []string{"lat", "size"} {
+			req := &dmtv1.AddValuesRequest{Metric: metric, Node: "a", Values: []int64{1}}
+			if _, err := srv.AddValues(t.Context(), connect.NewRequest(req)); err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		for _, address := range []string{srv.Addr(), gateway.Addr()} {
+			f := func(path, form string, status int, want string, waits bool) {
+				t.Helper()
+				began := time.Now()
+				got, response := grafanaClient{t, "http://" + address, httpClient(t)}.call(http.MethodPost, path, form)
+				if took := time.Since(began); got != status || !strings.Contains(response, want) || took >= time.Second != waits {
+					t.Errorf("%s %s: %d %s after %v, want %d %s, and a wait: %v", path, form, got, response, took, status, want, waits)
+				}
+			}
+			history := fmt.Sprint("[1m])&time=", time.Now().Unix()-3600)
+
+			isBack.Store(false)
+			f("query", "query=rate(lat_count"+history, 200, "has only dmt's data", true)
+			f("query", "query=rate(lat_count"+history, 200, "has only dmt's data", false)
+			f("query", "query=rate(size_count"+history, 200, "has only dmt's data", false)
+			f("labels", "", 200, "has only dmt's metrics", false)
+			f("series", "match[]=lat_count", 200, "has only dmt's metrics", false)
+			f("query", "query=cores&timeout=2s", 503, "", true)
+
+			isBack.Store(true)
+			time.Sleep(6 * time.Second)
+			f("labels", "", 200, "cpu", false)
+			f("query", "query=rate(lat_count"+history, 200, `"result":[]}}`, false)
+		}
 	})
 }
 

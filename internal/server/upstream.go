@@ -41,7 +41,10 @@ func newUpstreamClient(o Options, serverMetrics *metrics.Metrics) (*upstream.Cli
 
 // probeUpstream implements coverage.API.
 func (f *frontend) probeUpstream(ctx context.Context, path string, form url.Values) (json.RawMessage, error) {
-	res, err := f.upstream.Call(ctx, path, form)
+	res, err := f.upstream.CallOptional(ctx, path, form)
+	if errors.Is(err, upstream.ErrHanging) {
+		return nil, coverage.ErrHanging
+	}
 	if e, ok := errors.AsType[*upstream.Error](err); ok && e.Status == http.StatusUnprocessableEntity {
 		return nil, fmt.Errorf("%w: %w", coverage.ErrTooLarge, err)
 	}

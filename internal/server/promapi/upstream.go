@@ -10,6 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
 )
 
 // This file calls the upstream Prometheus. Only the parameters named in this file are forwarded,
@@ -34,6 +35,14 @@ func (p *apiRequest) pickParameters(names ...string) url.Values {
 	return form
 }
 
+// callUpstream calls the upstream Prometheus. An optional call does not wait for one that hangs.
+func (p *apiRequest) callUpstream(ctx context.Context, path string, form url.Values) (upstream.Response, error) {
+	if promql.IsOptional(ctx) {
+		return p.upstream.CallOptional(ctx, path, form)
+	}
+	return p.upstream.Call(ctx, path, form)
+}
+
 // queryUpstream evaluates an expression at the upstream Prometheus. It implements promql.Upstream.
 func (p *apiRequest) queryUpstream(ctx context.Context, expression string, at promql.Instants) (json.RawMessage, promql.Notes, error) {
 	path, form := "query", p.pickParameters("timeout", "lookback_delta")
@@ -52,7 +61,7 @@ func (p *apiRequest) queryUpstream(ctx context.Context, expression string, at pr
 		form.Set("end", formatMillisAsSeconds(at.To))
 		form.Set("step", formatMillisAsSeconds(at.Step))
 	}
-	res, err := p.upstream.Call(ctx, path, form)
+	res, err := p.callUpstream(ctx, path, form)
 	return res.Data, promql.Notes{Warnings: res.Warnings, Infos: res.Infos}, err
 }
 
@@ -78,7 +87,7 @@ func (p *apiRequest) fetchUpstreamList(path string, hasLocalEntries bool, list a
 		return nil
 	}
 	call := func(ctx context.Context) error {
-		res, err := p.upstream.Call(ctx, path, p.pickParameters(parameters...))
+		res, err := p.callUpstream(ctx, path, p.pickParameters(parameters...))
 		if err != nil {
 			return err
 		}

@@ -170,7 +170,8 @@ func (l *credentialLoader) buildTransport(contents credentialFileContents) (*htt
 			defer cancel()
 			return l.cfg.Dial(ctx, network, address)
 		},
-		MaxConnsPerHost: maxConcurrentCalls, MaxIdleConnsPerHost: maxConcurrentCalls, IdleConnTimeout: idleTimeout,
+		MaxConnsPerHost:     maxConcurrentCalls + 1, // one is for pings
+		MaxIdleConnsPerHost: maxConcurrentCalls, IdleConnTimeout: idleTimeout,
 		TLSClientConfig: config, TLSHandshakeTimeout: connectTimeout,
 		MaxResponseHeaderBytes: maxHeaderBytes,
 	}, nil

@@ -109,6 +109,8 @@ type Client struct {
 	// These channels are semaphores, which a call acquires in this order.
 	queuedOrRunningCallSlots, runningCallSlots chan struct{}
 
+	watchdog watchdog
+
 	closeCtx    context.Context
 	cancelCalls context.CancelFunc
 }
@@ -138,6 +140,7 @@ func New(cfg Config) (*Client, error) {
 		runningCallSlots:         make(chan struct{}, maxConcurrentCalls),
 	}
 	c.closeCtx, c.cancelCalls = context.WithCancel(context.Background())
+	c.watchdog.responsive, c.watchdog.markHang = context.WithCancel(context.Background())
 	return c, nil
 }
 
@@ -148,7 +151,12 @@ func (c *Client) String() string { return c.baseURL }
 // idempotent, and does nothing on a nil Client.
 func (c *Client) Close() {
 	if c != nil {
+		// Pings start under the lock, so none can start after this.
+		c.watchdog.mu.Lock()
 		c.cancelCalls()
+		c.watchdog.mu.Unlock()
+
+		c.watchdog.pings.Wait()
 		c.credentials.closeIdleConnections()
 	}
 }
@@ -197,6 +205,10 @@ func (c *Client) sendAndDecode(ctx context.Context, creds *credentials, path str
 	}
 	defer releaseSlot(c.runningCallSlots)
 
+	return c.roundTrip(ctx, creds, path, form)
+}
+
+func (c *Client) roundTrip(ctx context.Context, creds *credentials, path string, form url.Values) (Response, error) {
 	req, err := c.newRequest(ctx, creds.header, path, form)
 	if err != nil {
 		return Response{}, err
