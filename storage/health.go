@@ -237,12 +237,12 @@ const (
 	// verifySlice is the work between two rests. Shorter slices cost more wake-ups.
 	verifySlice = 5 * time.Millisecond
 
-	// verifyPause separates two background verifications, in addition to their rests.
-	verifyPause = time.Minute
+	// defaultVerifyPause separates two background verifications, in addition to their rests.
+	defaultVerifyPause = time.Minute
 )
 
 // verifyLoop verifies the file after Open and then regularly, until Close.
-func (db *DB) verifyLoop() {
+func (db *DB) verifyLoop(pause time.Duration) {
 	p := verifyPacer{hurry: db.health.verifyNow, closing: db.stopFlushLoop, isDiskLow: db.isDiskLow}
 	for !db.isClosing() {
 		p.worked, p.stepStart = 0, time.Now()
@@ -255,7 +255,7 @@ func (db *DB) verifyLoop() {
 		p.isHurrying = false
 		p.rest(p.restOwed, nil)
 		p.restOwed = 0
-		p.rest(verifyPause, db.health.verifySoon)
+		p.rest(pause, db.health.verifySoon)
 	}
 }
 

@@ -129,7 +129,7 @@ func TestHealth_DamageSurvivesARestartAndEndsWithASoundFile(t *testing.T) {
 		}
 		db := mustOpen(t, path, monitored(t))
 		time.Sleep(10 * time.Minute)
-		if h := db.Health(); h.Damage != nil || time.Since(h.VerifiedAt) > verifyPause {
+		if h := db.Health(); h.Damage != nil || time.Since(h.VerifiedAt) > defaultVerifyPause {
 			t.Errorf("Health = %+v, want a recent verification", h)
 		}
 		if _, err := os.Stat(path + alarmSuffix); !errors.Is(err, os.ErrNotExist) {
@@ -186,6 +186,19 @@ func TestVerifyPacer_RestsUnlessPagesArePinned(t *testing.T) {
 			return nil
 		}); err != nil {
 			t.Fatal(err)
+		}
+	})
+}
+
+func TestHealth_VerificationsAreAPauseApart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := monitored(t)
+		o.VerifyPause = time.Hour
+		db := mustOpen(t, streamTo(t, newDBOfManyNodes(t)), o)
+
+		time.Sleep(90 * time.Minute)
+		if age := time.Since(db.Health().VerifiedAt); age != 30*time.Minute {
+			t.Errorf("after 90 minutes, the last verification is %v old, want 30m", age)
 		}
 	})
 }

@@ -45,6 +45,8 @@ type Options struct {
 	// file in the background, and calls it when Health changes by more than a time. Damage that would
 	// fail Open or be fatal halts the DB instead. The function must not block or call the DB.
 	OnHealthChange func()
+	// VerifyPause is the least time between two regular background verifications. 0 means a minute.
+	VerifyPause time.Duration
 	// IsLost means that the file once held a state, but is now missing or empty. Open then halts the DB,
 	// instead of starting with an empty state. It requires OnHealthChange.
 	IsLost bool
@@ -87,7 +89,7 @@ func openWithFileOpener(path string, o Options, open boltfile.OpenFunc) (*DB, er
 	}
 	db.backgroundGoroutines.Go(db.flushLoop)
 	if db.health != nil {
-		db.backgroundGoroutines.Go(db.verifyLoop)
+		db.backgroundGoroutines.Go(func() { db.verifyLoop(cmp.Or(o.VerifyPause, defaultVerifyPause)) })
 	}
 	return db, nil
 }

@@ -39,7 +39,11 @@ func runFleetYear(t *testing.T, protocol string) {
 	srv, err := startServer(t, server.Options{
 		Listen: "127.0.0.1:0",
 		Limits: server.Limits{Streams: 2 * yearStreams, Series: 2 * yearStreams, Nodes: 2 * yearPods, Metrics: 2 * yearMetrics},
-		Raft:   raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1, Tiers: window.ForeverTiers()},
+		Raft: raftfsm.Options{
+			Dir: t.TempDir(), MinFreeDisk: -1, Tiers: window.ForeverTiers(),
+			// The file is verified twice in the pause below. By default it would be 63 times, with equal results.
+			Storage: storage.Options{VerifyPause: 30 * time.Minute},
+		},
 	})
 	if err != nil {
 		t.Fatal(err)
