@@ -420,8 +420,14 @@ func (c *laggingCluster) sendAll(level string) []readOutcome {
 	outcomes := make([]readOutcome, len(calls))
 
 	var running sync.WaitGroup
+	usageTurn := make(chan struct{}, 1) // a member rejects a third concurrent report of usage
 	for i, call := range calls {
 		running.Go(func() {
+			if strings.HasSuffix(strings.ToLower(call.name), "/usage") {
+				usageTurn <- struct{}{}
+				defer func() { <-usageTurn }()
+			}
+
 			response, err := call.send(ctx, expand.Replace(call.request))
 			outcomes[i] = readOutcome{call, response, err, !c.isLagging()}
 		})
