@@ -231,20 +231,22 @@ func (c *catalogue) keepRecentlyWritten(list *metricList, positions *rows.NodeSe
 	return kept
 }
 
-// addProgress adds the recently written series of some metrics to groups, which is keyed by node / 64.
-func (c *catalogue) addProgress(groups map[uint32]*nodeGroupProgress, metrics []*metric, since int64) {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	for _, m := range metrics {
-		for i := range m.recentSeries.seriesByNodeGroup {
-			g := &m.recentSeries.seriesByNodeGroup[i]
-			progress := groups[g.number]
-			if progress == nil {
-				progress = new(nodeGroupProgress)
-				groups[g.number] = progress
+// eachRecentGroup visits the recently written series of some metrics. It holds the lock for only a few
+// metrics at a time, so that Apply can proceed.
+func (c *catalogue) eachRecentGroup(metrics []*metric, visit func(*nodeGroupRecentSeries)) {
+	visitChunk := func(chunk []*metric) {
+		c.mu.RLock()
+		defer c.mu.RUnlock()
+
+		for _, m := range chunk {
+			for i := range m.recentSeries.seriesByNodeGroup {
+				visit(&m.recentSeries.seriesByNodeGroup[i])
 			}
-			progress.add(g, since, c.recentSeries.baseWidth)
 		}
+	}
+
+	for chunk := range slices.Chunk(metrics, contextCheckInterval) {
+		visitChunk(chunk)
 	}
 }
 

@@ -99,6 +99,8 @@ type recentSeries struct {
 	rows.LiveSpan   // the series' newest period of liveness; LiveSpan.Reported is unused here
 	lastWriteMinute int32
 	hasValues       bool // false for a series with only reports, which the census omits
+	isImported      bool // its last point came from a stream
+	distances       pointDistances
 }
 
 func (s *recentSeries) hasNotEnded() bool { return s.Signal != rows.SignalEnd }
@@ -139,21 +141,25 @@ func (a *metricRecentSeries) insert(node uint32, span rows.LiveSpan) *recentSeri
 	}
 	slot := node % rows.GroupSize
 	at := g.indexOfNode(slot)
-	g.nodeMask, g.series = g.nodeMask|1<<slot, slices.Insert(g.series, at, recentSeries{LiveSpan: span})
+	g.nodeMask, g.series = g.nodeMask|1<<slot, slices.Insert(g.series, at, recentSeries{LiveSpan: span, distances: noDistances})
 	return &g.series[at]
 }
 
 // recordWrite records that a series was written at the given minute of log clock. If the series is
 // already in the index, the span argument must be a single bucket. The series' newest live span is
 // then extended or replaced, as in addLivenessSignal.
-func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSpan, minute int64) {
+func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSpan, minute int64, isImported bool) {
 	s := m.recentSeries.find(node)
 	wasTracked := s != nil && s.hasNotEnded()
 	if s == nil {
 		s = m.recentSeries.insert(node, span)
 		m.family.list.recentlyWritten.Add(m.positionInList)
 		x.metricsWithSeries.Add(m.number)
+	} else {
+		s.recordPoint(span.Last, x.baseWidth)
 	}
+	s.isImported = isImported
+
 	before, at := *s, span.Last
 	s.lastWriteMinute, s.hasValues = int32(minute), s.hasValues || m.nodesWithValues.Has(node)
 	switch {
@@ -195,7 +201,7 @@ func (x *recentSeriesIndex) restoreFromRow(m *metric, group uint32, row *rows.Li
 		s := &row.Series[slot]
 		node := group*rows.GroupSize + uint32(slot)
 		if isRecentlyWritten(s.WrittenMinute, now) {
-			x.recordWrite(m, node, s.Spans[len(s.Spans)-1], s.WrittenMinute)
+			x.recordWrite(m, node, s.Spans[len(s.Spans)-1], s.WrittenMinute, false)
 		}
 	}
 }

@@ -493,7 +493,7 @@ func (db *DB) NodeIDs(ctx context.Context, f Filter) ([]string, error) {
 	return ids, nil
 }
 
-// SomeNodeIDs returns the IDs of up to limit selected nodes that have unexpired rows, in no order.
+// SomeNodeIDs returns the IDs of up to limit selected nodes that have unexpired rows, unsorted.
 // Unlike NodeIDs, it omits nodes that were live without values, and stops reading at the limit.
 func (db *DB) SomeNodeIDs(ctx context.Context, f Filter, limit int) ([]string, error) {
 	var ids []string
@@ -628,21 +628,21 @@ func (db *DB) LiveGroups(ctx context.Context, f Filter, groupBy []string, byNode
 // that were not live in f.Span.
 func (db *DB) LiveUntil(ctx context.Context, f Filter, since int64) (map[string]int64, error) {
 	untilByNode := make(map[string]int64)
-	err := db.eachFamily(ctx, f, func(*archive.Family) bool { return false }, func(l *familyLister) error {
-		written, err := metricsAt(l.sets, l.catalogue.keepRecentlyWritten(l.sets.(*residentSets).list, l.selected))
-		if err != nil {
-			return err
-		}
-
+	err := db.eachRecentFamily(ctx, f, func(l *familyLister, metrics []*metric) error {
 		groups := make(map[uint32]*nodeGroupProgress)
-		for metrics := range slices.Chunk(written, contextCheckInterval) {
-			l.catalogue.addProgress(groups, metrics, since)
-		}
+		l.catalogue.eachRecentGroup(metrics, func(g *nodeGroupRecentSeries) {
+			progress := groups[g.number]
+			if progress == nil {
+				progress = new(nodeGroupProgress)
+				groups[g.number] = progress
+			}
+			progress.add(g, since, l.catalogue.recentSeries.baseWidth)
+		})
+
 		for number, g := range groups {
 			for slot := range rows.SetBits(g.nodeMask) {
-				// The index may have nodes that are newer than the snapshot.
 				node := number*rows.GroupSize + uint32(slot)
-				if node < l.nodes.Len() && (l.filter.Node == nil || l.filter.Node(l.nodes.ID(node))) {
+				if l.selectsNode(node) {
 					untilByNode[l.nodes.ID(node)] = g.nodes[slot].until
 				}
 			}
@@ -650,6 +650,25 @@ func (db *DB) LiveUntil(ctx context.Context, f Filter, since int64) (map[string]
 		return cmp.Or(l.needEntries(len(untilByNode)), ctx.Err())
 	})
 	return untilByNode, err
+}
+
+// eachRecentFamily calls fn for each selected name, with its selected metrics that were recently written.
+func (db *DB) eachRecentFamily(ctx context.Context, f Filter, fn func(*familyLister, []*metric) error) error {
+	needsArchive := func(*archive.Family) bool { return false }
+	return db.eachFamily(ctx, f, needsArchive, func(l *familyLister) error {
+		written := l.catalogue.keepRecentlyWritten(l.sets.(*residentSets).list, l.selected)
+		metrics, err := metricsAt(l.sets, written)
+		if err != nil {
+			return err
+		}
+		return fn(l, metrics)
+	})
+}
+
+// selectsNode reports whether the filter selects a node of recentSeriesIndex, which may be newer than
+// the snapshot.
+func (l *familyLister) selectsNode(node uint32) bool {
+	return node < l.nodes.Len() && (l.filter.Node == nil || l.filter.Node(l.nodes.ID(node)))
 }
 
 // withListingEvaluator opens a snapshot and calls fn with an evaluator of the filter for that

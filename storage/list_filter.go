@@ -65,6 +65,7 @@ func (l *familyLister) appendIDsWithValues(ids []string, limit int) ([]string, e
 			return nil, err
 		}
 
+		slices.Sort(nodes) // a query that samples nodes must give the same result each time
 		for _, n := range nodes[:min(len(nodes), limit-len(ids))] {
 			ids = append(ids, l.nodes.ID(n))
 			l.candidateNodes.Remove(n) // each node is listed only once

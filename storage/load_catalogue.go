@@ -254,7 +254,7 @@ func (l *catalogueLoader) readLiveness() error {
 
 	for _, s := range l.recentCounters { // the time of the last value serves as that of the write
 		if m := c.metricsByNumber[s.Metric]; m.recentSeries.find(s.Node) == nil {
-			c.recentSeries.recordWrite(m, s.Node, rows.LiveSpan{First: s.Last, Last: s.Last}, min(s.Last/60, now))
+			c.recentSeries.recordWrite(m, s.Node, rows.LiveSpan{First: s.Last, Last: s.Last}, min(s.Last/60, now), false)
 		}
 	}
 	return nil

@@ -364,6 +364,19 @@ func (s *session) LiveUntil(ctx context.Context, f storage.Filter, since int64) 
 	return maps.Clone(until), nil
 }
 
+// ArrivedUntil takes a cluster of 0.4.0 to await points in all of f.Span.
+func (s *session) ArrivedUntil(ctx context.Context, f storage.Filter) (int64, error) {
+	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_LIVE_UNTIL, ArrivedUntil: true}
+	until := window.MaxTime
+	err := s.list(ctx, f, req, func(_ *stream, r *dmtv1.Row) {
+		if r.GetNode() != "" {
+			until = min(until, f.Span.From)
+		}
+		until = min(until, r.GetTo())
+	})
+	return until, err
+}
+
 // FindLag implements promql.Remote. A sender is not behind if it has continued in another cluster.
 func (s *session) FindLag(ctx context.Context, q promql.LagQuery) (promql.Lag, error) {
 	f := storage.Filter{Names: []string{q.Name}, Span: q.Span}

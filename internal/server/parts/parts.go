@@ -473,6 +473,9 @@ func (s *Service) list(ctx context.Context, req *dmtv1.ReadRequest, w *responseW
 		return s.listLiveGroups(ctx, req, f, w)
 
 	case dmtv1.ReadRequest_LIVE_UNTIL:
+		if req.GetArrivedUntil() {
+			return s.findArrivedUntil(ctx, f, w)
+		}
 		return s.listLiveUntil(ctx, req, f, w)
 
 	case dmtv1.ReadRequest_LAGGING_SENDER:
@@ -547,6 +550,12 @@ func (s *Service) listLiveUntil(ctx context.Context, req *dmtv1.ReadRequest, f s
 	addRows(w, nodes, func(node string) *dmtv1.Row {
 		return &dmtv1.Row{Node: node, To: until[node]}
 	})
+	return err
+}
+
+func (s *Service) findArrivedUntil(ctx context.Context, f storage.Filter, w *responseWriter) error {
+	until, err := s.Node.Store().ArrivedUntil(ctx, f)
+	w.add(&dmtv1.Row{To: until})
 	return err
 }
 

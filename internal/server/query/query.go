@@ -238,6 +238,14 @@ func (r *Reader) LiveUntil(ctx context.Context, f storage.Filter, since int64) (
 	})
 }
 
+// ArrivedUntil returns the time up to which no point of the series that match f is outstanding. It reads
+// local state without contacting the leader.
+func (r *Reader) ArrivedUntil(ctx context.Context, f storage.Filter) (int64, error) {
+	return runRead(ctx, r, func(ctx context.Context) (int64, error) {
+		return r.raftNode.Store().ArrivedUntil(ctx, f)
+	})
+}
+
 // Sketches streams the stored rows that q selects to a callback. It returns the log index of the
 // state that it read.
 func (r *Reader) Sketches(ctx context.Context, q window.Query, now time.Time, send func([]storage.Row) error) (index uint64, err error) {

@@ -691,15 +691,18 @@ type ReadRequest struct {
 	// The member reads at no finer resolution than this.
 	Grid *Grid `protobuf:"bytes,4,opt,name=grid,proto3" json:"grid,omitempty"`
 	// The precision of the sketches to return.
-	Precision     uint32           `protobuf:"varint,5,opt,name=precision,proto3" json:"precision,omitempty"`
-	Query         *QueryRequest    `protobuf:"bytes,6,opt,name=query,proto3" json:"query,omitempty"`
-	Filter        *SeriesFilter    `protobuf:"bytes,7,opt,name=filter,proto3" json:"filter,omitempty"`
-	Partials      *PartialsOptions `protobuf:"bytes,8,opt,name=partials,proto3" json:"partials,omitempty"`
-	Search        *MetricSearch    `protobuf:"bytes,9,opt,name=search,proto3" json:"search,omitempty"`
-	Labels        []string         `protobuf:"bytes,10,rep,name=labels,proto3" json:"labels,omitempty"`
-	ByNode        bool             `protobuf:"varint,11,opt,name=by_node,json=byNode,proto3" json:"by_node,omitempty"`
-	Limit         uint32           `protobuf:"varint,12,opt,name=limit,proto3" json:"limit,omitempty"`
-	Time          int64            `protobuf:"zigzag64,13,opt,name=time,proto3" json:"time,omitempty"`
+	Precision uint32           `protobuf:"varint,5,opt,name=precision,proto3" json:"precision,omitempty"`
+	Query     *QueryRequest    `protobuf:"bytes,6,opt,name=query,proto3" json:"query,omitempty"`
+	Filter    *SeriesFilter    `protobuf:"bytes,7,opt,name=filter,proto3" json:"filter,omitempty"`
+	Partials  *PartialsOptions `protobuf:"bytes,8,opt,name=partials,proto3" json:"partials,omitempty"`
+	Search    *MetricSearch    `protobuf:"bytes,9,opt,name=search,proto3" json:"search,omitempty"`
+	Labels    []string         `protobuf:"bytes,10,rep,name=labels,proto3" json:"labels,omitempty"`
+	ByNode    bool             `protobuf:"varint,11,opt,name=by_node,json=byNode,proto3" json:"by_node,omitempty"`
+	Limit     uint32           `protobuf:"varint,12,opt,name=limit,proto3" json:"limit,omitempty"`
+	Time      int64            `protobuf:"zigzag64,13,opt,name=time,proto3" json:"time,omitempty"`
+	// With LIVE_UNTIL, asks for DB.ArrivedUntil instead, as one row without a node. A member of 0.4.0
+	// ignores this field, whereas it would reject a new kind.
+	ArrivedUntil  bool `protobuf:"varint,14,opt,name=arrived_until,json=arrivedUntil,proto3" json:"arrived_until,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -823,6 +826,13 @@ func (x *ReadRequest) GetTime() int64 {
 		return x.Time
 	}
 	return 0
+}
+
+func (x *ReadRequest) GetArrivedUntil() bool {
+	if x != nil {
+		return x.ArrivedUntil
+	}
+	return false
 }
 
 type SeriesFilter struct {
@@ -1842,7 +1852,7 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\x04wide\x18\x03 \x03(\v2\x10.dmt.v1.WideSpanR\x04wide\"I\n" +
 	"\bWideSpan\x12$\n" +
 	"\x04span\x18\x01 \x01(\v2\x10.dmt.v1.TimeSpanR\x04span\x12\x17\n" +
-	"\awidth_s\x18\x02 \x01(\x03R\x06widthS\"\xfb\x05\n" +
+	"\awidth_s\x18\x02 \x01(\x03R\x06widthS\"\xa0\x06\n" +
 	"\vReadRequest\x12,\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x18.dmt.v1.ReadRequest.KindR\x04kind\x12\x1d\n" +
 	"\n" +
@@ -1858,7 +1868,8 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	" \x03(\tR\x06labels\x12\x17\n" +
 	"\aby_node\x18\v \x01(\bR\x06byNode\x12\x14\n" +
 	"\x05limit\x18\f \x01(\rR\x05limit\x12\x12\n" +
-	"\x04time\x18\r \x01(\x12R\x04time\"\xa9\x02\n" +
+	"\x04time\x18\r \x01(\x12R\x04time\x12#\n" +
+	"\rarrived_until\x18\x0e \x01(\bR\farrivedUntil\"\xa9\x02\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\f\n" +
 	"\bPARTIALS\x10\x01\x12\f\n" +
