@@ -1,7 +1,6 @@
 package promql
 
 import (
-	"fmt"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
@@ -22,11 +21,16 @@ const (
 	// commonPeriodSeconds is a multiple of all common scrape and export intervals.
 	commonPeriodSeconds = 60
 
+	// A history of shortHistoryBuckets base buckets reveals the common reporting intervals. Slower senders
+	// need longHistoryBuckets. That is cheap too, because few of their buckets have values.
+	shortHistoryBuckets = 12
+	longHistoryBuckets  = 150
+
 	// jobLabel distinguishes the senders on one node, which may report at different intervals.
 	jobLabel = "job"
 )
 
-// reportingSchedule describes how often the values of a selector arrive. It is the zero value if
+// reportingSchedule describes how often the values of a selector arrive. Its interval and cycle are 0 if
 // they arrive irregularly.
 type reportingSchedule struct {
 	intervalSeconds int64 // the senders' reporting interval; 0 if they have different intervals
@@ -34,29 +38,43 @@ type reportingSchedule struct {
 	// this length always contains the same number of points from each sender. It is a multiple of
 	// the base bucket width.
 	cycleSeconds int64
+	// lastValuesUntil is the end of the newest base bucket in which a sampled sender has values, or 0.
+	lastValuesUntil int64
+}
+
+// selectorAndTime is the key under which an evaluation caches a property of some series.
+type selectorAndTime struct {
+	series string
+	end    int64
+}
+
+func keyOf(s *resolvedSelector, end int64) selectorAndTime {
+	return selectorAndTime{s.seriesKey(), end}
 }
 
 // sampleReportingSchedule infers how often a few senders of s report. It examines the values that they
 // sent shortly before the given end time.
 func (v *evaluation) sampleReportingSchedule(s *resolvedSelector, end int64) (a reportingSchedule, err error) {
-	base, key := int64(v.Tiers.Base()), fmt.Sprint(s.seriesKey(), end)
+	base, key := int64(v.Tiers.Base()), keyOf(s, end)
 	if a, ok := v.sampledSchedules[key]; ok {
 		return a, nil
 	}
-	// A history of 12 base buckets reveals the common reporting intervals. Slower senders need a
-	// history of 150. That is cheap too, because few of their buckets have values.
-	for _, buckets := range []int64{12, 150} {
+	for _, buckets := range []int64{shortHistoryBuckets, longHistoryBuckets} {
 		starts, err := v.bucketStartsBySender(s, window.Span{From: end - buckets*base, To: end})
 		if err != nil {
 			return a, err
 		}
 		for _, list := range starts {
+			if len(list) > 0 {
+				a.lastValuesUntil = max(a.lastValuesUntil, list[len(list)-1]+base)
+			}
+
 			switch interval := inferReportingInterval(list); {
 			case interval == 0:
 			case a.cycleSeconds == 0:
-				a = reportingSchedule{interval, lcm(base, interval)}
+				a.intervalSeconds, a.cycleSeconds = interval, lcm(base, interval)
 			case interval != a.intervalSeconds:
-				a = reportingSchedule{0, lcm(a.cycleSeconds, interval)}
+				a.intervalSeconds, a.cycleSeconds = 0, lcm(a.cycleSeconds, interval)
 			}
 		}
 		if a.cycleSeconds > 0 {
@@ -78,10 +96,11 @@ func (v *evaluation) inferReportingSchedule(r *sketchQuery, end int64) (reportin
 		// or the cycle or window is a whole number of minutes, which suits every common interval.
 		return a, nil
 	}
-	if slower, err := v.hasNodeReportingLessOften(r.resolvedSelector, a.cycleSeconds, end); slower || err != nil {
-		return reportingSchedule{0, lcm(a.cycleSeconds, commonPeriodSeconds)}, err
+	hasSlower, err := v.hasNodeReportingLessOften(r.resolvedSelector, a.cycleSeconds, end)
+	if hasSlower {
+		a.intervalSeconds, a.cycleSeconds = 0, lcm(a.cycleSeconds, commonPeriodSeconds)
 	}
-	return a, nil
+	return a, err
 }
 
 // countByJobQuery returns a query that counts the values of s for each job.

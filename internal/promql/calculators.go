@@ -26,7 +26,7 @@ import (
 // the upstream Prometheus if sketches cannot. isRoot is true if p is the whole expression.
 func (v *evaluation) planSubexpr(p subexpr, isRoot bool) (seriesFunc, error) {
 	r := p.sketchQuery
-	compute, err := v.planSeries(r, isRoot)
+	compute, err := v.planConsistentSeries(r, isRoot)
 	return func() ([]prom.Series, error) {
 		series, err := compute()
 		if errors.Is(err, errNodesCollide) {

@@ -17,8 +17,9 @@ import (
 
 // gapValues holds the values of one label set in one gap.
 type gapValues struct {
-	span    window.Span
-	columns []float64
+	span               window.Span
+	columns            []float64
+	hasEstimatedCounts bool
 }
 
 // gapShare estimates the fraction of a gap's values that belong to the window w.
@@ -77,6 +78,10 @@ func (f *scanReader[R]) apportionGaps(gaps []gapValues, column int, samples []st
 			if !changes || add == nil {
 				continue
 			}
+			if g.hasEstimatedCounts && min(outer, inner) < 0 && len(f.calculator.query.Counts) > 0 {
+				f.r.subtractsEstimate = true
+			}
+
 			i, ok := indexByStep[step]
 			if !ok {
 				i, indexByStep[step] = len(samples), len(samples)

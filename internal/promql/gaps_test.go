@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // addAfterGap stores values that were measured between two times.
@@ -160,4 +161,91 @@ func TestGaps_BoundsCoverEveryPlacement(t *testing.T) {
 			}
 		}
 	}
+}
+
+// The senders have different edges, so that counts at the others' edges are estimated.
+func TestGaps_EstimatesLieWithinTheirBounds(t *testing.T) {
+	expressions := []string{
+		`sum(increase(x_bucket{le="3",%s}[5m]))`,
+		`sum(increase(x_bucket{le="9.5",%s}[1m]))`,
+		`sum(rate(x_bucket{le="4.2",%s}[135s]))`,
+		`sum(rate(x_sum{%s}[135s]))`,
+		`histogram_avg(sum(rate(x{%s}[5m])))`,
+		`histogram_fraction(2, 7, sum(rate(x{%s}[5m])))`,
+		`histogram_quantile(0.5, sum(rate(x{%s}[5m])))`,
+		`histogram_fraction(2, 7, sum(rate(x{dmt_bound="upper"}[5m]))) * 0 + histogram_fraction(2, 7, sum(rate(x{%s}[5m])))`,
+		`-sum(-2 * rate(x_bucket{le="4.2",%s}[135s]))`,
+	}
+
+	for _, seed := range []uint64{0, 1, 442, 36, 153, 163} { // the last three need clampToBounds
+		s := storeWithRandomGaps(t, seed)
+		for _, expression := range expressions {
+			valuesOf := func(bound string) map[int64]float64 {
+				values := make(map[int64]float64)
+				for _, p := range matrixOf(s.mustEval(fmt.Sprintf(expression, bound), graph(800, 1200, 20)))[0].Floats {
+					values[p.T] = p.F
+				}
+				return values
+			}
+
+			lower, upper := valuesOf(`dmt_bound="lower"`), valuesOf(`dmt_bound="upper"`)
+			for at, estimate := range valuesOf("") {
+				if estimate < lower[at] || estimate > upper[at] {
+					t.Errorf("seed %d: %s at %d = %v, want %v to %v", seed, expression, at/1000-begin, estimate, lower[at], upper[at])
+					break
+				}
+			}
+		}
+	}
+}
+
+// randomHistogram returns a few values between 1 and 16, in classic or native buckets of the given layout.
+func randomHistogram(t *testing.T, rng *rand.Rand, layout int) *sketch.Sketch {
+	edges := [][]float64{{1, 10, 16}, {1, 2, 5, 16}, {1, 4, 8, 16}, {1, 2, 4, 8, 16}}[layout]
+	classic := sketch.Explicit{Edges: edges, Counts: make([]uint64, len(edges)+1)}
+	var native sketch.Exponential
+	var sum float64
+	for range 1 + rng.IntN(1<<rng.IntN(5)) {
+		bin := 1 + rng.IntN(len(edges)-1)
+		classic.Counts[bin]++
+		native.Positive = append(native.Positive, sketch.ExponentialBin{Index: int32(bin - 1), Count: 1})
+		sum += edges[bin] - (edges[bin]-edges[bin-1])*rng.Float64()
+	}
+	if rng.IntN(2) == 0 {
+		classic.Sum, native.Sum = &sum, &sum
+	}
+
+	convert := classic.Sketch
+	if layout == 3 {
+		convert = native.Sketch
+	}
+	k, err := convert(sketch.DefaultPrecision)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return k
+}
+
+// storeWithRandomGaps returns senders whose gaps begin at different times, and end together.
+func storeWithRandomGaps(t *testing.T, seed uint64) *testStore {
+	rng := rand.New(rand.NewPCG(seed, 0))
+	s := newStore(t, window.Tiers{{Width: window.TenSeconds, KeepNode: 7200, KeepFleet: 7200}, {Width: window.Minute}})
+	s.advance(2000)
+
+	const end = 900
+	for node := range 1 + rng.IntN(5) {
+		layout, from := rng.IntN(4), 60*rng.Int64N(12)
+		for at := int64(0); at < 1200; at += 60 {
+			if from < at && at < end || at != end && rng.IntN(2) == 0 {
+				continue
+			}
+			s.addSketch("x", fmt.Sprint(node), begin+at, randomHistogram(t, rng, layout))
+			if at == end {
+				s.pending.Deltas[len(s.pending.Deltas)-1].GapSeconds = uint32(end + 10 - from)
+			}
+		}
+	}
+
+	s.advance(int64(seed%2) * 10_000) // only buckets of a minute are left
+	return s
 }

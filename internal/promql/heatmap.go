@@ -60,7 +60,7 @@ func (v *evaluation) evaluateHeatMap(r *sketchQuery) (*Result, error) {
 		v.Warn("%s has no effect on a histogram: apply histogram_count, histogram_fraction or histogram_quantile", boundLabel)
 		r.estimateOrBound = evaluate.Estimate
 	}
-	if err := v.setMaxWindowEnd(r); err != nil {
+	if err := v.planWindows(r); err != nil {
 		return nil, err
 	}
 	edges, closed, err := v.chooseEdges(r)

@@ -78,11 +78,28 @@ func (s *testStore) add(metric, node string, at int64, values ...float64) {
 			s.t.Fatal(err)
 		}
 	}
-	encoded, err := k.MarshalBinary()
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	s.pending.Deltas = append(s.pending.Deltas, storage.Delta{Metric: string(m), Node: node, Start: start, Sketch: encoded, Count: k.Count()})
+	s.addSketch(m, node, start, k)
+}
+
+func (s *testStore) addSketch(metric window.Metric, node string, start int64, k *sketch.Sketch) {
+	encoded, _ := k.MarshalBinary() // encoding a sketch never fails
+	delta := storage.Delta{Metric: string(metric), Node: node, Start: start, Sketch: encoded, Count: k.Count()}
+	s.pending.Deltas = append(s.pending.Deltas, delta)
+}
+
+// scrape stores a classic histogram with the edges 1 and 10, and the given counts.
+func (s *testStore) scrape(metric, node string, at int64, upTo1, upTo10 uint64) {
+	s.t.Helper()
+	sum := 0.5*float64(upTo1) + 5*float64(upTo10)
+	h := sketch.Explicit{Edges: []float64{1, 10}, Counts: []uint64{upTo1, upTo10, 0}, Sum: &sum}
+	s.addExplicitOf(window.Metric(metric), node, s.tiers.Base().Floor(at), h)
+}
+
+// commitAsClient commits the pending values as a batch of dmt's own clients, not as imported points.
+func (s *testStore) commitAsClient() {
+	batch := storage.Batch{Producer: storage.ProducerID{1}, Seq: s.index, SeenMs: s.now * 1000, Deltas: s.pending.Deltas}
+	s.apply(&storage.Entry{Kind: storage.KindBatches, Batches: []storage.Batch{batch}})
+	s.pending = storage.Marked{}
 }
 
 func (s *testStore) commit() {

@@ -53,7 +53,9 @@ type sketchQuery struct {
 
 	keepsMetricName      bool
 	warningForOtherEdges string            // applies unless all series have the same recorded edges
-	reportingSchedule    reportingSchedule // how often the senders report; set by setMaxWindowEnd
+	reportingSchedule    reportingSchedule // how often the senders report; set by planWindows
+	fittedSeconds        int64             // if not 0, the newest part of each window that a rate reads
+	subtractsEstimate    bool              // a window has cut a gap whose counts are estimated; set by apportionGaps
 
 	// wrapResult, if not nil, builds the expression that the PromQL engine must still evaluate over
 	// the query's result, such as absent(result).

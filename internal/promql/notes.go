@@ -73,7 +73,11 @@ func FindLag(ctx context.Context, source Source, tiers window.Tiers, q LagQuery)
 	if q.ByJob {
 		s.labelNames = []string{jobLabel}
 	}
-	v := &evaluation{Evaluator: Evaluator{Source: source, Tiers: tiers}, ctx: ctx, sampledSchedules: make(map[string]reportingSchedule)}
+	v := &evaluation{
+		Evaluator:        Evaluator{Source: source, Tiers: tiers},
+		ctx:              ctx,
+		sampledSchedules: make(map[selectorAndTime]reportingSchedule),
+	}
 	return v.findLag(s, q.Span.From, q.Span.To)
 }
 

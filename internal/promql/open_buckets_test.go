@@ -24,18 +24,23 @@ const (
 // addExplicit stores a histogram and its edges.
 func (s *testStore) addExplicit(metric window.Metric, start int64, h sketch.Explicit) {
 	s.t.Helper()
+	s.addExplicitOf(metric, "a", start, h)
+	s.recordEdges(metric, start, h.Edges)
+}
+
+func (s *testStore) addExplicitOf(metric window.Metric, node string, start int64, h sketch.Explicit) {
+	s.t.Helper()
 	k, err := h.Sketch(sketch.DefaultPrecision)
 	if err != nil {
 		s.t.Fatal(err)
 	}
+	s.addSketch(metric, node, start, k)
+}
 
-	encoded, _ := k.MarshalBinary() // encoding a sketch never fails
-	delta := storage.Delta{Metric: string(metric), Node: "a", Start: start, Sketch: encoded, Count: k.Count()}
-	s.pending.Deltas = append(s.pending.Deltas, delta)
-
-	if len(h.Edges) > 0 {
+func (s *testStore) recordEdges(metric window.Metric, start int64, edges []float64) {
+	if len(edges) > 0 {
 		var record layout.Record
-		record.Add("a", start, h.Edges)
+		record.Add("a", start, edges)
 		s.pending.Marks = append(s.pending.Marks, storage.Mark{Key: layout.Key(metric), Value: record.Encode()})
 	}
 }

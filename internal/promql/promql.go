@@ -53,6 +53,7 @@ type Source interface {
 	SomeNodeIDs(ctx context.Context, f storage.Filter, limit int) ([]string, error)
 	BucketEdges(context.Context, storage.Filter, func(storage.Series, []float64)) error
 	LiveUntil(ctx context.Context, f storage.Filter, since int64) (map[string]int64, error)
+	ArrivedUntil(context.Context, storage.Filter) (int64, error)
 	EscapedNames(old string) []string
 	FirstValue(context.Context, storage.Filter) (int64, error)
 }
@@ -199,10 +200,11 @@ type evaluation struct {
 	labelUsage         labelUsage
 	// second names to add to the final result's labels, such as "node" for "instance"
 	aliasByLabel      map[string]string
-	hasLabelNamedNode bool  // some series in the expression has a real label called "node"
-	maxWindowEndUnix  int64 // windows that end near the present are cut off at this Unix time
+	hasLabelNamedNode bool // some series in the expression has a real label called "node"
+	ends              windowEnds
 
-	sampledSchedules map[string]reportingSchedule // by selector and time
+	sampledSchedules  map[selectorAndTime]reportingSchedule
+	hasOwnValuesByKey map[selectorAndTime]bool
 	// the pairs of selector and window that noteMissingNodes has already checked
 	isCheckedForMissingNodes map[string]bool
 	numPoints                int // points held so far, limited by maxPoints
@@ -225,7 +227,8 @@ func (e Evaluator) Eval(ctx context.Context, expression string, at Instants) (*R
 	v := &evaluation{
 		Evaluator: e, ctx: ctx, memory: querymem.From(ctx),
 		resolvedBySelector: make(map[*parser.VectorSelector]*resolvedSelector), aliasByLabel: make(map[string]string),
-		isCheckedForMissingNodes: make(map[string]bool), sampledSchedules: make(map[string]reportingSchedule),
+		isCheckedForMissingNodes: make(map[string]bool),
+		sampledSchedules:         make(map[selectorAndTime]reportingSchedule), hasOwnValuesByKey: make(map[selectorAndTime]bool),
 	}
 	defer v.background.Wait()
 	defer cancel()
@@ -315,7 +318,7 @@ func (v *evaluation) precomputeSubexprs(root *parser.Expr) (precomputedSeries, e
 			local = append(local, p)
 		}
 	}
-	if err := v.setMaxWindowEnd(v.sketchQueries()...); err != nil {
+	if err := v.planWindows(v.sketchQueries()...); err != nil {
 		return nil, err
 	}
 	all := make(precomputedSeries)

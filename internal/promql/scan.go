@@ -74,10 +74,10 @@ func (r *sketchQuery) scanKey(plan resultLabelPlan) string {
 // joinScan adds the needs of r to a scan. Once all queries have joined, firstColumn returns the position
 // of r's estimates, which must be of one kind if the scan is shared.
 func (v *evaluation) joinScan(r *sketchQuery, needs scanNeeds) (s *scan, firstColumn func() int) {
-	plan, requested, own := v.planResultLabels(r), v.queryWindows(r), &needs.query
+	plan, requested, own := v.planResultLabels(r), r.fitWindows(v.queryWindows(r)), &needs.query
 	key := r.scanKey(plan)
 	at := slices.IndexFunc(v.scans, func(s *scan) bool {
-		return s.key == key && slices.Equal(s.requested, requested) &&
+		return s.key == key && s.windows == nil && slices.Equal(s.requested, requested) &&
 			len(s.query.Counts)+len(own.Counts) <= window.MaxCounts && len(s.query.Stats)+len(own.Stats) <= window.MaxStats
 	})
 	if at < 0 {
@@ -143,7 +143,8 @@ func (s *scan) fetch() error {
 	if r.resultKind != kindPresence {
 		q.OnGap = func(result *window.Result) error {
 			series := seriesOf(result.Labels, result.Node)
-			series.gaps = append(series.gaps, gapValues{result.Span, n.Append(nil, result)})
+			isEstimated := slices.ContainsFunc(result.Counts, func(c window.RangeCount) bool { return !c.Exact() })
+			series.gaps = append(series.gaps, gapValues{result.Span, n.Append(nil, result), isEstimated})
 			return countValues(1)
 		}
 	}

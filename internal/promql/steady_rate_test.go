@@ -1,0 +1,195 @@
+package promql
+
+import (
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// scrapeSteadily adds a target with 9 fast values and one slow value a second, between two seconds since begin.
+func (s *testStore) scrapeSteadily(metric, node string, from, to, interval int64) {
+	for at := from; at < to; at += interval {
+		s.scrape(metric, node, begin+at, 9*uint64(interval), uint64(interval))
+	}
+}
+
+// wantSteady checks that an expression has one series, with the given value at every step.
+func (s *testStore) wantSteady(expression string, at Instants, want float64) {
+	s.t.Helper()
+	s.wantNoted(expression, at, "{}"+strings.Repeat(fmt.Sprintf(" %.6g", want), at.Len()), "")
+}
+
+func TestSteadyRate_InEveryWindowOfTwoScrapes(t *testing.T) {
+	for _, interval := range []int64{5, 10, 15, 20, 30, 45, 60, 120, 300} {
+		t.Run(fmt.Sprint(interval), func(t *testing.T) {
+			s := newStore(t, window.ForeverTiers())
+			s.scrapeSteadily("pay", "a", -7797, 610, interval)
+
+			for _, length := range []int64{25, 40, 50, 75, 90, 135, 150, 315, 615, 915, 7215} {
+				if length >= 2*interval {
+					s.wantSteady(fmt.Sprintf("sum(rate(pay_count[%ds]))", length), graph(200, 600, 10), 10)
+				}
+			}
+		})
+	}
+}
+
+func TestSteadyRate_AppliesToEveryKindOfCount(t *testing.T) {
+	s, at := newStore(t, window.ForeverTiers()), graph(300, 600, 10)
+	s.scrapeSteadily("pay", "a", 3, 610, 60)
+
+	s.wantSteady(`sum(rate(pay_sum[135s]))`, at, 9.5)
+	s.wantSteady(`histogram_count(sum(rate(pay[135s] offset 17s)))`, at, 10)
+	s.wantSteady(`max_over_time(sum(rate(pay_count[135s]))[2m:10s])`, at, 10)
+	if got := textOf(s.mustEval(`sum(rate(pay_bucket{le="1"}[135s]))`, graph(300, 320, 10))); got != "{} 9 9 9" {
+		t.Errorf("rate of a bucket = %s, want {} 9 9 9", got)
+	}
+	for _, h := range s.mustEval(`sum(rate(pay[135s]))`, at).HeatMaps[0].Histograms {
+		if h.Count != 10 {
+			t.Errorf("heat map at %d has the count %v, want 10", h.T, h.Count)
+		}
+	}
+}
+
+func TestSteadyRate_LeavesOtherResultsAlone(t *testing.T) {
+	s, at := newStore(t, window.ForeverTiers()), graph(540, 570, 10)
+	for second := int64(3); second < 610; second += 60 {
+		s.add("own", "a", begin+second, repeat(1, 600)...)
+	}
+	s.commitAsClient()
+	s.scrapeSteadily("pay", "a", 3, 610, 60)
+	for second := int64(3); second < 610; second += 30 { // the traffic has a cycle of its own
+		s.scrape("waves", "a", begin+second, 90+3*uint64(second%60-3), 0)
+	}
+
+	s.wantNoted("sum(increase(pay_count[135s]))", at, "{} 1200 1800 1500 1200", "ripple")
+	s.wantNoted("sum(rate(own_count[135s]))", at, "{} 8.88889 13.3333 11.1111 8.88889", "ripple")
+	s.wantNoted("sum(rate(own_count[135s])) - sum(rate(pay_count[135s]))", at, "{} -1.11111 3.33333 1.11111 -1.11111", "own_count")
+	s.wantNoted("sum(rate(pay_count[50s]))", at, "{} 0 12 12 12", "ripple")
+	s.wantNoted("sum(rate(waves_count[90s]))", at, "{} 5 4 4 4", "")
+}
+
+// Scrapes without values leave no trace, so the others may suggest a longer interval.
+func TestSteadyRate_KeepsTheWindowsOfSparseSeries(t *testing.T) {
+	s := newStore(t, window.ForeverTiers())
+	for _, second := range []int64{183, 303, 363, 483, 543} { // as if every 90 s
+		s.scrape("few", "a", begin+second, 300, 0)
+		s.scrape("many", "a", begin+second, 300, 0)
+	}
+	for _, second := range []int64{-297, 3, 123} {
+		s.scrape("many", "a", begin+second, 300, 0)
+	}
+
+	s.want("sum(rate(few_count[5m]))", instant(600), "{} 4")
+	s.want("sum(rate(many_count[5m]))", instant(600), "{} 4")
+}
+
+func TestSteadyRate_FitsBothSidesOfARatio(t *testing.T) {
+	s := newStore(t, window.ForeverTiers())
+	s.scrapeSteadily(`pay{code="200"}`, "a", 3, 610, 60)
+	s.scrape(`pay{code="500"}`, "a", begin+483, 300, 0) // too rare to show an interval
+
+	s.want(`sum(rate(pay_count{code="500"}[135s])) / sum(rate(pay_count[135s]))`, graph(490, 570, 40), "{} 0.2 0.2 0.2")
+}
+
+func TestSteadyRate_WithSlowerSendersBeyondTheSample(t *testing.T) {
+	for _, slow := range []string{"a-slow", "z-slow"} {
+		s := newStore(t, window.ForeverTiers())
+		s.scrapeSteadily("pay", "a-slow", 3, 610, map[bool]int64{true: 60, false: 15}[slow == "a-slow"])
+		for i := range 2 * numSampledNodes {
+			s.scrapeSteadily("pay", fmt.Sprint("n", i), 1+2*int64(i), 610, 15)
+		}
+		s.scrapeSteadily("pay", "z-slow", 3, 610, map[bool]int64{true: 60, false: 15}[slow == "z-slow"])
+
+		s.wantSteady("sum(rate(pay_count[150s]))", graph(300, 600, 10), 80)
+		s.wantSteady("sum(rate(pay_count[165s]))", graph(300, 600, 10), 80)
+	}
+}
+
+// A pod that has just started looks like a slower sender.
+func TestSteadyRate_DuringARollOut(t *testing.T) {
+	s := newStore(t, window.ForeverTiers())
+	s.scrapeSteadily("pay", "a", 3, 610, 15)
+	s.scrapeSteadily("pay", "old", 7, 577, 15)
+	s.scrapeSteadily("pay", "new", 577, 610, 15)
+
+	s.want("sum(rate(pay_count[50s]))", graph(540, 600, 10), "{} 20 20 20 20 20 20 20")
+}
+
+func TestSteadyRate_AfterTheSendersHaveStoppedOrTheirRowsExpired(t *testing.T) {
+	for _, wait := range []int64{3600, 2 * 86400} {
+		s := newStore(t, window.StandardTiers())
+		s.scrapeSteadily("pay", "a", 3, 610, 60)
+		s.scrapeSteadily("pay", "b", 33, 610, 60)
+		s.scrapeSteadily("pay", "c", 35, 610, 60)
+		for range wait / 1800 {
+			s.advance(1800)
+		}
+
+		points := matrixOf(s.mustEval("sum(rate(pay_count[150s]))", graph(300, 3600, 10)))[0].Floats
+		for _, p := range points[:30] {
+			if p.F != 30 {
+				t.Fatalf("after %d s: rate at %d = %v, want 30", wait, p.T/1000-begin, p.F)
+			}
+		}
+	}
+}
+
+func TestSteadyRate_BoundsHoldForBothWindows(t *testing.T) {
+	rng, s := rand.New(rand.NewPCG(1, 0)), newStore(t, window.ForeverTiers())
+	var countAt [610]float64
+	for second := int64(3); second < 610; second += 60 {
+		count := 1 + rng.Uint64N(1000)
+		countAt[second] = float64(count)
+		s.scrape("pay", "a", begin+second, count, 0)
+	}
+	rateOver := func(end, length int64) (rate float64) {
+		for _, count := range countAt[end-length : min(end, 610)] {
+			rate += count / float64(length)
+		}
+		return rate
+	}
+
+	for _, factor := range []float64{1, -2} {
+		for bound, pick := range map[string]func(a, b float64) float64{"lower": math.Min, "upper": math.Max} {
+			expression := fmt.Sprintf(`sum(%v * rate(pay_count{dmt_bound=%q}[150s]))`, factor, bound)
+			for _, p := range matrixOf(s.mustEval(expression, graph(200, 600, 10)))[0].Floats {
+				end := p.T/1000 - begin
+				want := factor * pick(rateOver(end, 150), rateOver(end, 120))
+				if math.Abs(p.F-want) > 1e-9 {
+					t.Errorf("%s at %d = %v, want %v", expression, end, p.F, want)
+				}
+			}
+		}
+	}
+}
+
+func TestSteadyRate_LowerBoundIsZeroIfOnlyTheOldestPartHasValues(t *testing.T) {
+	s := newStore(t, window.ForeverTiers())
+	s.scrapeSteadily("pay", "a", 3, 610, 60)
+	s.scrapeSteadily("pay", "gone", 3, 430, 60)
+
+	s.want(`rate(pay_count{dmt_bound="lower"}[150s]) < 1`, instant(560), `{instance="gone"} 0`)
+}
+
+func TestFindPeriod_IgnoresNoiseAndBursts(t *testing.T) {
+	rng := rand.New(rand.NewPCG(1, 0))
+	for range 1000 {
+		noise, burst := make([]float64, 18), make([]float64, 18)
+		scrapes := slices.Repeat([]float64{600, 0, 300, 0, 0, 0}, 3)
+		for i := range noise {
+			noise[i] = 100 * rng.Float64()
+			scrapes[i] += math.Sqrt(scrapes[i]) * rng.NormFloat64()
+		}
+		burst[rng.IntN(18)] = 1000
+
+		if got := [...]int{findPeriod(noise), findPeriod(burst), findPeriod(scrapes)}; got != [...]int{1, 1, 6} {
+			t.Fatalf("periods of %v, %v and %v = %v, want 1, 1 and 6", noise, burst, scrapes, got)
+		}
+	}
+}

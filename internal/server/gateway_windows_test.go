@@ -1,0 +1,83 @@
+package server_test
+
+import (
+	"bytes"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	dto "github.com/prometheus/client_model/go"
+	"google.golang.org/protobuf/proto"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite/writetest"
+	"github.com/distributed-median-tracker/dmt/internal/server"
+)
+
+// scrapeEveryMinute sends ten scrapes of a target with 10 values a second. The last is at the given time,
+// and has some more values.
+func scrapeEveryMinute(t *testing.T, address, node string, last time.Time, extra uint64) {
+	t.Helper()
+	for i := range uint64(10) {
+		count := 600*i + extra*(i/9)
+		h := &dto.Histogram{
+			SampleCount: &count,
+			SampleSum:   new(float64(count) / 2),
+			Bucket:      []*dto.Bucket{{UpperBound: new(1.0), CumulativeCount: &count}},
+		}
+		series := writetest.Classic("lat", last.Add(-time.Duration(9-i)*time.Minute), h, "instance", node)
+
+		status, response := remoteWrite(t, address, writetest.Compressed(series...))
+		if status != http.StatusNoContent {
+			t.Fatalf("write = %d %q, want 204", status, response)
+		}
+		if i == 0 {
+			time.Sleep(15 * time.Second) // until the first scrape is assembled
+		}
+	}
+}
+
+// withoutArrivedUntil returns a proxy that drops the field of a read that 0.4.0 does not know.
+func withoutArrivedUntil(t *testing.T, address string) http.HandlerFunc {
+	const frameHeaderBytes = 5
+	proxy := proxyTo(t, address)
+	return func(w http.ResponseWriter, r *http.Request) {
+		if strings.HasSuffix(r.URL.Path, "/Read") {
+			body, err := io.ReadAll(r.Body)
+			req := new(dmtv1.ReadRequest)
+			if err != nil || proto.Unmarshal(body[frameHeaderBytes:], req) != nil {
+				t.Errorf("read the request: %v", err)
+			}
+			if req.GetArrivedUntil() {
+				body[len(body)-1] = 0 // the value of the last field
+			}
+			r.Body = io.NopCloser(bytes.NewReader(body))
+		}
+		proxy(w, r)
+	}
+}
+
+func TestGateway_ReadsScrapesThatHaveArrivedInAllClusters(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		a, b := startTwoClusters(t)
+		current := dial(t, startGateway(t, nil, a, b).Addr())
+		old := dial(t, startGateway(t, func(o *server.GatewayOptions) {
+			withCluster("old", serveInBubble(t, withoutArrivedUntil(t, a.Addr(0))))(o)
+		}).Addr())
+
+		minute := time.Now().Truncate(time.Minute).Add(2 * time.Minute)
+		time.Sleep(time.Until(minute.Add(-30 * time.Second)))
+		scrapeEveryMinute(t, a.Addr(0), "arrived", minute.Add(2*time.Second), 120)
+		scrapeEveryMinute(t, b.Addr(0), "due", minute.Add(-53*time.Second), 0)
+		time.Sleep(time.Until(minute.Add(4 * time.Second)))
+
+		arrived := instantQuery(`sum(rate(lat_count{instance="arrived"}[135s]))`)
+		wantPage(t, dial(t, a.Addr(0)), arrived, http.StatusOK, `"11"]`)
+		wantPage(t, current, arrived, http.StatusOK, `"11"]`)
+		wantPage(t, current, instantQuery(`sum(rate(lat_count[135s]))`), http.StatusOK, `"20"]`)
+		wantPage(t, old, arrived, http.StatusOK, `"10"]`)
+	})
+}
