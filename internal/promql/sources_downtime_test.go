@@ -30,6 +30,8 @@ const (
 	lastStep = present - 30
 )
 
+var allTime = window.Span{From: -1000 * day, To: day}
+
 // run is the life of a series. Each scrape is in both sources, unless it is lost.
 type run struct {
 	metric, node    string
@@ -141,7 +143,7 @@ func TestSources_DowntimeIsNotMissing(t *testing.T) {
 							r := run{metric: errorSeries, node: "a", every: every, from: at - 125, to: at + 60}
 							s.play(run{metric: shop, node: "a", every: every, from: r.from, to: r.to})
 							if isLost && at == first+step/2 {
-								r.lost = window.Span{From: r.from, To: window.MaxTime}
+								r.lost = allTime
 							}
 							s.play(r)
 						}
@@ -232,7 +234,7 @@ func TestSources_DowntimeWithOtherLabels(t *testing.T) {
 				s.scrapeAndReceive(`x{job="shop",path="/a+b"}`, "other", -1500, present)
 
 				if isLost {
-					s.scrape(scraped, "host:2", -800, -780)
+					s.play(run{metric: scraped, node: "host:2", every: 10, from: -800, to: -780, lost: allTime})
 				}
 				s.wantSource("", -1200, map[bool]string{false: "dmt", true: "upstream"}[isLost])
 			})
@@ -245,7 +247,7 @@ func TestSources_ManyGapsTakeSeveralSurveys(t *testing.T) {
 	withTwoSources(t, remotewrite.Options{}, func(s *twoSources) {
 		questions := s.countQuestions(nil)
 		for i := range int64(40) {
-			metric := fmt.Sprintf(`x{job="shop",path="%s%d"}`, strings.Repeat("p", 200), i)
+			metric := fmt.Sprintf(`x{host="%s",job="shop",path="%[1]s%d"}`, strings.Repeat("p", 250), i)
 			for at := int64(lastStep - 15*300); at < lastStep; at += 300 {
 				s.play(run{metric: metric, node: "a", every: 60, from: at - 10*(i%8), to: at + 1 + 10*(i/8), hasNoMarker: true})
 			}
@@ -255,8 +257,8 @@ func TestSources_ManyGapsTakeSeveralSurveys(t *testing.T) {
 		if notes := s.mustEval(past, instant(600)).Infos; !strings.Contains(fmt.Sprint(notes), "dmt lacks data") {
 			t.Errorf("the first notes are %q, want that dmt lacks data", notes)
 		}
-		if n := questions(); n != 8 {
-			t.Errorf("the first survey asks in %d calls, want 8", n)
+		if n := questions(); n != 16 {
+			t.Errorf("the first survey asks in %d calls, want 16", n)
 		}
 		for range 3 {
 			s.advance(5)
@@ -285,7 +287,7 @@ func TestSources_EndedPodIsNotLag(t *testing.T) {
 				}
 
 				// A scrape counts once it is 5 s old, and the answer before may be 5 s old.
-				s.play(run{metric: shop, node: "pod-0", every: every, from: 641, to: 642, lost: window.Span{From: 641, To: 642}})
+				s.play(run{metric: shop, node: "pod-0", every: every, from: 641, to: 642, lost: allTime})
 				s.advance(1)
 				s.wantSource("", 400, "dmt")
 				if n := questions(); n != 1 {
@@ -299,6 +301,29 @@ func TestSources_EndedPodIsNotLag(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestSources_LagBeginsWithARollout(t *testing.T) {
+	withTwoSources(t, remotewrite.Options{}, func(s *twoSources) {
+		s.play(run{metric: shop, node: "old", every: 15, from: 0, to: present, hasNoMarker: true})
+		s.wantSource("", 300, "dmt")
+
+		s.play(run{metric: shop, node: "new", every: 15, from: 620, to: 700, lost: allTime})
+		s.advance(45)
+		s.wantSource("", 300, "upstream")
+	})
+}
+
+// One pod returns and another begins, and their first scrapes have not arrived yet.
+func TestSources_ScrapeInTransitIsNotMissing(t *testing.T) {
+	withTwoSources(t, remotewrite.Options{}, func(s *twoSources) {
+		s.play(
+			run{metric: shop, node: "a", every: 15, from: 0, to: 400, hasNoMarker: true},
+			run{metric: shop, node: "a", every: 15, from: present - 2, to: present, lost: allTime},
+			run{metric: shop, node: "new", every: 15, from: present - 3, to: present, lost: allTime},
+		)
+		s.wantSource("", 300, "dmt")
+	})
 }
 
 func TestSources_OverdueTargetIsBehindWithoutAnAnswer(t *testing.T) {
@@ -362,13 +387,14 @@ func TestSources_CrashLoopHidesNoHistory(t *testing.T) {
 }
 
 func TestSources_PairedSeriesKeepsItsOwnData(t *testing.T) {
-	unsent := run{metric: shop, node: "unsent", every: 60, from: 0, to: present, lost: window.Span{From: 0, To: window.MaxTime}}
+	unsent := run{metric: shop, node: "unsent", every: 60, from: 0, to: present, lost: allTime}
 
 	withTwoSources(t, remotewrite.Options{}, func(s *twoSources) { // an intermittent target beyond the upstream's retention
-		for at := int64(-20 * hour); at < 0; at += 1800 {
-			s.play(run{metric: shop, node: "a", every: 60, from: at, to: at + 900, isOnlyInDMT: at < -3*hour})
+		for at := int64(-20 * hour); at < 0; at += 1200 {
+			s.play(run{metric: shop, node: "a", every: 60, from: at, to: at + 300, isOnlyInDMT: at < -12*hour})
 		}
-		s.play(unsent)
+		s.play(unsent, run{metric: shop, node: "steady", every: 60, from: -12 * hour, to: present})
+		s.wantSource("", -9*hour, "upstream")
 		s.wantSource("", -15*hour, "dmt, incomplete")
 	})
 	withTwoSources(t, remotewrite.Options{}, func(s *twoSources) { // a target that has moved to another Prometheus

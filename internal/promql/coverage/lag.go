@@ -73,6 +73,7 @@ func (c *Cache) checkTargets(ctx context.Context, req Request, s *survey, r *Rep
 	}
 
 	var overdue []silence
+	var isAnyOnTime bool
 	for node, until := range untilByNode {
 		t, isKnown := s.targets[node]
 		if !isKnown {
@@ -82,13 +83,18 @@ func (c *Cache) checkTargets(ctx context.Context, req Request, s *survey, r *Rep
 		due := until + t.intervalSeconds + deliverySeconds
 		if t.intervalSeconds > 0 && due <= req.Now.Unix() && until < req.Filter.Span.To {
 			overdue = append(overdue, silence{node, until})
+		} else if until != window.MaxTime {
+			isAnyOnTime = true
 		}
 	}
+
+	// Overdue targets may have successors that have not reached dmt.
+	isSilent := len(untilByNode) == 0 || len(overdue) > 0 && !isAnyOnTime
+	r.HasNoTargets = isRecent && isSilent && len(s.upstream) > 0
 
 	for _, behind := range c.keepBehind(ctx, req, s, overdue) {
 		r.Behind = spanset.Add(r.Behind, window.Span{From: behind.since, To: window.MaxTime})
 	}
-	r.HasNoTargets = isRecent && len(untilByNode) == 0 && len(s.upstream) > 0
 	return hasNewNodes, nil
 }
 

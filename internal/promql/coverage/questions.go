@@ -151,7 +151,7 @@ func setAnswers(terms []term, list []sampledSeries) {
 
 // maxSurveyCalls limits the calls for the questions of one survey. The next survey continues with the rest.
 // A larger value makes a survey slower, and a smaller one forwards steps for longer after a start.
-const maxSurveyCalls = 8
+const maxSurveyCalls = 16
 
 // doubt stands for differences between the sources that the sampled scrapes neither prove nor refute.
 type doubt struct {

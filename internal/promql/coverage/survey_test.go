@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/url"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -108,6 +109,32 @@ func TestTakeSurvey_StopsAtTheFirstError(t *testing.T) {
 	if _, err := c.takeSurvey(key, nil, time.Unix(testSpan.To, 0), false, nil); !errors.Is(err, errDown) {
 		t.Errorf("takeSurvey = %v, want %v", err, errDown)
 	}
+}
+
+func TestCache_SurveysAgainSoonAfterAHang(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var isBack atomic.Bool
+		healthy := fixedAPI("{}", "[]", "{}")
+		api := func(ctx context.Context, path string, form url.Values) (json.RawMessage, error) {
+			if isBack.Load() {
+				return healthy(ctx, path, form)
+			}
+			time.Sleep(time.Second)
+			return nil, ErrHanging
+		}
+		c := NewCache(oneSeries{"a"}, api, remotewrite.Options{})
+		defer c.Close()
+
+		req := Request{Name: Name{"x", "x"}, Filter: storage.Filter{Span: testSpan}, Now: time.Unix(testSpan.To, 0)}
+		for _, want := range []error{ErrHanging, nil} {
+			r, err := c.Compare(t.Context(), req)
+			if err != nil || !errors.Is(r.Err, want) {
+				t.Errorf("Compare = %+v, %v; want a report with the error %v", r, err, want)
+			}
+			isBack.Store(true)
+			req.Now = req.Now.Add(minAge)
+		}
+	})
 }
 
 func FuzzCompare(f *testing.F) {

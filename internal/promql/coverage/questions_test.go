@@ -1,0 +1,61 @@
+package coverage
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"net/url"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/prometheus/prometheus/model/labels"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+func TestTerm_Expression(t *testing.T) {
+	span := window.Span{From: 100, To: 160}
+	questions := term{
+		{labels: labels.FromStrings("http.route", "/a+", "job", "j"), span: span},
+		{labels: labels.FromStrings("http.route", "/b", "job", "j"), span: span},
+	}
+	const want = `label_replace(count by ("http.route",job) (count_over_time(` +
+		`{"http.route"=~"/a\\+|/b",job=~"j",le="+Inf",__name__="x_bucket"}[59999ms] offset 40s)), "dmt_term", "3", "", "")`
+
+	if got := questions.expression(Name{"x", "x_bucket"}, 3, 200); got != want {
+		t.Errorf("expression = %s, want %s", got, want)
+	}
+}
+
+func TestAsk_FailureLeavesQuestionsUnanswered(t *testing.T) {
+	for _, c := range []struct {
+		firstResult string
+		firstErr    error
+		want        []answer
+	}{
+		{firstResult: `{"result":[]}`, want: []answer{hasNoSamples, hasNoSamples}},
+		{firstResult: `{"result":[{"metric":{"other":"series"}}]}`, want: []answer{unanswered, hasNoSamples}},
+		{firstErr: ErrTooLarge, want: []answer{unanswered, hasNoSamples}},
+		{firstErr: errors.New("down"), want: []answer{unanswered, unanswered}},
+	} {
+		calls := 0
+		p := &prober{call: func(context.Context, string, url.Values) (json.RawMessage, error) {
+			calls++
+			if calls == 1 {
+				return json.RawMessage(c.firstResult), c.firstErr
+			}
+			return json.RawMessage(`{"result":[]}`), nil
+		}}
+
+		// Each question fills a call.
+		long := labels.FromStrings("path", strings.Repeat("p", maxExpressionBytes))
+		first := &question{labels: long, span: window.Span{From: 0, To: 10}}
+		second := &question{labels: long, span: window.Span{From: 10, To: 20}}
+		p.ask(t.Context(), Name{"x", "x"}, []*question{first, second}, 20, 2)
+
+		if got := []answer{first.answer, second.answer}; !slices.Equal(got, c.want) {
+			t.Errorf("ask after %s, %v: the answers are %v, want %v", c.firstResult, c.firstErr, got, c.want)
+		}
+	}
+}
