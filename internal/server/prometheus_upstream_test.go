@@ -189,7 +189,7 @@ func TestPrometheus_HangingUpstreamDelaysOneQuery(t *testing.T) {
 			f("query", "query=cores&timeout=2s", 503, "", true)
 
 			isBack.Store(true)
-			time.Sleep(6 * time.Second)
+			time.Sleep(21 * time.Second) // the running ping is never answered
 			f("labels", "", 200, "cpu", false)
 			f("query", "query=rate(lat_count"+history, 200, `"result":[]}}`, false)
 		}
