@@ -75,6 +75,9 @@ func (v *evaluation) chooseSources(root parser.Expr, at Instants) (s stepSources
 		if r.coverage.IsPresumed && r.coverage.Err != nil {
 			v.addInfo("%s was not compared with the upstream's series: %v", r.nameAsWritten, r.coverage.Err)
 		}
+		if err := r.coverage.QuestionErr; err != nil && len(r.coverage.Missing)+len(r.coverage.Behind) > 0 {
+			v.addInfo("gaps of %s count as missing data, because they could not be checked: %v", r.nameAsWritten, err)
+		}
 		if len(r.coverage.Excluded) > 0 {
 			v.addInfo("values of %s are deleted or quarantined in dmt, and are not taken from the upstream", r.name)
 		}

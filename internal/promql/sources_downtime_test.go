@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
@@ -405,4 +406,33 @@ func TestSources_PairedSeriesKeepsItsOwnData(t *testing.T) {
 		)
 		s.wantSource("", -600, "dmt, incomplete")
 	})
+}
+
+// Prometheus gains samples in a gap of both sources, as when a store of Thanos returns.
+func TestSources_NoSamplesIsNotFinal(t *testing.T) {
+	for _, hasWarning := range []bool{false, true} {
+		withTwoSources(t, remotewrite.Options{}, func(s *twoSources) {
+			s.play(
+				run{metric: shop, node: "a", every: 15, from: -1490, to: -890},
+				run{metric: shop, node: "a", every: 15, from: -650, to: 2000},
+			)
+			if hasWarning {
+				s.warning = fmt.Errorf("%w: store unavailable", coverage.ErrPartial)
+				if notes := s.wantSource("", -1200, "upstream"); !strings.Contains(notes, "store unavailable") {
+					t.Errorf("the notes are %q, want the upstream's warning", notes)
+				}
+				s.warning = nil
+				s.advance(5)
+			}
+			s.wantSource("", -1200, "dmt")
+
+			points := &s.prometheus.series[0].Floats
+			i := slices.IndexFunc(*points, func(p prom.FPoint) bool { return p.T == (begin-650)*1000 })
+			*points = slices.Insert(*points, i, prom.FPoint{T: (begin - 800) * 1000, F: 1})
+			s.advance(300)
+			s.wantSource("", -1200, "dmt") // starts the next survey
+			synctest.Wait()
+			s.wantSource("", -1200, "upstream")
+		})
+	}
 }

@@ -1,6 +1,7 @@
 package promql
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -66,6 +67,7 @@ type twoSources struct {
 	prometheus *referencePrometheus
 	calls      atomic.Int64
 	fault      func(ctx context.Context, query string) error // fails a call of the upstream, if set
+	warning    error                                         // accompanies the data of each call for a comparison, if set
 }
 
 const (
@@ -95,7 +97,8 @@ func withTwoSources(t *testing.T, rules remotewrite.Options, test func(*twoSourc
 			if err := admit(ctx, form.Get("query")); err != nil {
 				return nil, err
 			}
-			return s.prometheus.probe(ctx, path, form)
+			data, err := s.prometheus.probe(ctx, path, form)
+			return data, cmp.Or(err, s.warning)
 		}, rules)
 		defer s.coverage.Close()
 		test(s)

@@ -48,6 +48,9 @@ func (f *frontend) probeUpstream(ctx context.Context, path string, form url.Valu
 	if e, ok := errors.AsType[*upstream.Error](err); ok && e.Status == http.StatusUnprocessableEntity {
 		return nil, fmt.Errorf("%w: %w", coverage.ErrTooLarge, err)
 	}
+	if len(res.Warnings) > 0 {
+		return res.Data, fmt.Errorf("%w: %s", coverage.ErrPartial, res.Warnings[0])
+	}
 	return res.Data, err
 }
 

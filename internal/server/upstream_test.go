@@ -1,12 +1,15 @@
 package server
 
 import (
+	"errors"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
 	"testing/synctest"
 
+	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
 	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
@@ -43,4 +46,24 @@ func TestUpstream_IsMeasuredAndClosed(t *testing.T) {
 			t.Errorf("Call after Kill = %v, want an error that the member is stopping", err)
 		}
 	})
+}
+
+func TestProbeUpstream_ReportsWarningsButNotInfos(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		field := strings.TrimPrefix(r.URL.Path, "/api/v1/")
+		io.WriteString(w, `{"status":"success","data":[],"`+field+`":["note"]}`)
+	}))
+	defer server.Close()
+	client, err := upstream.New(upstream.Config{URL: server.URL})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+
+	f := &frontend{upstream: client}
+	for field, want := range map[string]error{"warnings": coverage.ErrPartial, "infos": nil} {
+		if data, err := f.probeUpstream(t.Context(), field, nil); string(data) != "[]" || !errors.Is(err, want) {
+			t.Errorf("probeUpstream with %s = %s, %v, want [], %v", field, data, err, want)
+		}
+	}
 }

@@ -82,6 +82,7 @@ type Report struct {
 	HasNoTargets bool  // the time includes the present, and no selected target has recently sent the name
 	IsPresumed   bool  // part of the time could not be compared
 	Err          error // the reason for IsPresumed, or for an outdated comparison
+	QuestionErr  error // the reason why Missing or Behind may include times without samples
 }
 
 // Compare returns the difference between the sources. It waits for the upstream only if the cache has
@@ -116,6 +117,7 @@ func (c *Cache) Compare(ctx context.Context, req Request) (*Report, error) {
 
 		upstream := spanset.Intersect(s.upstream, spanset.Add(nil, within))
 		r.Upstream = spanset.AddAll(r.Upstream, upstream)
+		r.QuestionErr = cmp.Or(r.QuestionErr, s.questionErr)
 	}
 	r.IsPresumed = !rest.Empty()
 

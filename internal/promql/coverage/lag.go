@@ -46,6 +46,7 @@ type lagAnswers struct {
 	lock    chan struct{} // guards the fields below; held during a call, so that other queries share its result
 	askedAt int64         // the time of the oldest answer
 	answers map[silence]answer
+	err     error // the first failure since askedAt
 }
 
 func newLagAnswers() *lagAnswers {
@@ -92,16 +93,19 @@ func (c *Cache) checkTargets(ctx context.Context, req Request, s *survey, r *Rep
 	isSilent := len(untilByNode) == 0 || len(overdue) > 0 && !isAnyOnTime
 	r.HasNoTargets = isRecent && isSilent && len(s.upstream) > 0
 
-	for _, behind := range c.keepBehind(ctx, req, s, overdue) {
-		r.Behind = spanset.Add(r.Behind, window.Span{From: behind.since, To: window.MaxTime})
+	behind, questionErr := c.keepBehind(ctx, req, s, overdue)
+	r.QuestionErr = cmp.Or(r.QuestionErr, questionErr)
+	for _, b := range behind {
+		r.Behind = spanset.Add(r.Behind, window.Span{From: b.since, To: window.MaxTime})
 	}
 	return hasNewNodes, nil
 }
 
-// keepBehind removes the overdue targets of which the upstream has no newer sample either.
-func (c *Cache) keepBehind(ctx context.Context, req Request, s *survey, overdue []silence) []silence {
+// keepBehind removes the overdue targets of which the upstream has no newer sample either. It keeps
+// those without an answer, and the error gives the reason.
+func (c *Cache) keepBehind(ctx context.Context, req Request, s *survey, overdue []silence) ([]silence, error) {
 	if len(overdue) == 0 {
-		return nil
+		return nil, nil
 	}
 
 	ctx, cancelShare := withShareOfDeadline(ctx)
@@ -114,12 +118,13 @@ func (c *Cache) keepBehind(ctx context.Context, req Request, s *survey, overdue 
 	case lag.lock <- struct{}{}:
 		defer func() { <-lag.lock }()
 	case <-ctx.Done():
-		return overdue
+		return overdue, ctx.Err()
 	}
 
 	now := req.Now.Unix()
 	if age := now - lag.askedAt; max(age, -age) >= lagAnswerSeconds {
 		lag.askedAt = now
+		lag.err = nil
 		clear(lag.answers)
 	}
 
@@ -137,12 +142,14 @@ func (c *Cache) keepBehind(ctx context.Context, req Request, s *survey, overdue 
 	}
 
 	// A failure is remembered too, so that a query does not wait again in its second comparison.
-	c.upstream.ask(ctx, req.Name, questions, now, maxLagCalls)
+	err := c.upstream.ask(ctx, req.Name, questions, now, maxLagCalls)
+	lag.err = cmp.Or(lag.err, err)
 	for i, o := range asked {
 		lag.answers[o] = questions[i].answer
 	}
 
-	return slices.DeleteFunc(overdue, func(o silence) bool {
+	behind := slices.DeleteFunc(overdue, func(o silence) bool {
 		return lag.answers[o] == hasNoSamples
 	})
+	return behind, lag.err
 }

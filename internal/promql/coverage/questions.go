@@ -34,7 +34,12 @@ const (
 type question struct {
 	labels labels.Labels // as the upstream has them
 	span   window.Span
-	answer answer
+	datedAnswer
+}
+
+type datedAnswer struct {
+	answer     answer
+	answeredAt int64 // 0 if unanswered
 }
 
 type answer uint8
@@ -101,8 +106,9 @@ func (t term) expression(name Name, index int, now int64) string {
 }
 
 // ask sets the answers of questions whose spans are not empty and end by now. It begins with the first,
-// and leaves unanswered those that a failure affects or that do not fit into maxCalls.
-func (p *prober) ask(ctx context.Context, name Name, questions []*question, now int64, maxCalls int) {
+// and leaves unchanged those that a failure affects or that do not fit into maxCalls. It returns the first
+// failure.
+func (p *prober) ask(ctx context.Context, name Name, questions []*question, now int64, maxCalls int) (firstErr error) {
 	terms := groupQuestions(questions)
 	for calls := 0; calls < maxCalls && len(terms) > 0; calls++ {
 		var expressions []string
@@ -112,18 +118,21 @@ func (p *prober) ask(ctx context.Context, name Name, questions []*question, now 
 			size += len(expressions[i])
 		}
 
-		list, err := p.sample(ctx, strings.Join(expressions, " or "), now, now, 1)
-		if err == nil {
-			setAnswers(terms[:len(expressions)], list)
+		list, err := p.sampleStrictly(ctx, strings.Join(expressions, " or "), now, now, 1)
+		firstErr = cmp.Or(firstErr, err)
+		if ignorePartial(err) == nil {
+			setAnswers(terms[:len(expressions)], list, now, err == nil)
 		} else if !errors.Is(err, ErrTooLarge) {
-			return
+			break
 		}
 		terms = terms[len(expressions):]
 	}
+	return firstErr
 }
 
 // setAnswers reads the result of a call. It sets no answer if the result is not that of the terms.
-func setAnswers(terms []term, list []sampledSeries) {
+// Only a complete result shows that there are no samples.
+func setAnswers(terms []term, list []sampledSeries, now int64, isComplete bool) {
 	type key struct {
 		term   int
 		labels string
@@ -141,9 +150,10 @@ func setAnswers(terms []term, list []sampledSeries) {
 
 	for i, t := range terms {
 		for _, q := range t {
-			q.answer = hasNoSamples
 			if isFound[key{i, q.labels.String()}] {
-				q.answer = hasSamples
+				q.datedAnswer = datedAnswer{hasSamples, now}
+			} else if isComplete {
+				q.datedAnswer = datedAnswer{hasNoSamples, now}
 			}
 		}
 	}
@@ -152,6 +162,10 @@ func setAnswers(terms []term, list []sampledSeries) {
 // maxSurveyCalls limits the calls for the questions of one survey. The next survey continues with the rest.
 // A larger value makes a survey slower, and a smaller one forwards steps for longer after a start.
 const maxSurveyCalls = 16
+
+// recheckSeconds is the age from which the answer "no samples" is asked again, because the upstream may have
+// received them late. A larger value hides such a loss for longer, and a smaller one needs more calls.
+const recheckSeconds = 300
 
 // doubt stands for differences between the sources that the sampled scrapes neither prove nor refute.
 type doubt struct {
@@ -178,23 +192,30 @@ func (s *surveyor) addDoubt(l labels.Labels, span window.Span, resolve func(answ
 }
 
 // resolveDoubts asks the questions that the previous survey has not answered, the most recent times first.
-func (s *surveyor) resolveDoubts(previous map[questionKey]answer) {
+// Spare calls repeat those whose answer was "no samples", the oldest answers first.
+func (s *surveyor) resolveDoubts(previous map[questionKey]datedAnswer) {
+	now := s.until + settleSeconds
 	var open []*question
 	for key, d := range s.doubts {
-		d.answer = previous[key]
-		if d.answer == unanswered && !d.span.Empty() {
+		d.datedAnswer = previous[key]
+		isOutdated := d.answer == hasNoSamples && now-d.answeredAt >= recheckSeconds
+		if (d.answer == unanswered || isOutdated) && !d.span.Empty() {
 			open = append(open, &d.question)
 		}
 	}
 	slices.SortFunc(open, func(a, b *question) int {
-		return cmp.Or(cmp.Compare(b.span.To, a.span.To), labels.Compare(a.labels, b.labels))
+		return cmp.Or(
+			cmp.Compare(a.answeredAt, b.answeredAt),
+			cmp.Compare(b.span.To, a.span.To),
+			labels.Compare(a.labels, b.labels),
+		)
 	})
 
 	c := s.cache
-	c.upstream.ask(c.ctx, s.Name, open, s.until+settleSeconds, maxSurveyCalls)
+	s.questionErr = c.upstream.ask(c.ctx, s.Name, open, now, maxSurveyCalls)
 
 	for key, d := range s.doubts {
-		s.answers[key] = d.answer
+		s.answers[key] = d.datedAnswer
 		for _, resolve := range d.resolvers {
 			resolve(d.answer)
 		}

@@ -36,6 +36,7 @@ func TestAsk_FailureLeavesQuestionsUnanswered(t *testing.T) {
 	}{
 		{firstResult: `{"result":[]}`, want: []answer{hasNoSamples, hasNoSamples}},
 		{firstResult: `{"result":[{"metric":{"other":"series"}}]}`, want: []answer{unanswered, hasNoSamples}},
+		{firstResult: `{"result":[]}`, firstErr: ErrPartial, want: []answer{unanswered, hasNoSamples}},
 		{firstErr: ErrTooLarge, want: []answer{unanswered, hasNoSamples}},
 		{firstErr: errors.New("down"), want: []answer{unanswered, unanswered}},
 	} {
@@ -52,7 +53,10 @@ func TestAsk_FailureLeavesQuestionsUnanswered(t *testing.T) {
 		long := labels.FromStrings("path", strings.Repeat("p", maxExpressionBytes))
 		first := &question{labels: long, span: window.Span{From: 0, To: 10}}
 		second := &question{labels: long, span: window.Span{From: 10, To: 20}}
-		p.ask(t.Context(), Name{"x", "x"}, []*question{first, second}, 20, 2)
+		err := p.ask(t.Context(), Name{"x", "x"}, []*question{first, second}, 20, 2)
+		if !errors.Is(err, c.firstErr) {
+			t.Errorf("ask = %v, want %v", err, c.firstErr)
+		}
 
 		if got := []answer{first.answer, second.answer}; !slices.Equal(got, c.want) {
 			t.Errorf("ask after %s, %v: the answers are %v, want %v", c.firstResult, c.firstErr, got, c.want)

@@ -48,8 +48,9 @@ type survey struct {
 	upstream spanset.Set
 	targets  map[string]target // by node
 
-	answers map[questionKey]answer // for the next survey
-	lag     *lagAnswers
+	answers     map[questionKey]datedAnswer // for the next survey
+	questionErr error                       // the first failure of a question
+	lag         *lagAnswers
 
 	external map[string]string
 	dropped  map[string]bool
@@ -61,7 +62,7 @@ func (s *survey) sizeBytes() int {
 	const (
 		entryBytes  = 2048
 		nodeBytes   = 128
-		answerBytes = 48
+		answerBytes = 56
 	)
 	if s == nil {
 		return entryBytes
@@ -111,7 +112,7 @@ func (c *Cache) takeSurvey(
 	exclusions []storage.Quarantine,
 	now time.Time,
 	byTarget bool,
-	answers map[questionKey]answer,
+	answers map[questionKey]datedAnswer,
 ) (*survey, error) {
 	compiled, err := compileExclusions(exclusions)
 	if err != nil {
@@ -128,7 +129,7 @@ func (c *Cache) takeSurvey(
 			own:      seriesBySpan{},
 			excluded: seriesBySpan{},
 			targets:  map[string]target{},
-			answers:  map[questionKey]answer{},
+			answers:  map[questionKey]datedAnswer{},
 			lag:      newLagAnswers(),
 			external: map[string]string{},
 			dropped:  map[string]bool{},
