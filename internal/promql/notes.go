@@ -194,7 +194,7 @@ func (v *evaluation) planMissingNodesNote(r *sketchQuery, windows []window.Span)
 			c = a.Completeness
 			v.Merge(Notes{Warnings: a.Warnings})
 		}
-		if c != nil && c.Missing > 0 {
+		if c != nil && c.Missing > 0 && !r.areNodesGone(c, span) {
 			v.warnMissingNodes(c)
 			return nil
 		}
@@ -205,6 +205,16 @@ func (v *evaluation) planMissingNodesNote(r *sketchQuery, windows []window.Span)
 		}
 		return err
 	}
+}
+
+// areNodesGone reports whether the upstream has no samples of the missing nodes in span either.
+func (r *sketchQuery) areNodesGone(c *window.Completeness, span window.Span) bool {
+	if r.coverage == nil || len(c.MissingNodes) < c.Missing {
+		return false
+	}
+	return !slices.ContainsFunc(c.MissingNodes, func(n window.MissingNode) bool {
+		return !r.coverage.HasAllOf(n.Node, span)
+	})
 }
 
 func (v *evaluation) warnMissingNodes(c *window.Completeness) {

@@ -436,3 +436,33 @@ func TestSources_NoSamplesIsNotFinal(t *testing.T) {
 		})
 	}
 }
+
+func TestSources_RemovedTargetIsNoMissingNode(t *testing.T) {
+	for name, c := range map[string]struct {
+		ended       run
+		failure     error
+		wantWarning bool
+	}{
+		"removed":            {ended: run{to: 390}},
+		"a client of dmt":    {ended: run{to: 390, isOnlyInDMT: true}, wantWarning: true},
+		"the question fails": {ended: run{to: 390}, failure: errors.New("414"), wantWarning: true},
+		"behind":             {ended: run{to: present, lost: window.Span{From: 390, To: day}}, wantWarning: true},
+	} {
+		withTwoSources(t, remotewrite.Options{}, func(s *twoSources) {
+			s.countQuestions(c.failure)
+			s.play(
+				run{metric: shop, node: "a", every: 15, to: present},
+				run{
+					metric: shop, node: "b", every: 15, to: c.ended.to,
+					lost: c.ended.lost, isOnlyInDMT: c.ended.isOnlyInDMT, hasNoMarker: true,
+				},
+			)
+
+			// The bound keeps the step in dmt.
+			warnings := s.mustEval(`sum(rate(x_count{dmt_bound="lower"}[2m]))`, instant(600)).Warnings
+			if got := strings.Contains(fmt.Sprint(warnings), "1 of 2 nodes are missing"); got != c.wantWarning {
+				t.Errorf("%s: the warnings are %q, want one of a missing node: %v", name, warnings, c.wantWarning)
+			}
+		})
+	}
+}

@@ -380,6 +380,22 @@ func (s *surveyor) addMissing(series *scrapedSeries, gap window.Span) {
 	s.missing.add(series.labels, spanset.Set{gap})
 }
 
+// findMirroredNodes records the nodes that have a paired series and no own time.
+func (s *surveyor) findMirroredNodes(pairs map[string]*pair) {
+	for _, p := range pairs {
+		for _, series := range p.stored {
+			if len(p.scraped) > 0 {
+				s.isMirrored[series.labels.Get(NodeLabel)] = true
+			}
+		}
+	}
+	for _, list := range s.own {
+		for _, l := range list {
+			delete(s.isMirrored, l.Get(NodeLabel))
+		}
+	}
+}
+
 // findAddedLabels records the labels that only dmt's copies of the upstream's series have.
 func (s *surveyor) findAddedLabels(received []storedSeries) {
 	if len(received) == 0 {

@@ -83,6 +83,17 @@ type Report struct {
 	IsPresumed   bool  // part of the time could not be compared
 	Err          error // the reason for IsPresumed, or for an outdated comparison
 	QuestionErr  error // the reason why Missing or Behind may include times without samples
+
+	isMirrored map[string]bool // of the finest survey
+}
+
+// HasAllOf reports whether the upstream scrapes or has scraped a node, and dmt lacks none of its samples
+// in span. If dmt has no values of such a node, the target was down or removed.
+func (r *Report) HasAllOf(node string, span window.Span) bool {
+	if r.Err != nil || r.IsPresumed || !r.isMirrored[node] {
+		return false
+	}
+	return !spanset.Overlaps(r.Missing, span) && !spanset.Overlaps(r.Behind, span)
 }
 
 // Compare returns the difference between the sources. It waits for the upstream only if the cache has
@@ -140,6 +151,8 @@ func (c *Cache) Compare(ctx context.Context, req Request) (*Report, error) {
 	if len(surveys) == 0 {
 		return r, ctx.Err()
 	}
+
+	r.isMirrored = surveys[0].isMirrored
 
 	hasNewNodes, err := c.checkTargets(ctx, req, surveys[0], r)
 	if hasNewNodes && req.Fresh && !req.hasNewNodes {

@@ -42,11 +42,12 @@ type survey struct {
 	byTarget    bool
 	keepsLabel  func(name string) bool // the series lack all other labels
 
-	missing  seriesBySpan
-	own      seriesBySpan
-	excluded seriesBySpan
-	upstream spanset.Set
-	targets  map[string]target // by node
+	missing    seriesBySpan
+	own        seriesBySpan
+	excluded   seriesBySpan
+	upstream   spanset.Set
+	targets    map[string]target // by node
+	isMirrored map[string]bool   // by node: dmt has its series from the upstream, and nothing more
 
 	answers     map[questionKey]datedAnswer // for the next survey
 	questionErr error                       // the first failure of a question
@@ -69,7 +70,7 @@ func (s *survey) sizeBytes() int {
 	}
 
 	seriesBytes := s.missing.sizeBytes() + s.own.sizeBytes() + s.excluded.sizeBytes()
-	return entryBytes + seriesBytes + nodeBytes*len(s.targets) + answerBytes*len(s.answers)
+	return entryBytes + seriesBytes + nodeBytes*(len(s.targets)+len(s.isMirrored)) + answerBytes*len(s.answers)
 }
 
 // scrapedSeries is a series of the upstream. Between two steps, it is unknown when it began or ended.
@@ -122,18 +123,19 @@ func (c *Cache) takeSurvey(
 	until := now.Unix() - settleSeconds
 	s := &surveyor{
 		survey: &survey{
-			from:     until - key.steps*key.stepSeconds,
-			until:    until,
-			byTarget: byTarget,
-			missing:  seriesBySpan{},
-			own:      seriesBySpan{},
-			excluded: seriesBySpan{},
-			targets:  map[string]target{},
-			answers:  map[questionKey]datedAnswer{},
-			lag:      newLagAnswers(),
-			external: map[string]string{},
-			dropped:  map[string]bool{},
-			varying:  map[string]bool{},
+			from:       until - key.steps*key.stepSeconds,
+			until:      until,
+			byTarget:   byTarget,
+			missing:    seriesBySpan{},
+			own:        seriesBySpan{},
+			excluded:   seriesBySpan{},
+			targets:    map[string]target{},
+			isMirrored: map[string]bool{},
+			answers:    map[questionKey]datedAnswer{},
+			lag:        newLagAnswers(),
+			external:   map[string]string{},
+			dropped:    map[string]bool{},
+			varying:    map[string]bool{},
 		},
 		entryKey:   key,
 		cache:      c,
@@ -171,6 +173,7 @@ func (c *Cache) takeSurvey(
 	if err := s.resolveUnproven(); err != nil {
 		return nil, err
 	}
+	s.findMirroredNodes(pairs)
 	return s.survey, nil
 }
 
