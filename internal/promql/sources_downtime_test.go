@@ -466,3 +466,21 @@ func TestSources_RemovedTargetIsNoMissingNode(t *testing.T) {
 		})
 	}
 }
+
+// One series has the labels of another and one more, and continues while the other is down.
+func TestSources_QuestionLeavesOutSiblings(t *testing.T) {
+	const at = lastStep - 4*hour
+	for _, isLost := range []bool{false, true} {
+		withTwoSources(t, remotewrite.Options{}, func(s *twoSources) {
+			s.play(
+				run{metric: `x{err="e",job="shop"}`, node: "a", every: 60, from: at - 600, to: at + 4200},
+				run{metric: shop, node: "a", every: 60, from: at - 600, to: at + 600},
+			)
+			if isLost {
+				s.play(run{metric: shop, node: "a", every: 60, from: at + 1200, to: at + 1500, lost: allTime})
+			}
+			s.play(run{metric: shop, node: "a", every: 60, from: at + 3000, to: at + 4200})
+			s.wantSource("", at, map[bool]string{false: "dmt", true: "upstream"}[isLost])
+		})
+	}
+}

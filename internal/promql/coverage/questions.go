@@ -32,7 +32,7 @@ const (
 
 // question asks whether the upstream has a sample in a span, of any series that has the given labels.
 type question struct {
-	labels labels.Labels // as the upstream has them
+	labels labels.Labels // as the upstream has them; an empty value requires that the label is absent
 	span   window.Span
 	datedAnswer
 }
@@ -150,7 +150,7 @@ func setAnswers(terms []term, list []sampledSeries, now int64, isComplete bool) 
 
 	for i, t := range terms {
 		for _, q := range t {
-			if isFound[key{i, q.labels.String()}] {
+			if isFound[key{i, q.labels.WithoutEmpty().String()}] {
 				q.datedAnswer = datedAnswer{hasSamples, now}
 			} else if isComplete {
 				q.datedAnswer = datedAnswer{hasNoSamples, now}

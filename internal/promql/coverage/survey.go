@@ -157,6 +157,7 @@ func (c *Cache) takeSurvey(
 		return nil, err
 	}
 
+	s.narrowIdentities()
 	pairs := s.pairSeries()
 	if err := s.locateJobs(); err != nil {
 		return nil, err
@@ -313,6 +314,29 @@ func (s *surveyor) findOrAddScraped(metric map[string]string) *scrapedSeries {
 		}
 	}
 	return s.scraped[key]
+}
+
+// narrowIdentities adds an empty value for each label that only other series of the job have. An identity
+// would otherwise select those series too.
+func (s *surveyor) narrowIdentities() {
+	namesByJob := make(map[*job][]string)
+	for _, series := range s.scraped {
+		series.identity.Range(func(l labels.Label) {
+			// Series with and without one of these labels may be the same series in dmt.
+			isOptional := l.Name == instanceLabel || l.Name == s.cache.rules.NodeLabel || s.configured[l.Name] != ""
+			if !isOptional && !slices.Contains(namesByJob[series.job], l.Name) {
+				namesByJob[series.job] = append(namesByJob[series.job], l.Name)
+			}
+		})
+	}
+
+	for _, series := range s.scraped {
+		values := series.identity.Map()
+		for _, name := range namesByJob[series.job] {
+			values[name] = series.identity.Get(name)
+		}
+		series.identity = labels.FromMap(values)
+	}
 }
 
 func (s *surveyor) readStore(span window.Span) (err error) {
