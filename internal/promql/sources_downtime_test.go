@@ -484,3 +484,20 @@ func TestSources_QuestionLeavesOutSiblings(t *testing.T) {
 		})
 	}
 }
+
+// No step samples the runs of a job's only target, and dmt lacks one of them.
+func TestSources_LossOfAnUnsampledRun(t *testing.T) {
+	for _, lostRun := range []int64{-1, 1, 3} {
+		withTwoSources(t, remotewrite.Options{}, func(s *twoSources) {
+			for i := range int64(4) {
+				at := lastStep - (12-3*i)*hour + 1200
+				r := run{metric: shop, node: "a", every: 60, from: at, to: at + 600}
+				if i == lostRun {
+					r.lost = allTime
+				}
+				s.play(r)
+			}
+			s.wantSource("", -13*hour, map[bool]string{false: "dmt", true: "upstream"}[lostRun >= 0])
+		})
+	}
+}

@@ -120,6 +120,7 @@ func (s *surveyor) compare(pairs map[string]*pair) {
 			if len(liveByNode[node]) >= minIntermittentSpans {
 				s.findMissingHistory(p.scraped[0])
 			}
+			s.findMissingRuns(p)
 		}
 	}
 	s.findAddedLabels(append(received, s.ambiguous...))
@@ -363,9 +364,41 @@ func (s *surveyor) addMissingUnlessEmpty(series *scrapedSeries, gap window.Span,
 // dmt's data of its job.
 func (s *surveyor) findMissingHistory(series *scrapedSeries) {
 	history := spanset.Add(nil, window.Span{From: s.from, To: series.job.received[0].From})
-	history = spanset.Subtract(history, series.possible)
+	s.addMissingIfFound(series, history)
+}
 
-	for _, gap := range spanset.Subtract(history, s.excludedTime(series.labels)) {
+// findMissingRuns looks for runs of a series that no step has sampled, in the gaps of its job. Only a gap
+// within or next to the series' life is worth a question.
+func (s *surveyor) findMissingRuns(p *pair) {
+	series := p.scraped[0]
+	life := window.Span{From: window.MaxTime, To: window.MinTime}
+	for _, stored := range p.stored {
+		life.From = min(life.From, stored.live[0].From)
+		life.To = max(life.To, stored.live[len(stored.live)-1].To)
+	}
+
+	var gaps spanset.Set
+	received := series.job.received
+	for i, span := range received {
+		gap := window.Span{From: max(span.To, s.from), To: s.until}
+		if i+1 < len(received) {
+			gap.To = min(gap.To, received[i+1].From)
+		}
+		if gap.From <= life.To && gap.To >= life.From {
+			gaps = spanset.Add(gaps, gap)
+		}
+	}
+	s.addMissingIfFound(series, gaps)
+}
+
+// addMissingIfFound records the gaps in which the upstream confirms samples that no step has suggested.
+func (s *surveyor) addMissingIfFound(series *scrapedSeries, gaps spanset.Set) {
+	gaps = spanset.Subtract(gaps, series.possible)
+	if len(gaps) == 0 {
+		return
+	}
+
+	for _, gap := range spanset.Subtract(gaps, s.excludedTime(series.labels)) {
 		s.addDoubt(series.identity, gap, func(a answer) {
 			if a == hasSamples {
 				s.addMissing(series, gap)
