@@ -153,7 +153,13 @@ func (e *exposition) encode() ([]byte, error) {
 		if len(f.metrics) == 0 {
 			continue
 		}
-		if err := encoder.Encode(&dto.MetricFamily{Name: &f.name, Type: dto.MetricType_GAUGE.Enum(), Metric: f.metrics}); err != nil {
+
+		results := &dto.MetricFamily{
+			Name: &f.name, Type: dto.MetricType_GAUGE.Enum(),
+			Help:   new("Result of a PromQL expression in dmt."),
+			Metric: f.metrics,
+		}
+		if err := encoder.Encode(results); err != nil {
 			return nil, fmt.Errorf("encode %s: %w", f.name, err)
 		}
 	}

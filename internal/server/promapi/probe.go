@@ -3,6 +3,7 @@ package promapi
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"math"
 	"net/http"
@@ -22,6 +23,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -202,7 +204,7 @@ func (rec record) evaluate(ctx context.Context, now time.Time) (_ prom.Vector, w
 
 	var prometheus promql.Upstream
 	if p.upstream != nil {
-		prometheus = p.queryUpstream
+		prometheus = p.queryUpstreamForProbe
 	}
 	evaluator, err := p.newEvaluator(now, prometheus)
 	if err != nil {
@@ -216,6 +218,21 @@ func (rec record) evaluate(ctx context.Context, now time.Time) (_ prom.Vector, w
 
 	vector, err := samplesOf(ctx, result)
 	return vector, p.Warnings, err
+}
+
+// queryUpstreamForProbe is queryUpstream with an error that names the upstream if the probe's time runs out.
+// A scrape timeout is usually shorter than that of the upstream's client, whose error would do so.
+func (p *apiRequest) queryUpstreamForProbe(ctx context.Context, expression string, at promql.Instants) (json.RawMessage, promql.Notes, error) {
+	data, notes, err := p.queryUpstream(ctx, expression, at)
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = &upstream.Error{
+			Status: http.StatusServiceUnavailable,
+			Type:   "timeout",
+			Message: fmt.Sprintf("upstream Prometheus at %s: no response within the probe's timeout; "+
+				"check its load, or raise scrape_timeout", p.upstream),
+		}
+	}
+	return data, notes, err
 }
 
 var errHistogramResult = unrecordableError("the result is a histogram: apply histogram_quantile, histogram_fraction or histogram_count")

@@ -97,9 +97,11 @@ func TestProbe_ExposesResultsAndWarnings(t *testing.T) {
 		))
 
 		const advice = ": dmt stores only histograms, and other metrics need --prometheus-upstream and a token without limits\n"
-		const want = `# TYPE route:p50 gauge
+		const want = `# HELP route:p50 Result of a PromQL expression in dmt.
+# TYPE route:p50 gauge
 route:p50{route="/a"} 5
 route:p50{route="/b"} 7
+# HELP absent Result of a PromQL expression in dmt.
 # TYPE absent gauge
 absent 1
 # HELP dmt_probe_warnings Warnings of the expressions of a record. The text format has them as comments.
@@ -258,8 +260,9 @@ func TestProbe_RecordsResultsOfTheUpstream(t *testing.T) {
 			p.header.Set(scrapeTimeoutHeader, scrapeTimeout)
 			p.wantError(status, want, "record=a=cores&record=b=cores&timeout="+timeout)
 		}
-		f("2.1", "", http.StatusGatewayTimeout, "record b")
-		f("", "1.5", http.StatusGatewayTimeout, "record b")
+		const late = "record b: upstream Prometheus at http://127.0.0.1:9090: no response"
+		f("2.1", "", http.StatusGatewayTimeout, late)
+		f("", "1.5", http.StatusGatewayTimeout, late)
 		for _, text := range []string{"soon", "NaN", "0", "-1"} {
 			f(text, "", http.StatusBadRequest, scrapeTimeoutHeader)
 		}
