@@ -131,7 +131,10 @@ func (n *Node) fetchReadIndex(ctx context.Context, read window.Read) (uint64, er
 			if errors.Is(ended, ErrClosed) {
 				return 0, ended
 			}
-			return 0, fmt.Errorf("%w: no leader responded before the deadline: %w", ErrNoLeader, err)
+			if errors.Is(err, ErrNoLeader) {
+				return 0, err
+			}
+			return 0, fmt.Errorf("%w: none responded before the deadline: %w", ErrNoLeader, err)
 		}
 	}
 }

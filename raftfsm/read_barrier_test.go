@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -109,6 +110,8 @@ func TestRead_PartitionedLeaderFails(t *testing.T) {
 		// A heartbeat acknowledged before the partition must not count either.
 		if got, err := queryCount(t, old.running(), window.Linearizable, time.Second); !errors.Is(err, ErrNoLeader) {
 			t.Errorf("the cut-off leader returns %d, %v, want ErrNoLeader", got, err)
+		} else if strings.Contains(err.Error(), "no leader: no leader") || strings.Count(err.Error(), ErrNoLeader.Error()) > 1 {
+			t.Errorf("the error %q repeats itself", err)
 		}
 		if _, err := queryCount(t, old.running(), window.Stale, time.Second); err != nil {
 			t.Errorf("a stale read at the cut-off member = %v", err)
