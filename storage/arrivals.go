@@ -2,106 +2,96 @@ package storage
 
 import (
 	"context"
-	"math"
-	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// An imported series sends one point in each scrape or export interval. This file predicts the bucket
-// of its next point, so that a query can read the newest buckets as soon as no point is outstanding.
-// The prediction is part of recentSeriesIndex, and so is neither stored nor replicated.
+// This file keeps an arrival.History for each series of recentSeriesIndex. Like that index, it is neither
+// stored nor replicated.
 
-// unknownDistance stands for the distances before a series' first point, and for any longer distance.
-const unknownDistance = math.MaxUint8
-
-// pointDistances holds the distances between the last five points of a series, in base buckets and
-// newest first. A point every 15 s gives 1, 2, 1, 2, and a point every 5 s gives 0, 1, 0, 1.
-type pointDistances [4]uint8
-
-var noDistances = pointDistances{unknownDistance, unknownDistance, unknownDistance, unknownDistance}
-
-func (d pointDistances) add(distance int64) pointDistances {
-	return pointDistances{uint8(min(distance, unknownDistance)), d[0], d[1], d[2]}
-}
-
-// next predicts the distance to the next point. Without a pattern, it errs on the early side.
-func (d pointDistances) next() int64 {
-	if d[0] == d[2] && d[1] == d[3] {
-		return int64(d[1])
-	}
-	return int64(slices.Min(d[:]))
-}
-
-// recordPoint records a value, report or end in the bucket at. It must precede the update of s.Last.
-func (s *recentSeries) recordPoint(at int64, base window.Width) {
-	if at >= s.Last {
-		s.distances = s.distances.add((at - s.Last) / int64(base))
+// recordPoint adds a signal in the bucket at to the history. It must precede the update of s.LiveSpan.
+// The leader drops most reports, so only the distance between two values is exact. The reports of a
+// backlog follow all its values.
+func (s *recentSeries) recordPoint(at int64, signal rows.Signal, base window.Width) {
+	distance := (at - s.Last) / int64(base)
+	switch {
+	case signal == rows.SignalEnd:
+	case distance < 0:
+		s.history = s.history.AddEarlier(-distance)
+	default:
+		isExact := signal == rows.SignalValue && s.Signal == rows.SignalValue
+		s.history = s.history.Add(distance, isExact)
 	}
 }
 
-// arrivedUntil is DB.ArrivedUntil for one series.
+// arrivedUntil returns arrival.Summary.Until for one series, within a span.
 func (s *recentSeries) arrivedUntil(span window.Span, base window.Width) int64 {
-	distances := s.distances
-	due := s.Last + distances.next()*int64(base)
-	isGone := due < span.From && !isWithinLiveGap(s.Last, span.From, base)
+	history := s.history
+	due := s.Last + history.Next()*int64(base)
+	isSilent := !isWithinLiveGap(s.Last, span.From, base)
+	isGone := isSilent && (due < span.From || s.origin == arrival.Unknown)
 
 	switch {
+	case s.origin == arrival.Client:
+		return window.MinTime
 	case !s.hasNotEnded(), isGone:
 		return window.MaxTime
-	case s.Signal == rows.SignalReport:
-		// The leader drops most reports, so an idle series cannot be awaited. It has no rate that could sag.
+	case s.Signal == rows.SignalReport: // an idle series cannot be awaited, and has no rate that could sag
 		return span.To
-	case !s.isImported:
-		return span.From
+	case s.origin == arrival.Unknown:
+		return window.MinTime
 	}
 
 	// An overdue series has either ended or is behind. It holds up only the buckets of its later points.
 	for due < span.From {
-		distances = distances.add(distances.next())
-		if distances.next() == 0 {
+		history = history.Add(history.Next(), false)
+		if history.Next() == 0 {
 			return span.From
 		}
-		due += distances.next() * int64(base)
+		due += history.Next() * int64(base)
 	}
 	return min(due, span.To)
 }
 
-// ArrivedUntil returns the start of the first base bucket in f.Span for which a selected series is
-// still expected to send a point, or else the end of f.Span. Only imported series are predictable, so
-// any other live series gives the start of f.Span. Without a live series, the result is window.MaxTime.
+// Arrivals tells this module's PromQL evaluation when the selected series report. It looks for outstanding
+// points in f.Span, which must consist of whole base buckets, and gives its end if there are none.
 //
-// f.Span must consist of whole base buckets. Like LiveUntil, ArrivedUntil reads only memory. After
-// Open, a series counts as imported from its next point on.
-func (db *DB) ArrivedUntil(ctx context.Context, f Filter) (int64, error) {
+// Like LiveUntil, it reads only the in-memory index of the series written in the last hour. After Open,
+// the origin of a series is unknown until its next point.
+func (db *DB) Arrivals(ctx context.Context, f Filter) (arrival.Summary, error) {
 	span := f.Span
 	f.Span = window.Span{} // a series may be due in a span in which it is not live yet
 
-	until := window.MaxTime
+	tally := arrival.NewTally()
 	err := db.eachRecentFamily(ctx, f, func(l *familyLister, metrics []*metric) error {
-		base := l.catalogue.recentSeries.baseWidth
-		groups := make(map[uint32]*[rows.GroupSize]int64)
+		base, selected := l.catalogue.recentSeries.baseWidth, l.selectRecentNodes(metrics)
 		l.catalogue.eachRecentGroup(metrics, func(g *nodeGroupRecentSeries) {
-			byNode := groups[g.number]
-			if byNode == nil {
-				byNode = (*[rows.GroupSize]int64)(slices.Repeat([]int64{window.MaxTime}, rows.GroupSize))
-				groups[g.number] = byNode
-			}
-			for slot := range rows.SetBits(g.nodeMask) {
+			for slot := range rows.SetBits(g.nodeMask & selected[g.number]) {
 				s := &g.series[g.indexOfNode(uint32(slot))]
-				byNode[slot] = min(byNode[slot], s.arrivedUntil(span, base))
+				tally.Add(s.origin, s.arrivedUntil(span, base), s.history.Cycle()*int64(base))
 			}
 		})
-
-		for number, byNode := range groups {
-			for slot, t := range byNode {
-				if t < until && l.selectsNode(number*rows.GroupSize+uint32(slot)) {
-					until = t
-				}
-			}
-		}
 		return ctx.Err()
 	})
-	return until, err
+	return tally.Summary(), err
+}
+
+// selectRecentNodes returns the selected nodes that have recently written one of the metrics, as masks
+// by node / 64. The filter's callback runs without the lock of the catalogue.
+func (l *familyLister) selectRecentNodes(metrics []*metric) map[uint32]uint64 {
+	masks := make(map[uint32]uint64)
+	l.catalogue.eachRecentGroup(metrics, func(g *nodeGroupRecentSeries) {
+		masks[g.number] |= g.nodeMask
+	})
+
+	for number, mask := range masks {
+		for slot := range rows.SetBits(mask) {
+			if !l.selectsNode(number*rows.GroupSize + uint32(slot)) {
+				masks[number] &^= 1 << slot
+			}
+		}
+	}
+	return masks
 }

@@ -5,39 +5,28 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// wantArrivedUntil checks ArrivedUntil for the metric m in the three buckets from a time on.
+// arrivals returns the arrivals of the metric m in the three buckets from a time on.
+func (db *liveDB) arrivals(from int64) arrival.Summary {
+	db.t.Helper()
+	s, err := db.Arrivals(ctx, Filter{Names: []string{"m"}, Span: window.Span{From: from, To: from + 30}})
+	if err != nil {
+		db.t.Fatal(err)
+	}
+	return s
+}
+
 func (db *liveDB) wantArrivedUntil(from, want int64) {
 	db.t.Helper()
-	span := window.Span{From: from, To: from + 30}
-	got, err := db.ArrivedUntil(ctx, Filter{Names: []string{"m"}, Span: span})
-	if err != nil || got != want {
-		db.t.Errorf("ArrivedUntil(%v) = %d, %v, want %d", span, got, err, want)
+	if got := db.arrivals(from).Until; got != want {
+		db.t.Errorf("Arrivals from %d: Until = %d, want %d", from, got, want)
 	}
 }
 
-func TestPointDistances_NeverPredictALatePoint(t *testing.T) {
-	for _, interval := range []int64{1, 2, 5, 7, 10, 12, 13, 15, 20, 25, 30, 45, 60, 300} {
-		for phase := range int64(10) {
-			distances := noDistances
-			for i := range int64(40) {
-				at := phase + i*interval
-				actual := (at+interval)/10 - at/10
-
-				got := distances.next()
-				isCommon := interval%5 == 0
-				if i >= 4 && (isCommon && got != actual || got > actual && interval > 2) {
-					t.Fatalf("every %d s: %v predicts %d, want %d", interval, distances, got, actual)
-				}
-				distances = distances.add(actual)
-			}
-		}
-	}
-}
-
-func TestArrivedUntil_StopsAtTheFirstOutstandingPoint(t *testing.T) {
+func TestArrivals_StopsAtTheFirstOutstandingPoint(t *testing.T) {
 	db := newLiveDB(t, ClusterFormat7, window.ForeverTiers())
 	db.wantArrivedUntil(700, window.MaxTime)
 
@@ -62,7 +51,7 @@ func TestArrivedUntil_StopsAtTheFirstOutstandingPoint(t *testing.T) {
 	db.wantArrivedUntil(700, 730)
 }
 
-func TestArrivedUntil_AwaitsAnOverdueSeriesOnlyInItsBuckets(t *testing.T) {
+func TestArrivals_AwaitsAnOverdueSeriesOnlyInItsBuckets(t *testing.T) {
 	db := newLiveDB(t, ClusterFormat7, window.ForeverTiers())
 	db.values("m", "removed", 540, 600, 660)
 
@@ -74,7 +63,7 @@ func TestArrivedUntil_AwaitsAnOverdueSeriesOnlyInItsBuckets(t *testing.T) {
 	db.wantArrivedUntil(730, 730)
 }
 
-func TestArrivedUntil_DoesNotAwaitAnIdleSeries(t *testing.T) {
+func TestArrivals_DoesNotAwaitAnIdleSeries(t *testing.T) {
 	db := newLiveDB(t, ClusterFormat7, window.ForeverTiers())
 	db.values("m", "idle", 660, 670, 680)
 	db.report("m", "idle", false, 690)
@@ -82,20 +71,36 @@ func TestArrivedUntil_DoesNotAwaitAnIdleSeries(t *testing.T) {
 	db.wantArrivedUntil(700, 730)
 }
 
-func TestArrivedUntil_PredictsOnlyImportedSeries(t *testing.T) {
+func TestArrivals_PredictsOnlyImportedSeries(t *testing.T) {
 	db := newLiveDB(t, ClusterFormat7, window.ForeverTiers())
 	db.values("m", "a", 570, 630, 690)
 	db.wantArrivedUntil(700, 730)
 
 	db.restart()
-	db.wantArrivedUntil(700, 700)
+	db.wantArrivedUntil(700, window.MinTime)
+	db.wantArrivedUntil(900, window.MaxTime)
 
 	db.values("m", "a", 750)
-	db.wantArrivedUntil(790, 810)
+	db.wantArrivedUntil(790, 800)
 
 	own := Batch{Producer: ProducerID{1}, Seq: 1, SeenMs: db.now * 1000, Deltas: []Delta{newDelta("m", "b", 780, 1)}}
 	db.apply(batches(0, 0, own))
-	db.wantArrivedUntil(790, 790)
+	db.wantArrivedUntil(990, window.MinTime)
+}
+
+func TestArrivals_HaveTheCyclesOfConsecutiveValues(t *testing.T) {
+	db := newLiveDB(t, ClusterFormat7, window.ForeverTiers())
+	db.values("m", "ended", 0, 120, 240, 360, 480)
+	db.report("m", "ended", true, 500)
+	db.report("m", "idle", false, 0, 40, 90, 130, 180)
+	db.values("m", "fast", 10, 30, 40, 60, 70)
+	db.report("m", "fast", false, 0, 90)
+	db.values("m", "rare", 0, 100, 200, 300, 400)
+	db.report("m", "rare", false, 350, 450)
+
+	if got := db.arrivals(500); got.Origin != arrival.Import || !slices.Equal(got.CycleSeconds, []int64{30, 120}) {
+		t.Errorf("Arrivals = %v, want imported series with the cycles 30 and 120", got)
+	}
 }
 
 func TestSomeNodeIDs_AlwaysChoosesTheSameNodes(t *testing.T) {

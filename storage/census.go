@@ -6,6 +6,7 @@ import (
 	"sort"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/share"
+	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -98,9 +99,9 @@ func (g *nodeGroupRecentSeries) indexOfNode(slot uint32) int {
 type recentSeries struct {
 	rows.LiveSpan   // the series' newest period of liveness; LiveSpan.Reported is unused here
 	lastWriteMinute int32
-	hasValues       bool // false for a series with only reports, which the census omits
-	isImported      bool // its last point came from a stream
-	distances       pointDistances
+	hasValues       bool           // false for a series with only reports, which the census omits
+	origin          arrival.Origin // of its last point
+	history         arrival.History
 }
 
 func (s *recentSeries) hasNotEnded() bool { return s.Signal != rows.SignalEnd }
@@ -141,14 +142,14 @@ func (a *metricRecentSeries) insert(node uint32, span rows.LiveSpan) *recentSeri
 	}
 	slot := node % rows.GroupSize
 	at := g.indexOfNode(slot)
-	g.nodeMask, g.series = g.nodeMask|1<<slot, slices.Insert(g.series, at, recentSeries{LiveSpan: span, distances: noDistances})
+	g.nodeMask, g.series = g.nodeMask|1<<slot, slices.Insert(g.series, at, recentSeries{LiveSpan: span})
 	return &g.series[at]
 }
 
 // recordWrite records that a series was written at the given minute of log clock. If the series is
 // already in the index, the span argument must be a single bucket. The series' newest live span is
 // then extended or replaced, as in addLivenessSignal.
-func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSpan, minute int64, isImported bool) {
+func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSpan, minute int64, origin arrival.Origin) {
 	s := m.recentSeries.find(node)
 	wasTracked := s != nil && s.hasNotEnded()
 	if s == nil {
@@ -156,9 +157,9 @@ func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSp
 		m.family.list.recentlyWritten.Add(m.positionInList)
 		x.metricsWithSeries.Add(m.number)
 	} else {
-		s.recordPoint(span.Last, x.baseWidth)
+		s.recordPoint(span.Last, span.Signal, x.baseWidth)
 	}
-	s.isImported = isImported
+	s.origin = origin
 
 	before, at := *s, span.Last
 	s.lastWriteMinute, s.hasValues = int32(minute), s.hasValues || m.nodesWithValues.Has(node)
@@ -201,7 +202,7 @@ func (x *recentSeriesIndex) restoreFromRow(m *metric, group uint32, row *rows.Li
 		s := &row.Series[slot]
 		node := group*rows.GroupSize + uint32(slot)
 		if isRecentlyWritten(s.WrittenMinute, now) {
-			x.recordWrite(m, node, s.Spans[len(s.Spans)-1], s.WrittenMinute, false)
+			x.recordWrite(m, node, s.Spans[len(s.Spans)-1], s.WrittenMinute, arrival.Unknown)
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
 	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -259,7 +260,7 @@ func (sm *stateMachine) applyBatch(b *Batch, index uint64) Outcome {
 	if status != dedup.Applied {
 		return Outcome{Status: Status(status), Refused: rejected, Index: index}
 	}
-	if !sm.ingestDeltas(b.Deltas, index, false) {
+	if !sm.ingestDeltas(b.Deltas, index, arrival.Client) {
 		return Outcome{Status: TotalOverflow, Index: index}
 	}
 	change := sm.producers.Record(b.header(), sm.appliedState.producerLastActiveMs(b), sm.appliedState.expiryClockMs)
@@ -279,7 +280,7 @@ func (sm *stateMachine) applyWriteWithMarks(m *Marked, index uint64) Outcome {
 	if !sm.preconditionsHold(m) {
 		return Outcome{Status: Moved, Index: index}
 	}
-	if !sm.ingestDeltas(m.Deltas, index, true) {
+	if !sm.ingestDeltas(m.Deltas, index, arrival.Import) {
 		return Outcome{Status: TotalOverflow, Index: index}
 	}
 	sm.applyLivenessReports(m.Reports)
@@ -330,7 +331,7 @@ func (sm *stateMachine) dropExpiredMarks() {
 
 // ingestDeltas adds deltas to the head. It adds none and returns false if the total number of
 // values would exceed MaxTotal.
-func (sm *stateMachine) ingestDeltas(deltas []Delta, index uint64, areImported bool) bool {
+func (sm *stateMachine) ingestDeltas(deltas []Delta, index uint64, origin arrival.Origin) bool {
 	total := sm.appliedState.ingestedValueCount
 	for i := range deltas {
 		if deltas[i].Count > MaxTotal-total {
@@ -341,7 +342,7 @@ func (sm *stateMachine) ingestDeltas(deltas []Delta, index uint64, areImported b
 	sm.currentHead.needsFlush = true
 	var m *metric
 	for i := range deltas {
-		m = sm.applyDelta(&deltas[i], m, index, areImported)
+		m = sm.applyDelta(&deltas[i], m, index, origin)
 		sm.appliedState.ingestedValueCount += deltas[i].Count
 	}
 	return true
@@ -349,7 +350,7 @@ func (sm *stateMachine) ingestDeltas(deltas []Delta, index uint64, areImported b
 
 // applyDelta appends one delta to the head and returns the delta's metric. m is the metric of the
 // previous delta, or nil; it usually saves a catalogue lookup.
-func (sm *stateMachine) applyDelta(d *Delta, m *metric, index uint64, isImported bool) *metric {
+func (sm *stateMachine) applyDelta(d *Delta, m *metric, index uint64, origin arrival.Origin) *metric {
 	if d.Count == 0 {
 		return m
 	}
@@ -365,7 +366,7 @@ func (sm *stateMachine) applyDelta(d *Delta, m *metric, index uint64, isImported
 	m.extendValueSpan(window.Span{From: start, To: start + 1})
 	sm.catalogue.addSeries(m, node)
 	sm.catalogue.groupOf(node).bounds.AddValues(node, window.Span{From: start, To: start + 1})
-	sm.applyLivenessSignal(m, node, start, rows.SignalValue, isImported)
+	sm.applyLivenessSignal(m, node, start, rows.SignalValue, origin)
 	hasExpired := start < sm.appliedState.cutoffs.fleetRows[0] || sm.appliedState.hasExpiredByRule(m, start)
 	sm.currentHead.add(m.number, start, node, d, hasExpired)
 	sm.currentHead.addToTotals(m.containingTotals, start)
@@ -433,13 +434,13 @@ func (sm *stateMachine) applyLivenessReports(list []SeriesReport) {
 		if m == nil || !ok {
 			continue
 		}
-		sm.applyLivenessSignal(m, node, sm.cluster.Tiers.Base().Floor(r.At), r.signal(), true)
+		sm.applyLivenessSignal(m, node, sm.cluster.Tiers.Base().Floor(r.At), r.signal(), arrival.Import)
 	}
 }
 
 // applyLivenessSignal records a value, report or end of a series in the base bucket that starts at
 // the given time.
-func (sm *stateMachine) applyLivenessSignal(m *metric, node uint32, at int64, signal rows.Signal, isImported bool) {
+func (sm *stateMachine) applyLivenessSignal(m *metric, node uint32, at int64, signal rows.Signal, origin arrival.Origin) {
 	if m.holdsQuarantinedValues {
 		// A quarantined value counts as liveness of the original metric, not of the hidden metric
 		// that stores it.
@@ -455,7 +456,7 @@ func (sm *stateMachine) applyLivenessSignal(m *metric, node uint32, at int64, si
 	sm.useNode(node)
 	span := rows.LiveSpan{First: at, Last: at, Signal: signal}
 	sm.catalogue.extendLiveTimeBounds(m, node, span)
-	sm.catalogue.recentSeries.recordWrite(m, node, span, sm.appliedState.clockMs/60_000, isImported)
+	sm.catalogue.recentSeries.recordWrite(m, node, span, sm.appliedState.clockMs/60_000, origin)
 	key := rows.LivenessKey{Group: node / rows.GroupSize, Metric: m.number}
 	sm.appendLivenessEvent(livenessEvent{key: key, bucketStartOrNodeMask: at, nodeIndexInGroup: uint8(node % rows.GroupSize), signal: signal})
 }

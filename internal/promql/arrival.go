@@ -1,9 +1,11 @@
 package promql
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -18,13 +20,7 @@ const (
 	// sample would slow down every rate query.
 	numSampledNodes = 3
 
-	// commonPeriodSeconds is a multiple of all common scrape and export intervals.
-	commonPeriodSeconds = 60
-
-	// A history of shortHistoryBuckets base buckets reveals the common reporting intervals. Slower senders
-	// need longHistoryBuckets. That is cheap too, because few of their buckets have values.
-	shortHistoryBuckets = 12
-	longHistoryBuckets  = 150
+	commonPeriodSeconds = arrival.CommonPeriodSeconds
 
 	// jobLabel distinguishes the senders on one node, which may report at different intervals.
 	jobLabel = "job"
@@ -42,24 +38,16 @@ type reportingSchedule struct {
 	lastValuesUntil int64
 }
 
-// selectorAndTime is the key under which an evaluation caches a property of some series.
-type selectorAndTime struct {
-	series string
-	end    int64
-}
-
-func keyOf(s *resolvedSelector, end int64) selectorAndTime {
-	return selectorAndTime{s.seriesKey(), end}
-}
-
 // sampleReportingSchedule infers how often a few senders of s report. It examines the values that they
 // sent shortly before the given end time.
 func (v *evaluation) sampleReportingSchedule(s *resolvedSelector, end int64) (a reportingSchedule, err error) {
-	base, key := int64(v.Tiers.Base()), keyOf(s, end)
+	base, key := int64(v.Tiers.Base()), fmt.Sprint(s.seriesKey(), end)
 	if a, ok := v.sampledSchedules[key]; ok {
 		return a, nil
 	}
-	for _, buckets := range []int64{shortHistoryBuckets, longHistoryBuckets} {
+	// A history of 12 base buckets reveals the common reporting intervals. Slower senders need a
+	// history of 150. That is cheap too, because few of their buckets have values.
+	for _, buckets := range []int64{12, 150} {
 		starts, err := v.bucketStartsBySender(s, window.Span{From: end - buckets*base, To: end})
 		if err != nil {
 			return a, err

@@ -4,13 +4,15 @@ import (
 	"math"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// This file finds the cycle to which a rate is fitted. The sample of arrival.go is not always enough. The
-// base buckets of single nodes are kept for only a few hours, the senders may have stopped before the
-// end of a graph, and others may be slower than the sampled ones. The counts of all senders together then
-// show a cycle of up to a minute, provided that the traffic is fairly steady.
+// This file finds the cycles to which a rate is fitted. Storage knows those of all series that were written
+// in the last hour, and whether they are imported. For older series, and just after the start of a member,
+// the stored values must show both. They cannot tell a slow sender from traffic that comes every few
+// minutes, so they count only for cycles that divide a minute.
 
 const (
 	// countedSeconds is the time whose counts are searched for a cycle. A longer time is more likely to
@@ -20,77 +22,69 @@ const (
 	// cycleContrast is how many times better the counts must repeat after a cycle than after one bucket.
 	// A larger value misses the cycle of noisier traffic. A smaller one takes a part of a cycle for the whole.
 	cycleContrast = 8
-
-	// minRegularPoints is how many points confirm an uncommon interval. With more, a new sender's rate
-	// ripples for longer. With fewer, sparse values more often pass for an interval.
-	minRegularPoints = 6
 )
 
-// observedCycle is the time after which the pattern of a selector's reports repeats.
-type observedCycle struct {
-	seconds int64 // a multiple of the base width, which stands for an unknown cycle too
-	until   int64 // the end of the values that were observed, or 0 if there are none
-}
-
-// findCycle returns the cycle of r's senders, at the last time at which r has any.
-func (v *evaluation) findCycle(r *sketchQuery) (observedCycle, error) {
-	base, span := int64(v.Tiers.Base()), v.settledSpan(r)
-	if span.Empty() {
-		return observedCycle{seconds: base}, nil
+// findCycles returns the cycles of r's senders in seconds, and false if any is one of dmt's own clients.
+func (v *evaluation) findCycles(r *sketchQuery) (cycles []int64, isImported bool, _ error) {
+	recent, err := v.planArrivals(r)()
+	span := v.settledSpan(r)
+	if err != nil || span.Empty() || recent.Origin == arrival.Client {
+		return nil, false, err
+	}
+	isImported = recent.Origin == arrival.Import
+	if ceilSeconds(r.rangeDuration)%commonPeriodSeconds == 0 {
+		return recent.CycleSeconds, isImported, nil
 	}
 
+	stored, until, err := v.findStoredCycle(r, span, len(recent.CycleSeconds) > 0)
+	if err == nil && !isImported {
+		isImported, err = v.looksImported(r.resolvedSelector, until)
+	}
+	return append([]int64{stored}, recent.CycleSeconds...), isImported, err
+}
+
+// findStoredCycle returns the cycle of the last values of r in a span, and their end. The cycle is one
+// base bucket if it is unknown. It comes from a sample of the senders. Unless isSampleEnough is set, the
+// counts of all senders are examined if the sample shows nothing, or if slower senders are suspected.
+func (v *evaluation) findStoredCycle(r *sketchQuery, span window.Span, isSampleEnough bool) (cycle, until int64, _ error) {
+	base := int64(v.Tiers.Base())
 	sampled, err := v.sampleReportingSchedule(r.resolvedSelector, span.To)
 	if err != nil {
-		return observedCycle{}, err
-	}
-	cycle := observedCycle{max(base, sampled.cycleSeconds), sampled.lastValuesUntil}
-	length := ceilSeconds(r.rangeDuration)
-
-	if commonPeriodSeconds%cycle.seconds != 0 && length%cycle.seconds != 0 {
-		cycle.seconds, err = v.confirmUncommonCycle(r.resolvedSelector, span.To)
-	}
-	isInDoubt := cycle.seconds != sampled.cycleSeconds || cycle.seconds != r.reportingSchedule.cycleSeconds
-	if err != nil || !isInDoubt || length%commonPeriodSeconds == 0 {
-		return cycle, err
+		return 0, 0, err
 	}
 
-	if cycle.until == 0 {
-		cycle.until, err = v.lastLiveTime(r.resolvedSelector, span)
+	cycle, until = base, sampled.lastValuesUntil
+	if sampled.cycleSeconds > 0 && commonPeriodSeconds%sampled.cycleSeconds == 0 {
+		cycle = sampled.cycleSeconds
 	}
-	if err != nil || cycle.until == 0 {
-		return cycle, err
+	if isSampleEnough || cycle == r.reportingSchedule.cycleSeconds {
+		return cycle, until, nil
 	}
 
-	counts, err := v.countByBucket(r.resolvedSelector, window.Span{From: cycle.until - countedSeconds, To: cycle.until})
-	cycle.seconds = lcm(cycle.seconds, base*int64(findPeriod(counts)))
-	return cycle, err
+	if until == 0 {
+		until, err = v.lastLiveTime(r.resolvedSelector, span)
+	}
+	if err != nil || until == 0 {
+		return cycle, until, err
+	}
+	counts, err := v.countByBucket(r.resolvedSelector, window.Span{From: until - countedSeconds, To: until})
+	return lcm(cycle, base*int64(findPeriod(counts))), until, err
 }
 
-// confirmUncommonCycle returns the cycle of the sampled senders on stronger evidence. A sender whose scrapes
-// rarely have values can look regular by chance, so an uncommon interval must hold without exception.
-func (v *evaluation) confirmUncommonCycle(s *resolvedSelector, end int64) (int64, error) {
-	base := int64(v.Tiers.Base())
-	history := window.Span{From: end - longHistoryBuckets*base, To: end}
-	senders, err := v.bucketStartsBySender(s, history)
+// looksImported reports whether the values of s in the minute before a time have coarse buckets or
+// unknown extremes, as imported histograms do. It is also true without values, as for rare errors.
+func (v *evaluation) looksImported(s *resolvedSelector, until int64) (bool, error) {
+	q := s.storageQuery(window.Query{Quantiles: []float64{0.5}})
+	q.Windows = []window.Span{{From: until - commonPeriodSeconds, To: until}}
 
-	cycle := base
-	for _, starts := range senders {
-		interval := inferReportingInterval(starts)
-		if interval > 0 && (commonPeriodSeconds%interval == 0 || isStrictlyRegular(starts, interval, history)) {
-			cycle = lcm(cycle, interval)
+	isImported := true
+	err := v.Source.QueryWindows(v.ctx, q, func(part storage.WindowsPart) error {
+		for i := range part.Results {
+			isImported = part.Results[i].Extremes != nil || part.Results[i].Resolutions != nil
 		}
-	}
-	return cycle, err
-}
-
-// isStrictlyRegular reports whether enough buckets of a sender have values, and all keep to an interval.
-func isStrictlyRegular(starts []int64, interval int64, history window.Span) bool {
-	for i := 2; i < len(starts); i++ {
-		if starts[i]-starts[i-2] != 2*interval {
-			return false
-		}
-	}
-	return int64(len(starts)) >= min(minRegularPoints, history.Seconds()/interval)
+		return nil
+	})
+	return isImported, ignoreUnknownMetric(err)
 }
 
 // lastLiveTime returns the end of the last base bucket in span in which s has a live series, or 0.

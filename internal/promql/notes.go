@@ -76,7 +76,7 @@ func FindLag(ctx context.Context, source Source, tiers window.Tiers, q LagQuery)
 	v := &evaluation{
 		Evaluator:        Evaluator{Source: source, Tiers: tiers},
 		ctx:              ctx,
-		sampledSchedules: make(map[selectorAndTime]reportingSchedule),
+		sampledSchedules: make(map[string]reportingSchedule),
 	}
 	return v.findLag(s, q.Span.From, q.Span.To)
 }

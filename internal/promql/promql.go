@@ -26,6 +26,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
+	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -53,7 +54,7 @@ type Source interface {
 	SomeNodeIDs(ctx context.Context, f storage.Filter, limit int) ([]string, error)
 	BucketEdges(context.Context, storage.Filter, func(storage.Series, []float64)) error
 	LiveUntil(ctx context.Context, f storage.Filter, since int64) (map[string]int64, error)
-	ArrivedUntil(context.Context, storage.Filter) (int64, error)
+	Arrivals(context.Context, storage.Filter) (arrival.Summary, error)
 	EscapedNames(old string) []string
 	FirstValue(context.Context, storage.Filter) (int64, error)
 }
@@ -203,8 +204,8 @@ type evaluation struct {
 	hasLabelNamedNode bool // some series in the expression has a real label called "node"
 	ends              windowEnds
 
-	sampledSchedules  map[selectorAndTime]reportingSchedule
-	hasOwnValuesByKey map[selectorAndTime]bool
+	sampledSchedules map[string]reportingSchedule               // by selector and time
+	arrivalsByKey    map[string]func() (arrival.Summary, error) // by resolvedSelector.seriesKey
 	// the pairs of selector and window that noteMissingNodes has already checked
 	isCheckedForMissingNodes map[string]bool
 	numPoints                int // points held so far, limited by maxPoints
@@ -228,7 +229,7 @@ func (e Evaluator) Eval(ctx context.Context, expression string, at Instants) (*R
 		Evaluator: e, ctx: ctx, memory: querymem.From(ctx),
 		resolvedBySelector: make(map[*parser.VectorSelector]*resolvedSelector), aliasByLabel: make(map[string]string),
 		isCheckedForMissingNodes: make(map[string]bool),
-		sampledSchedules:         make(map[selectorAndTime]reportingSchedule), hasOwnValuesByKey: make(map[selectorAndTime]bool),
+		sampledSchedules:         make(map[string]reportingSchedule), arrivalsByKey: make(map[string]func() (arrival.Summary, error)),
 	}
 	defer v.background.Wait()
 	defer cancel()

@@ -287,6 +287,7 @@ func TestEval_SteadyTrafficGivesSteadyRateOrNote(t *testing.T) {
 		for at := begin - 1797; at < begin+610; at += every {
 			s.add("pay", "a", at, repeat(1, int(every))...)
 		}
+		s.commitAsClient()
 		period := lcm(every, 10)
 		for _, length := range []int64{25, 40, 60, 70, 75, 130, 240, 300, 360} {
 			expression := fmt.Sprintf("sum(rate(pay_count[%ds]))", length)
@@ -314,7 +315,8 @@ func TestEval_MixedIntervals(t *testing.T) {
 		}
 		for end := int64(550); end <= 600; end += 10 {
 			s.wantNoted("sum(irate(pay_count[5m]))", instant(end), "{} 10", "")
-			if r := s.mustEval("sum(rate(pay_count[90s]))", instant(end)); !strings.Contains(fmt.Sprint(r.Infos), "data source to 1m") {
+			s.wantNoted("sum(rate(pay_count[90s]))", instant(end), "{} 10", "")
+			if r := s.mustEval("sum(increase(pay_count[90s]))", instant(end)); !strings.Contains(fmt.Sprint(r.Infos), "data source to 1m") {
 				t.Errorf("slow sender %v: a window of 90 s at %d has the notes %q", slow, end, r.Infos)
 			}
 		}

@@ -3,7 +3,6 @@ package promql
 import (
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -18,81 +17,54 @@ import (
 // examination.
 const commonCycleSeconds = 600
 
-// fitRateWindows sets fittedSeconds. Rates with the same window are fitted alike, so that both sides of a
-// ratio read the same scrapes, even if one has too few values to show its schedule.
-func (v *evaluation) fitRateWindows(queries []*sketchQuery) error {
-	byLength := make(map[int64][]*sketchQuery)
-	for _, r := range queries {
-		length := ceilSeconds(r.rangeDuration)
-		if r.rateFunction == "rate" && r.yieldsCounts() && (!r.hasLongWindow() || length%commonCycleSeconds != 0) {
-			byLength[length] = append(byLength[length], r)
-		}
-	}
-
-	for length, rates := range byLength {
-		if err := v.fitAlike(rates, length); err != nil {
-			return err
-		}
-	}
-	return nil
+func (r *sketchQuery) mayNeedFitting() bool {
+	isRate := r.rateFunction == "rate" && r.yieldsCounts() && !r.matchesNothing
+	return isRate && (!r.hasLongWindow() || ceilSeconds(r.rangeDuration)%commonCycleSeconds != 0)
 }
 
-// fitAlike fits rates whose windows have the given length in seconds.
-func (v *evaluation) fitAlike(rates []*sketchQuery, length int64) (err error) {
-	base := int64(v.Tiers.Base())
-	cycles := make([]observedCycle, len(rates))
-	for i, r := range rates {
-		if cycles[i], err = v.findCycle(r); err != nil {
-			return err
+// fitRateWindows sets fittedSeconds. Rates with the same window are fitted alike, so that both sides of a
+// ratio read the same scrapes, even if one has too few values to show its cycle.
+func (v *evaluation) fitRateWindows(queries []*sketchQuery) error {
+	importedByLength := make(map[int64][]*sketchQuery)
+	cyclesByLength := make(map[int64][]int64)
+	for _, r := range queries {
+		if !r.mayNeedFitting() {
+			continue
 		}
-	}
-	if !slices.ContainsFunc(cycles, func(c observedCycle) bool { return c.seconds > base && length%c.seconds != 0 }) {
-		return nil
-	}
-
-	var imported []*sketchQuery
-	common := base
-	for i, r := range rates {
-		isOwn, err := v.hasOwnValues(r.resolvedSelector, cycles[i].until)
+		cycles, isImported, err := v.findCycles(r)
 		if err != nil {
 			return err
 		}
-		if !isOwn {
-			imported = append(imported, r)
-			common = lcm(common, cycles[i].seconds)
+
+		if isImported {
+			length := ceilSeconds(r.rangeDuration)
+			importedByLength[length] = append(importedByLength[length], r)
+			cyclesByLength[length] = append(cyclesByLength[length], cycles...)
 		}
 	}
 
-	if common > base && length%common != 0 {
-		for _, r := range imported {
-			r.fittedSeconds = length - length%common
+	base := int64(v.Tiers.Base())
+	for length, rates := range importedByLength {
+		cycle := commonCycle(cyclesByLength[length], base, length)
+		for _, r := range rates {
+			if cycle > base && length%cycle != 0 {
+				r.fittedSeconds = length - length%cycle
+			}
 		}
 	}
 	return nil
 }
 
-// hasOwnValues reports whether s has values shortly before a time, and they look as if they came from dmt's
-// own clients. The origin is not stored, but an imported histogram has coarse buckets or unknown extremes.
-func (v *evaluation) hasOwnValues(s *resolvedSelector, until int64) (isOwn bool, _ error) {
-	if until == 0 {
-		return false, nil
-	}
-	key := keyOf(s, until)
-	if isOwn, ok := v.hasOwnValuesByKey[key]; ok {
-		return isOwn, nil
-	}
-
-	q := s.storageQuery(window.Query{Quantiles: []float64{0.5}})
-	q.Windows = []window.Span{{From: until - commonPeriodSeconds, To: until}}
-	err := v.Source.QueryWindows(v.ctx, q, func(part storage.WindowsPart) error {
-		for i := range part.Results {
-			isOwn = part.Results[i].Extremes == nil && part.Results[i].Resolutions == nil
+// commonCycle returns the least common multiple of base and the cycles. It leaves out the longer cycles
+// with which the result would exceed the limit.
+func commonCycle(cycles []int64, base, limit int64) int64 {
+	common := base
+	for _, cycle := range slices.Sorted(slices.Values(cycles)) {
+		if both := lcm(common, cycle); both <= limit {
+			common = both
 		}
-		return nil
-	})
-
-	v.hasOwnValuesByKey[key] = isOwn
-	return isOwn, ignoreUnknownMetric(err)
+	}
+	return common
 }
 
 // fitWindows shortens the windows of r in place, if r is fitted.

@@ -72,21 +72,48 @@ func TestSteadyRate_LeavesOtherResultsAlone(t *testing.T) {
 	s.wantNoted("sum(rate(own_count[135s])) - sum(rate(pay_count[135s]))", at, "{} -1.11111 3.33333 1.11111 -1.11111", "own_count")
 	s.wantNoted("sum(rate(pay_count[50s]))", at, "{} 0 12 12 12", "ripple")
 	s.wantNoted("sum(rate(waves_count[90s]))", at, "{} 5 4 4 4", "")
+
+	s.forgetArrivals()
+	s.wantNoted("sum(rate(own_count[135s]))", at, "{} 8.88889 13.3333 11.1111 8.88889", "ripple")
+	s.wantNoted("sum(rate(waves_count[90s]))", at, "{} 5 4 4 4", "")
 }
 
-// Scrapes without values leave no trace, so the others may suggest a longer interval.
-func TestSteadyRate_KeepsTheWindowsOfSparseSeries(t *testing.T) {
+func TestSteadyRate_DoesNotTakeRareTrafficForAnInterval(t *testing.T) {
 	s := newStore(t, window.ForeverTiers())
-	for _, second := range []int64{183, 303, 363, 483, 543} { // as if every 90 s
-		s.scrape("few", "a", begin+second, 300, 0)
-		s.scrape("many", "a", begin+second, 300, 0)
-	}
-	for _, second := range []int64{-297, 3, 123} {
-		s.scrape("many", "a", begin+second, 300, 0)
+	for second := int64(-897); second < 610; second += 60 {
+		if (second+897)%180 == 0 {
+			s.scrape("pay", "a", begin+second, 300, 0)
+		} else {
+			s.add("pay", "a", begin+second)
+		}
+		s.commit()
 	}
 
-	s.want("sum(rate(few_count[5m]))", instant(600), "{} 4")
-	s.want("sum(rate(many_count[5m]))", instant(600), "{} 4")
+	s.want("sum(rate(pay_count[5m]))", graph(480, 600, 60), "{} 2 1 2")
+}
+
+func TestSteadyRate_OfImportsThatLookLikeOwnValues(t *testing.T) {
+	s := newStore(t, window.ForeverTiers())
+	for second := int64(3); second < 610; second += 60 {
+		s.add("pay", "a", begin+second, repeat(1, 600)...)
+	}
+
+	s.wantSteady("sum(rate(pay_count[135s]))", graph(300, 600, 10), 10)
+}
+
+func TestSteadyRate_IgnoresCyclesLongerThanTheWindow(t *testing.T) {
+	s := newStore(t, window.ForeverTiers())
+	s.scrapeSteadily("pay", "a", 3, 610, 30)
+	s.scrapeSteadily("slow", "a", 3, 610, 120)
+
+	s.want("sum(rate(pay_count[100s])) or sum(rate(slow_count[100s]))", graph(570, 600, 10), "{} 10 10 10 10")
+}
+
+// forgetArrivals lets the series leave storage's index of recent series.
+func (s *testStore) forgetArrivals() {
+	for range 3 {
+		s.advance(1800)
+	}
 }
 
 func TestSteadyRate_FitsBothSidesOfARatio(t *testing.T) {
@@ -94,7 +121,10 @@ func TestSteadyRate_FitsBothSidesOfARatio(t *testing.T) {
 	s.scrapeSteadily(`pay{code="200"}`, "a", 3, 610, 60)
 	s.scrape(`pay{code="500"}`, "a", begin+483, 300, 0) // too rare to show an interval
 
-	s.want(`sum(rate(pay_count{code="500"}[135s])) / sum(rate(pay_count[135s]))`, graph(490, 570, 40), "{} 0.2 0.2 0.2")
+	for range 2 {
+		s.want(`sum(rate(pay_count{code="500"}[135s])) / sum(rate(pay_count[135s]))`, graph(490, 570, 40), "{} 0.2 0.2 0.2")
+		s.forgetArrivals()
+	}
 }
 
 func TestSteadyRate_WithSlowerSendersBeyondTheSample(t *testing.T) {
@@ -106,8 +136,11 @@ func TestSteadyRate_WithSlowerSendersBeyondTheSample(t *testing.T) {
 		}
 		s.scrapeSteadily("pay", "z-slow", 3, 610, map[bool]int64{true: 60, false: 15}[slow == "z-slow"])
 
-		s.wantSteady("sum(rate(pay_count[150s]))", graph(300, 600, 10), 80)
-		s.wantSteady("sum(rate(pay_count[165s]))", graph(300, 600, 10), 80)
+		for range 2 {
+			s.wantSteady("sum(rate(pay_count[150s]))", graph(300, 600, 10), 80)
+			s.wantSteady("sum(rate(pay_count[165s]))", graph(300, 600, 10), 80)
+			s.forgetArrivals()
+		}
 	}
 }
 
@@ -122,7 +155,7 @@ func TestSteadyRate_DuringARollOut(t *testing.T) {
 }
 
 func TestSteadyRate_AfterTheSendersHaveStoppedOrTheirRowsExpired(t *testing.T) {
-	for _, wait := range []int64{3600, 2 * 86400} {
+	for _, wait := range []int64{7200, 2 * 86400} {
 		s := newStore(t, window.StandardTiers())
 		s.scrapeSteadily("pay", "a", 3, 610, 60)
 		s.scrapeSteadily("pay", "b", 33, 610, 60)

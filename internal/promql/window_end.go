@@ -2,7 +2,9 @@ package promql
 
 import (
 	"slices"
+	"sync"
 
+	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -32,20 +34,24 @@ const (
 // windowEnds limits the ends of the windows near the present. Both times are bucket boundaries.
 type windowEnds struct {
 	settled int64 // no sender is expected to add values before this time
-	arrived int64 // the same for the selected series, if they are imported; never before settled
+	arrived int64 // the same for the selected series, or window.MinTime unless they are predictable
 }
 
 // windowEnd returns the end of r's window for the evaluation time t, after its offset.
 func (v *evaluation) windowEnd(r *sketchQuery, t int64) int64 {
 	end := v.Tiers.Base().Floor(t)
-	switch {
-	case t > v.Now.Unix()+clockSkewSeconds:
+	if t > v.Now.Unix()+clockSkewSeconds {
 		return end
-	case r.rateFunction == "":
-		return min(end, v.ends.settled)
 	}
-	return min(v.latestWindowEnd(t), v.ends.arrived)
+
+	end = min(end, v.ends.settled)
+	if r.followsArrivals() {
+		end = max(end, min(v.latestWindowEnd(t), v.ends.arrived))
+	}
+	return end
 }
+
+func (r *sketchQuery) followsArrivals() bool { return r.rateFunction != "" && !r.hasLongWindow() }
 
 // latestWindowEnd returns the end of a window at t if no scrape is outstanding. The bucket of the present
 // can be read whole, because it has no later values yet.
@@ -56,43 +62,52 @@ func (v *evaluation) latestWindowEnd(t int64) int64 {
 	return v.Tiers.Base().Floor(t)
 }
 
-// planArrivalCheck returns a function that gives the time up to which the series of the queries have
-// delivered all their points. That time is window.MinTime if it is unknown or of no use.
-func (v *evaluation) planArrivalCheck(queries []*sketchQuery) func() (int64, error) {
+// openSpan returns the buckets that windows may or may not include, depending on the arrivals.
+func (v *evaluation) openSpan() window.Span {
 	base, now := v.Tiers.Base(), v.Now.Unix()
-	open := window.Span{From: base.Floor(now), To: base.Floor(now) + int64(base)}
+	return window.Span{From: base.Floor(now - deliveryDelaySeconds), To: base.Floor(now) + int64(base)}
+}
+
+// keepMovable returns the queries whose last window can depend on the arrivals.
+func (v *evaluation) keepMovable(queries []*sketchQuery) []*sketchQuery {
+	settled := v.Tiers.Base().Floor(v.Now.Unix())
 	if slices.ContainsFunc(queries, (*sketchQuery).dependsOnSchedule) {
-		open.From = base.Floor(now - deliveryDelaySeconds)
+		settled = v.openSpan().From
 	}
 
-	reads := make(map[string]func() (int64, error))
-	for _, r := range queries {
-		if r.rateFunction == "" || r.matchesNothing || r.instants.Len() == 0 || r.hasLongWindow() {
-			continue
+	return slices.DeleteFunc(slices.Clone(queries), func(r *sketchQuery) bool {
+		if !r.followsArrivals() || r.matchesNothing || r.instants.Len() == 0 {
+			return true
 		}
-		key := r.seriesKey()
 		last := r.applyTimeModifiers(r.instants.At(r.instants.Len() - 1))
-		if reads[key] != nil || v.latestWindowEnd(last) <= open.From {
-			continue
-		}
+		return v.latestWindowEnd(last) <= min(settled, last)
+	})
+}
 
-		filter := r.storageFilter(open)
-		reads[key] = startIfRemote(v, func() (int64, error) { return v.Source.ArrivedUntil(v.ctx, filter) })
+// planArrivals returns a function that describes the series of r at the present. Each selector is read once.
+func (v *evaluation) planArrivals(r *sketchQuery) func() (arrival.Summary, error) {
+	key := r.seriesKey()
+	if v.arrivalsByKey[key] == nil {
+		filter := r.storageFilter(v.openSpan())
+		read := startIfRemote(v, func() (arrival.Summary, error) { return v.Source.Arrivals(v.ctx, filter) })
+		v.arrivalsByKey[key] = sync.OnceValues(read)
+	}
+	return v.arrivalsByKey[key]
+}
+
+// arrivedUntil returns windowEnds.arrived for some queries.
+func (v *evaluation) arrivedUntil(queries []*sketchQuery) (int64, error) {
+	until := window.MaxTime
+	for _, r := range queries {
+		summary, err := v.planArrivals(r)()
+		if err != nil {
+			return 0, err
+		}
+		until = min(until, summary.Until)
 	}
 
-	return func() (int64, error) {
-		arrived := window.MaxTime
-		for _, read := range reads {
-			until, err := read()
-			if err != nil {
-				return 0, err
-			}
-			arrived = min(arrived, until)
-		}
-
-		if arrived == window.MaxTime {
-			return window.MinTime, nil
-		}
-		return base.Floor(arrived), nil
+	if until == window.MaxTime {
+		return window.MinTime, nil
 	}
+	return v.Tiers.Base().Floor(until), nil
 }

@@ -67,12 +67,16 @@ func TestWindowEnd_OfOwnClientsDoesNotMove(t *testing.T) {
 	s := newStore(t, window.ForeverTiers())
 	s.now = begin + 604
 	for at := int64(2); at <= 602; at += 60 {
-		s.add("own", "a", begin+at, repeat(1, int(at))...)
+		s.add("own", "a", begin+at, repeat(float64(1+at/600), int(at))...)
 	}
 	s.commitAsClient()
 	s.want("sum(increase(own_count[1m]))", instant(604), "{} 542")
 
-	s.advance(300) // the series is no longer live
+	s.now = begin + 610
+	s.want("histogram_quantile(1, sum(rate(own[1m])))", instant(609), "{} 1")
+	s.want("sum(increase(own_count[3h]))", instant(609), "{} 2720")
+
+	s.advance(294) // the series is no longer live
 	s.want("sum(increase(own_count[310s]))", instant(904), "{} 602")
 	s.want("sum(increase(own_count[6m]))", instant(904), "{} 1144")
 }

@@ -2,6 +2,7 @@ package promql
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -21,9 +22,14 @@ const (
 // It must precede any other use of the windows.
 func (v *evaluation) planWindows(queries ...*sketchQuery) error {
 	base, now := v.Tiers.Base(), v.Now.Unix()
-	checkArrivals := v.planArrivalCheck(queries)
+	movable := v.keepMovable(queries)
+	for _, r := range queries {
+		if slices.Contains(movable, r) || r.mayNeedFitting() {
+			v.planArrivals(r) // a remote source reads them while the schedules are inferred
+		}
+	}
 
-	v.ends = windowEnds{settled: base.Floor(now), arrived: base.Floor(now)}
+	v.ends = windowEnds{settled: base.Floor(now), arrived: window.MinTime}
 	settled := v.ends.settled
 	for _, r := range queries {
 		span := v.settledSpan(r)
@@ -36,7 +42,7 @@ func (v *evaluation) planWindows(queries ...*sketchQuery) error {
 			return err
 		}
 		if r.reportingSchedule.cycleSeconds > 0 || r.rateFunction == "irate" {
-			settled = base.Floor(now - deliveryDelaySeconds)
+			settled = v.openSpan().From
 		}
 	}
 
@@ -47,8 +53,8 @@ func (v *evaluation) planWindows(queries ...*sketchQuery) error {
 		v.noteOscillatingCounts(r)
 	}
 
-	arrived, err := checkArrivals()
-	v.ends = windowEnds{settled: settled, arrived: max(settled, arrived)}
+	arrived, err := v.arrivedUntil(movable)
+	v.ends = windowEnds{settled: settled, arrived: arrived}
 	return err
 }
 
@@ -59,7 +65,7 @@ func (v *evaluation) settledSpan(r *sketchQuery) window.Span {
 		return window.Span{}
 	}
 
-	end := min(windows[len(windows)-1].To, v.Tiers.Base().Floor(v.Now.Unix()-deliveryDelaySeconds))
+	end := min(windows[len(windows)-1].To, v.openSpan().From)
 	return window.Span{From: min(windows[0].From, end-1), To: end}
 }
 
@@ -82,7 +88,7 @@ func (r *sketchQuery) dependsOnSchedule() bool {
 func (v *evaluation) noteOscillatingCounts(r *sketchQuery) {
 	a, length := r.reportingSchedule, ceilSeconds(r.rangeDuration)
 	switch {
-	case a.cycleSeconds <= int64(v.Tiers.Base()), length%a.cycleSeconds == 0, r.fittedSeconds > 0:
+	case a.cycleSeconds <= int64(v.Tiers.Base()), cmp.Or(r.fittedSeconds, length)%a.cycleSeconds == 0:
 		return
 	case r.rateFunction == "irate" && a.cycleSeconds < length:
 		return

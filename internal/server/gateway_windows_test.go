@@ -39,8 +39,8 @@ func scrapeEveryMinute(t *testing.T, address, node string, last time.Time, extra
 	}
 }
 
-// withoutArrivedUntil returns a proxy that drops the field of a read that 0.4.0 does not know.
-func withoutArrivedUntil(t *testing.T, address string) http.HandlerFunc {
+// withoutArrivals returns a proxy that drops the field of a read that 0.4.0 does not know.
+func withoutArrivals(t *testing.T, address string) http.HandlerFunc {
 	const frameHeaderBytes = 5
 	proxy := proxyTo(t, address)
 	return func(w http.ResponseWriter, r *http.Request) {
@@ -50,7 +50,7 @@ func withoutArrivedUntil(t *testing.T, address string) http.HandlerFunc {
 			if err != nil || proto.Unmarshal(body[frameHeaderBytes:], req) != nil {
 				t.Errorf("read the request: %v", err)
 			}
-			if req.GetArrivedUntil() {
+			if req.GetArrivals() {
 				body[len(body)-1] = 0 // the value of the last field
 			}
 			r.Body = io.NopCloser(bytes.NewReader(body))
@@ -65,7 +65,7 @@ func TestGateway_ReadsScrapesThatHaveArrivedInAllClusters(t *testing.T) {
 		a, b := startTwoClusters(t)
 		current := dial(t, startGateway(t, nil, a, b).Addr())
 		old := dial(t, startGateway(t, func(o *server.GatewayOptions) {
-			withCluster("old", serveInBubble(t, withoutArrivedUntil(t, a.Addr(0))))(o)
+			withCluster("old", serveInBubble(t, withoutArrivals(t, a.Addr(0))))(o)
 		}).Addr())
 
 		minute := time.Now().Truncate(time.Minute).Add(2 * time.Minute)

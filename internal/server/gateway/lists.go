@@ -16,6 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
+	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/server/parts"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
@@ -364,17 +365,13 @@ func (s *session) LiveUntil(ctx context.Context, f storage.Filter, since int64) 
 	return maps.Clone(until), nil
 }
 
-// ArrivedUntil takes a cluster of 0.4.0 to await points in all of f.Span.
-func (s *session) ArrivedUntil(ctx context.Context, f storage.Filter) (int64, error) {
-	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_LIVE_UNTIL, ArrivedUntil: true}
-	until := window.MaxTime
+func (s *session) Arrivals(ctx context.Context, f storage.Filter) (arrival.Summary, error) {
+	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_LIVE_UNTIL, Arrivals: true}
+	summary := arrival.Summary{Until: window.MaxTime}
 	err := s.list(ctx, f, req, func(_ *stream, r *dmtv1.Row) {
-		if r.GetNode() != "" {
-			until = min(until, f.Span.From)
-		}
-		until = min(until, r.GetTo())
+		summary.Merge(parts.ArrivalsFromProto(r.GetArrivals()))
 	})
-	return until, err
+	return summary, err
 }
 
 // FindLag implements promql.Remote. A sender is not behind if it has continued in another cluster.

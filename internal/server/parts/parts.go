@@ -473,8 +473,8 @@ func (s *Service) list(ctx context.Context, req *dmtv1.ReadRequest, w *responseW
 		return s.listLiveGroups(ctx, req, f, w)
 
 	case dmtv1.ReadRequest_LIVE_UNTIL:
-		if req.GetArrivedUntil() {
-			return s.findArrivedUntil(ctx, f, w)
+		if req.GetArrivals() {
+			return s.summariseArrivals(ctx, f, w)
 		}
 		return s.listLiveUntil(ctx, req, f, w)
 
@@ -553,9 +553,9 @@ func (s *Service) listLiveUntil(ctx context.Context, req *dmtv1.ReadRequest, f s
 	return err
 }
 
-func (s *Service) findArrivedUntil(ctx context.Context, f storage.Filter, w *responseWriter) error {
-	until, err := s.Node.Store().ArrivedUntil(ctx, f)
-	w.add(&dmtv1.Row{To: until})
+func (s *Service) summariseArrivals(ctx context.Context, f storage.Filter, w *responseWriter) error {
+	summary, err := s.Node.Store().Arrivals(ctx, f)
+	w.add(&dmtv1.Row{Arrivals: arrivalsToProto(summary)})
 	return err
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
+	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -36,6 +37,26 @@ func SpanFromProto(m *dmtv1.TimeSpan) window.Span {
 
 func clampTime(t int64) int64 {
 	return min(max(t, window.MinTime), window.MaxTime)
+}
+
+func arrivalsToProto(s arrival.Summary) *dmtv1.Arrivals {
+	return &dmtv1.Arrivals{
+		Until:   s.Until,
+		Origin:  uint32(s.Origin),
+		CyclesS: lists.Map(s.CycleSeconds, func(seconds int64) uint32 { return uint32(seconds) }),
+	}
+}
+
+// ArrivalsFromProto converts a summary. A member of 0.4.0 sends none, so its series are unpredictable.
+func ArrivalsFromProto(m *dmtv1.Arrivals) arrival.Summary {
+	if m == nil {
+		return arrival.Summary{Until: window.MinTime}
+	}
+	return arrival.Summary{
+		Until:        clampTime(m.GetUntil()),
+		Origin:       arrival.Origin(m.GetOrigin()),
+		CycleSeconds: lists.Map(m.GetCyclesS(), func(seconds uint32) int64 { return max(1, int64(seconds)) }),
+	}
 }
 
 // GridToProto converts a grid.

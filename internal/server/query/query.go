@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
@@ -238,11 +239,10 @@ func (r *Reader) LiveUntil(ctx context.Context, f storage.Filter, since int64) (
 	})
 }
 
-// ArrivedUntil returns the time up to which no point of the series that match f is outstanding. It reads
-// local state without contacting the leader.
-func (r *Reader) ArrivedUntil(ctx context.Context, f storage.Filter) (int64, error) {
-	return runRead(ctx, r, func(ctx context.Context) (int64, error) {
-		return r.raftNode.Store().ArrivedUntil(ctx, f)
+// Arrivals tells when the series that match f report. It reads local state without contacting the leader.
+func (r *Reader) Arrivals(ctx context.Context, f storage.Filter) (arrival.Summary, error) {
+	return runRead(ctx, r, func(ctx context.Context) (arrival.Summary, error) {
+		return r.raftNode.Store().Arrivals(ctx, f)
 	})
 }
 

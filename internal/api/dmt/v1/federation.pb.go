@@ -700,9 +700,9 @@ type ReadRequest struct {
 	ByNode    bool             `protobuf:"varint,11,opt,name=by_node,json=byNode,proto3" json:"by_node,omitempty"`
 	Limit     uint32           `protobuf:"varint,12,opt,name=limit,proto3" json:"limit,omitempty"`
 	Time      int64            `protobuf:"zigzag64,13,opt,name=time,proto3" json:"time,omitempty"`
-	// With LIVE_UNTIL, asks for DB.ArrivedUntil instead, as one row without a node. A member of 0.4.0
+	// With LIVE_UNTIL, asks for DB.Arrivals instead, as one row. A member of 0.4.0
 	// ignores this field, whereas it would reject a new kind.
-	ArrivedUntil  bool `protobuf:"varint,14,opt,name=arrived_until,json=arrivedUntil,proto3" json:"arrived_until,omitempty"`
+	Arrivals      bool `protobuf:"varint,14,opt,name=arrivals,proto3" json:"arrivals,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -828,9 +828,9 @@ func (x *ReadRequest) GetTime() int64 {
 	return 0
 }
 
-func (x *ReadRequest) GetArrivedUntil() bool {
+func (x *ReadRequest) GetArrivals() bool {
 	if x != nil {
-		return x.ArrivedUntil
+		return x.Arrivals
 	}
 	return false
 }
@@ -1441,6 +1441,7 @@ type Row struct {
 	Units         []string    `protobuf:"bytes,11,rep,name=units,proto3" json:"units,omitempty"`
 	Edges         []float64   `protobuf:"fixed64,12,rep,packed,name=edges,proto3" json:"edges,omitempty"`
 	Live          []*TimeSpan `protobuf:"bytes,13,rep,name=live,proto3" json:"live,omitempty"`
+	Arrivals      *Arrivals   `protobuf:"bytes,14,opt,name=arrivals,proto3" json:"arrivals,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1566,6 +1567,74 @@ func (x *Row) GetLive() []*TimeSpan {
 	return nil
 }
 
+func (x *Row) GetArrivals() *Arrivals {
+	if x != nil {
+		return x.Arrivals
+	}
+	return nil
+}
+
+// Arrivals is arrival.Summary.
+type Arrivals struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Until         int64                  `protobuf:"zigzag64,1,opt,name=until,proto3" json:"until,omitempty"`
+	Origin        uint32                 `protobuf:"varint,2,opt,name=origin,proto3" json:"origin,omitempty"`
+	CyclesS       []uint32               `protobuf:"varint,3,rep,packed,name=cycles_s,json=cyclesS,proto3" json:"cycles_s,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Arrivals) Reset() {
+	*x = Arrivals{}
+	mi := &file_dmt_v1_federation_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Arrivals) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Arrivals) ProtoMessage() {}
+
+func (x *Arrivals) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_federation_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Arrivals.ProtoReflect.Descriptor instead.
+func (*Arrivals) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_federation_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *Arrivals) GetUntil() int64 {
+	if x != nil {
+		return x.Until
+	}
+	return 0
+}
+
+func (x *Arrivals) GetOrigin() uint32 {
+	if x != nil {
+		return x.Origin
+	}
+	return 0
+}
+
+func (x *Arrivals) GetCyclesS() []uint32 {
+	if x != nil {
+		return x.CyclesS
+	}
+	return nil
+}
+
 type ReadEnd struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	AppliedIndex  uint64                 `protobuf:"varint,1,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
@@ -1578,7 +1647,7 @@ type ReadEnd struct {
 
 func (x *ReadEnd) Reset() {
 	*x = ReadEnd{}
-	mi := &file_dmt_v1_federation_proto_msgTypes[17]
+	mi := &file_dmt_v1_federation_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1590,7 +1659,7 @@ func (x *ReadEnd) String() string {
 func (*ReadEnd) ProtoMessage() {}
 
 func (x *ReadEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_federation_proto_msgTypes[17]
+	mi := &file_dmt_v1_federation_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1603,7 +1672,7 @@ func (x *ReadEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadEnd.ProtoReflect.Descriptor instead.
 func (*ReadEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_federation_proto_rawDescGZIP(), []int{17}
+	return file_dmt_v1_federation_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ReadEnd) GetAppliedIndex() uint64 {
@@ -1650,7 +1719,7 @@ type Absence struct {
 
 func (x *Absence) Reset() {
 	*x = Absence{}
-	mi := &file_dmt_v1_federation_proto_msgTypes[18]
+	mi := &file_dmt_v1_federation_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1662,7 +1731,7 @@ func (x *Absence) String() string {
 func (*Absence) ProtoMessage() {}
 
 func (x *Absence) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_federation_proto_msgTypes[18]
+	mi := &file_dmt_v1_federation_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1675,7 +1744,7 @@ func (x *Absence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Absence.ProtoReflect.Descriptor instead.
 func (*Absence) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_federation_proto_rawDescGZIP(), []int{18}
+	return file_dmt_v1_federation_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Absence) GetBefore() *TimeSpan {
@@ -1742,7 +1811,7 @@ type NameNotes struct {
 
 func (x *NameNotes) Reset() {
 	*x = NameNotes{}
-	mi := &file_dmt_v1_federation_proto_msgTypes[19]
+	mi := &file_dmt_v1_federation_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1754,7 +1823,7 @@ func (x *NameNotes) String() string {
 func (*NameNotes) ProtoMessage() {}
 
 func (x *NameNotes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_federation_proto_msgTypes[19]
+	mi := &file_dmt_v1_federation_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1767,7 +1836,7 @@ func (x *NameNotes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameNotes.ProtoReflect.Descriptor instead.
 func (*NameNotes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_federation_proto_rawDescGZIP(), []int{19}
+	return file_dmt_v1_federation_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *NameNotes) GetWarnings() []string {
@@ -1852,7 +1921,7 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\x04wide\x18\x03 \x03(\v2\x10.dmt.v1.WideSpanR\x04wide\"I\n" +
 	"\bWideSpan\x12$\n" +
 	"\x04span\x18\x01 \x01(\v2\x10.dmt.v1.TimeSpanR\x04span\x12\x17\n" +
-	"\awidth_s\x18\x02 \x01(\x03R\x06widthS\"\xa0\x06\n" +
+	"\awidth_s\x18\x02 \x01(\x03R\x06widthS\"\x97\x06\n" +
 	"\vReadRequest\x12,\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x18.dmt.v1.ReadRequest.KindR\x04kind\x12\x1d\n" +
 	"\n" +
@@ -1868,8 +1937,8 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	" \x03(\tR\x06labels\x12\x17\n" +
 	"\aby_node\x18\v \x01(\bR\x06byNode\x12\x14\n" +
 	"\x05limit\x18\f \x01(\rR\x05limit\x12\x12\n" +
-	"\x04time\x18\r \x01(\x12R\x04time\x12#\n" +
-	"\rarrived_until\x18\x0e \x01(\bR\farrivedUntil\"\xa9\x02\n" +
+	"\x04time\x18\r \x01(\x12R\x04time\x12\x1a\n" +
+	"\barrivals\x18\x0e \x01(\bR\barrivals\"\xa9\x02\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\f\n" +
 	"\bPARTIALS\x10\x01\x12\f\n" +
@@ -1948,7 +2017,7 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\rAlignedWindow\x12&\n" +
 	"\x05outer\x18\x01 \x01(\v2\x10.dmt.v1.TimeSpanR\x05outer\x12&\n" +
 	"\x05inner\x18\x02 \x01(\v2\x10.dmt.v1.TimeSpanR\x05inner\x12\x18\n" +
-	"\aexpired\x18\x03 \x01(\bR\aexpired\"\xba\x02\n" +
+	"\aexpired\x18\x03 \x01(\bR\aexpired\"\xe8\x02\n" +
 	"\x03Row\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12\x16\n" +
 	"\x06labels\x18\x02 \x03(\tR\x06labels\x12\x12\n" +
@@ -1964,7 +2033,12 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	" \x01(\x04R\abuckets\x12\x14\n" +
 	"\x05units\x18\v \x03(\tR\x05units\x12\x14\n" +
 	"\x05edges\x18\f \x03(\x01R\x05edges\x12$\n" +
-	"\x04live\x18\r \x03(\v2\x10.dmt.v1.TimeSpanR\x04live\"\x96\x01\n" +
+	"\x04live\x18\r \x03(\v2\x10.dmt.v1.TimeSpanR\x04live\x12,\n" +
+	"\barrivals\x18\x0e \x01(\v2\x10.dmt.v1.ArrivalsR\barrivals\"S\n" +
+	"\bArrivals\x12\x14\n" +
+	"\x05until\x18\x01 \x01(\x12R\x05until\x12\x16\n" +
+	"\x06origin\x18\x02 \x01(\rR\x06origin\x12\x19\n" +
+	"\bcycles_s\x18\x03 \x03(\rR\acyclesS\"\x96\x01\n" +
 	"\aReadEnd\x12#\n" +
 	"\rapplied_index\x18\x01 \x01(\x04R\fappliedIndex\x12\x1f\n" +
 	"\vrows_merged\x18\x02 \x01(\x04R\n" +
@@ -2007,7 +2081,7 @@ func file_dmt_v1_federation_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_federation_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_dmt_v1_federation_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_dmt_v1_federation_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_dmt_v1_federation_proto_goTypes = []any{
 	(IdentifyRequest_Permission)(0), // 0: dmt.v1.IdentifyRequest.Permission
 	(ReadRequest_Kind)(0),           // 1: dmt.v1.ReadRequest.Kind
@@ -2028,26 +2102,27 @@ var file_dmt_v1_federation_proto_goTypes = []any{
 	(*ReadHead)(nil),                // 16: dmt.v1.ReadHead
 	(*AlignedWindow)(nil),           // 17: dmt.v1.AlignedWindow
 	(*Row)(nil),                     // 18: dmt.v1.Row
-	(*ReadEnd)(nil),                 // 19: dmt.v1.ReadEnd
-	(*Absence)(nil),                 // 20: dmt.v1.Absence
-	(*NameNotes)(nil),               // 21: dmt.v1.NameNotes
-	nil,                             // 22: dmt.v1.BeginResponse.SpellingsEntry
-	nil,                             // 23: dmt.v1.ReadHead.NotesEntry
-	(*StatusResponse)(nil),          // 24: dmt.v1.StatusResponse
-	(*QueryRequest)(nil),            // 25: dmt.v1.QueryRequest
-	(*NodeMatches)(nil),             // 26: dmt.v1.NodeMatches
-	(*QuarantineInfo)(nil),          // 27: dmt.v1.QuarantineInfo
+	(*Arrivals)(nil),                // 19: dmt.v1.Arrivals
+	(*ReadEnd)(nil),                 // 20: dmt.v1.ReadEnd
+	(*Absence)(nil),                 // 21: dmt.v1.Absence
+	(*NameNotes)(nil),               // 22: dmt.v1.NameNotes
+	nil,                             // 23: dmt.v1.BeginResponse.SpellingsEntry
+	nil,                             // 24: dmt.v1.ReadHead.NotesEntry
+	(*StatusResponse)(nil),          // 25: dmt.v1.StatusResponse
+	(*QueryRequest)(nil),            // 26: dmt.v1.QueryRequest
+	(*NodeMatches)(nil),             // 27: dmt.v1.NodeMatches
+	(*QuarantineInfo)(nil),          // 28: dmt.v1.QuarantineInfo
 }
 var file_dmt_v1_federation_proto_depIdxs = []int32{
 	0,  // 0: dmt.v1.IdentifyRequest.permission:type_name -> dmt.v1.IdentifyRequest.Permission
-	24, // 1: dmt.v1.IdentifyResponse.status:type_name -> dmt.v1.StatusResponse
+	25, // 1: dmt.v1.IdentifyResponse.status:type_name -> dmt.v1.StatusResponse
 	8,  // 2: dmt.v1.BeginResponse.retained:type_name -> dmt.v1.Grid
-	22, // 3: dmt.v1.BeginResponse.spellings:type_name -> dmt.v1.BeginResponse.SpellingsEntry
+	23, // 3: dmt.v1.BeginResponse.spellings:type_name -> dmt.v1.BeginResponse.SpellingsEntry
 	9,  // 4: dmt.v1.Grid.wide:type_name -> dmt.v1.WideSpan
 	7,  // 5: dmt.v1.WideSpan.span:type_name -> dmt.v1.TimeSpan
 	1,  // 6: dmt.v1.ReadRequest.kind:type_name -> dmt.v1.ReadRequest.Kind
 	8,  // 7: dmt.v1.ReadRequest.grid:type_name -> dmt.v1.Grid
-	25, // 8: dmt.v1.ReadRequest.query:type_name -> dmt.v1.QueryRequest
+	26, // 8: dmt.v1.ReadRequest.query:type_name -> dmt.v1.QueryRequest
 	11, // 9: dmt.v1.ReadRequest.filter:type_name -> dmt.v1.SeriesFilter
 	14, // 10: dmt.v1.ReadRequest.partials:type_name -> dmt.v1.PartialsOptions
 	13, // 11: dmt.v1.ReadRequest.search:type_name -> dmt.v1.MetricSearch
@@ -2059,7 +2134,7 @@ var file_dmt_v1_federation_proto_depIdxs = []int32{
 	16, // 17: dmt.v1.ReadResponse.head:type_name -> dmt.v1.ReadHead
 	18, // 18: dmt.v1.ReadResponse.rows:type_name -> dmt.v1.Row
 	18, // 19: dmt.v1.ReadResponse.gaps:type_name -> dmt.v1.Row
-	19, // 20: dmt.v1.ReadResponse.end:type_name -> dmt.v1.ReadEnd
+	20, // 20: dmt.v1.ReadResponse.end:type_name -> dmt.v1.ReadEnd
 	8,  // 21: dmt.v1.ReadHead.grid:type_name -> dmt.v1.Grid
 	7,  // 22: dmt.v1.ReadHead.span:type_name -> dmt.v1.TimeSpan
 	7,  // 23: dmt.v1.ReadHead.result_span:type_name -> dmt.v1.TimeSpan
@@ -2067,28 +2142,29 @@ var file_dmt_v1_federation_proto_depIdxs = []int32{
 	7,  // 25: dmt.v1.ReadHead.values:type_name -> dmt.v1.TimeSpan
 	17, // 26: dmt.v1.ReadHead.windows:type_name -> dmt.v1.AlignedWindow
 	18, // 27: dmt.v1.ReadHead.units:type_name -> dmt.v1.Row
-	26, // 28: dmt.v1.ReadHead.unmatched:type_name -> dmt.v1.NodeMatches
-	23, // 29: dmt.v1.ReadHead.notes:type_name -> dmt.v1.ReadHead.NotesEntry
+	27, // 28: dmt.v1.ReadHead.unmatched:type_name -> dmt.v1.NodeMatches
+	24, // 29: dmt.v1.ReadHead.notes:type_name -> dmt.v1.ReadHead.NotesEntry
 	7,  // 30: dmt.v1.AlignedWindow.outer:type_name -> dmt.v1.TimeSpan
 	7,  // 31: dmt.v1.AlignedWindow.inner:type_name -> dmt.v1.TimeSpan
 	7,  // 32: dmt.v1.Row.live:type_name -> dmt.v1.TimeSpan
-	20, // 33: dmt.v1.ReadEnd.absence:type_name -> dmt.v1.Absence
-	7,  // 34: dmt.v1.Absence.before:type_name -> dmt.v1.TimeSpan
-	18, // 35: dmt.v1.Absence.silent:type_name -> dmt.v1.Row
-	27, // 36: dmt.v1.NameNotes.exclusions:type_name -> dmt.v1.QuarantineInfo
-	6,  // 37: dmt.v1.BeginResponse.SpellingsEntry.value:type_name -> dmt.v1.Texts
-	21, // 38: dmt.v1.ReadHead.NotesEntry.value:type_name -> dmt.v1.NameNotes
-	2,  // 39: dmt.v1.Federation.Identify:input_type -> dmt.v1.IdentifyRequest
-	4,  // 40: dmt.v1.Federation.Begin:input_type -> dmt.v1.BeginRequest
-	10, // 41: dmt.v1.Federation.Read:input_type -> dmt.v1.ReadRequest
-	3,  // 42: dmt.v1.Federation.Identify:output_type -> dmt.v1.IdentifyResponse
-	5,  // 43: dmt.v1.Federation.Begin:output_type -> dmt.v1.BeginResponse
-	15, // 44: dmt.v1.Federation.Read:output_type -> dmt.v1.ReadResponse
-	42, // [42:45] is the sub-list for method output_type
-	39, // [39:42] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	19, // 33: dmt.v1.Row.arrivals:type_name -> dmt.v1.Arrivals
+	21, // 34: dmt.v1.ReadEnd.absence:type_name -> dmt.v1.Absence
+	7,  // 35: dmt.v1.Absence.before:type_name -> dmt.v1.TimeSpan
+	18, // 36: dmt.v1.Absence.silent:type_name -> dmt.v1.Row
+	28, // 37: dmt.v1.NameNotes.exclusions:type_name -> dmt.v1.QuarantineInfo
+	6,  // 38: dmt.v1.BeginResponse.SpellingsEntry.value:type_name -> dmt.v1.Texts
+	22, // 39: dmt.v1.ReadHead.NotesEntry.value:type_name -> dmt.v1.NameNotes
+	2,  // 40: dmt.v1.Federation.Identify:input_type -> dmt.v1.IdentifyRequest
+	4,  // 41: dmt.v1.Federation.Begin:input_type -> dmt.v1.BeginRequest
+	10, // 42: dmt.v1.Federation.Read:input_type -> dmt.v1.ReadRequest
+	3,  // 43: dmt.v1.Federation.Identify:output_type -> dmt.v1.IdentifyResponse
+	5,  // 44: dmt.v1.Federation.Begin:output_type -> dmt.v1.BeginResponse
+	15, // 45: dmt.v1.Federation.Read:output_type -> dmt.v1.ReadResponse
+	43, // [43:46] is the sub-list for method output_type
+	40, // [40:43] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_federation_proto_init() }
@@ -2097,14 +2173,14 @@ func file_dmt_v1_federation_proto_init() {
 		return
 	}
 	file_dmt_v1_tracker_proto_init()
-	file_dmt_v1_federation_proto_msgTypes[19].OneofWrappers = []any{}
+	file_dmt_v1_federation_proto_msgTypes[20].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_federation_proto_rawDesc), len(file_dmt_v1_federation_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   22,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

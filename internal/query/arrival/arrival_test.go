@@ -1,0 +1,72 @@
+package arrival
+
+import (
+	"reflect"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+func TestHistory_NeverPredictsALatePoint(t *testing.T) {
+	for _, interval := range []int64{5, 7, 10, 12, 13, 15, 20, 25, 30, 45, 60, 300} {
+		for phase := range int64(10) {
+			var h History
+			for i := range int64(40) {
+				at := phase + i*interval
+				actual := (at+interval)/10 - at/10
+
+				isCommon := interval%5 == 0
+				mayBeLate := i == 0 || i < 4 && !isCommon
+				if got := h.Next(); got > actual && !mayBeLate || got < actual && isCommon && i >= 4 {
+					t.Fatalf("every %d s: %v predicts %d, want %d", interval, h, got, actual)
+				}
+				h = h.Add(actual, true)
+			}
+		}
+	}
+}
+
+func TestHistory_Cycle(t *testing.T) {
+	const inexact = -1 // the next distance is inexact
+	for _, c := range []struct {
+		distances []int64
+		want      int64
+	}{
+		{[]int64{6, 6, 6, 6}, 6},
+		{[]int64{9, 2, 1, 2, 1}, 3},
+		{[]int64{0, 1, 0, 1}, 1},
+		{[]int64{6, 6, 6}, 0},
+		{[]int64{6, 12, 6, 6}, 0},
+		{[]int64{6, 12, 6, 12}, 0},
+		{[]int64{300, 400, 500, 600}, 0},
+		{[]int64{4, 5, inexact, 4, 5, 4, 5}, 0},
+		{[]int64{inexact, 4, 5, 4, 5, 4}, 9},
+		{[]int64{1, 2, 1, 2, inexact, 1, inexact, 4, inexact, 5}, 3},
+	} {
+		var h History
+		for i, d := range c.distances {
+			if d != inexact {
+				h = h.Add(d, i == 0 || c.distances[i-1] != inexact)
+			}
+		}
+		if got := h.Cycle(); got != c.want {
+			t.Errorf("cycle of %v = %d, want %d", c.distances, got, c.want)
+		}
+	}
+}
+
+func TestTally_NeedsAShareOfTheSeriesOnlyForAnUncommonCycle(t *testing.T) {
+	tally := NewTally()
+	for cycle, count := range map[int64]int{0: 14, 60: 1, 90: 2, 120: 1} {
+		for range count {
+			tally.Add(Import, 1000+cycle, cycle)
+		}
+	}
+	tally.Add(Client, window.MaxTime, 20)
+	tally.Add(Unknown, window.MaxTime, 0)
+
+	want := Summary{Until: 1000, Origin: Client, CycleSeconds: []int64{60, 90}}
+	if got := tally.Summary(); !reflect.DeepEqual(got, want) {
+		t.Errorf("Summary = %v, want %v", got, want)
+	}
+}

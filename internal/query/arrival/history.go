@@ -1,0 +1,85 @@
+// Package arrival describes when series report. An imported series sends one point in each scrape or
+// export interval, so its last points show that interval and the time of its next point. PromQL uses
+// both to choose windows that hold whole scrapes.
+package arrival
+
+import (
+	"math"
+	"slices"
+)
+
+// MaxDistance stands for any longer distance, and for that to the second point of a series.
+const MaxDistance = math.MaxUint8
+
+// History describes the last five points of a series. Its distances are in base buckets, so a point every
+// 15 s gives 1, 2, 1, 2, and a point every 5 s gives 0, 1, 0, 1. The zero value follows a first point.
+type History struct {
+	distances   [4]uint8 // newest first
+	numKnown    uint8    // of the distances
+	numExact    uint8    // of the newest distances
+	formerCycle uint8    // the cycle before the last inexact distance, as before a series became idle
+}
+
+// Add returns the history after another point. The distance is exact unless points in between may have
+// been dropped.
+func (h History) Add(distance int64, isExact bool) History {
+	const size = uint8(len(h.distances))
+	if !isExact {
+		h.formerCycle = uint8(min(h.Cycle(), MaxDistance))
+	}
+
+	copy(h.distances[1:], h.distances[:])
+	h.distances[0] = uint8(min(distance, MaxDistance))
+
+	h.numKnown = min(h.numKnown+1, size)
+	h.numExact = min(h.numExact+1, size)
+	if !isExact {
+		h.numExact = 0
+	}
+	return h
+}
+
+// AddEarlier returns the history after a point that precedes the newest one by the given distance. If it
+// lies among the last points, their distances were wrong.
+func (h History) AddEarlier(distance int64) History {
+	for _, d := range h.distances[:h.numExact] {
+		distance -= int64(d)
+	}
+	if distance < 0 {
+		h.numExact = 0
+	}
+	return h
+}
+
+func (h History) alternates() bool {
+	d := h.distances
+	return int(h.numKnown) == len(d) && d[0] == d[2] && d[1] == d[3]
+}
+
+// Next predicts the distance to the next point. Without a pattern, it errs on the early side.
+func (h History) Next() int64 {
+	switch {
+	case h.numKnown == 0:
+		return MaxDistance
+	case h.numKnown == 1: // it may be the longer of two
+		return max(0, int64(h.distances[0])-1)
+	case h.alternates():
+		return int64(h.distances[1])
+	}
+	return int64(slices.Min(h.distances[:h.numKnown]))
+}
+
+// Cycle returns the number of buckets after which the points repeat, or did so last. It is 0 if unknown.
+func (h History) Cycle() int64 {
+	shorter := int64(min(h.distances[0], h.distances[1]))
+	longer := int64(max(h.distances[0], h.distances[1]))
+	switch {
+	case int(h.numExact) < len(h.distances), !h.alternates(), longer == MaxDistance:
+		return int64(h.formerCycle)
+	case longer == shorter:
+		return longer
+	case longer == shorter+1: // the interval ends in half a bucket
+		return shorter + longer
+	}
+	return int64(h.formerCycle)
+}
