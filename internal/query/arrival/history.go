@@ -8,8 +8,12 @@ import (
 	"slices"
 )
 
-// MaxDistance stands for any longer distance, and for that to the second point of a series.
-const MaxDistance = math.MaxUint8
+// maxDistance stands for any longer distance, and for that to the second point of a series.
+const maxDistance = math.MaxUint8
+
+// maxEarlyDistance is the longest distance that shows a cycle from the third point of a series on. With a
+// larger one, a few sparse points pass for an interval. With a smaller one, new series ripple for longer.
+const maxEarlyDistance = 6
 
 // History describes the last five points of a series. Its distances are in base buckets, so a point every
 // 15 s gives 1, 2, 1, 2, and a point every 5 s gives 0, 1, 0, 1. The zero value follows a first point.
@@ -25,11 +29,11 @@ type History struct {
 func (h History) Add(distance int64, isExact bool) History {
 	const size = uint8(len(h.distances))
 	if !isExact {
-		h.formerCycle = uint8(min(h.Cycle(), MaxDistance))
+		h.formerCycle = uint8(min(h.Cycle(), maxDistance))
 	}
 
 	copy(h.distances[1:], h.distances[:])
-	h.distances[0] = uint8(min(distance, MaxDistance))
+	h.distances[0] = uint8(min(distance, maxDistance))
 
 	h.numKnown = min(h.numKnown+1, size)
 	h.numExact = min(h.numExact+1, size)
@@ -56,11 +60,23 @@ func (h History) alternates() bool {
 	return int(h.numKnown) == len(d) && d[0] == d[2] && d[1] == d[3]
 }
 
+// showsPattern reports whether the two newest distances describe the series. A new series needs fewer
+// points for a short interval, and the first of them may be a baseline.
+func (h History) showsPattern() bool {
+	d := h.distances
+	if int(h.numKnown) == len(d) {
+		return h.numExact == h.numKnown && h.alternates()
+	}
+
+	isConsistent := h.numKnown == 2 || h.numKnown == 3 && d[0] == d[2]
+	return isConsistent && h.numExact >= h.numKnown-1 && d[0] <= maxEarlyDistance
+}
+
 // Next predicts the distance to the next point. Without a pattern, it errs on the early side.
 func (h History) Next() int64 {
 	switch {
 	case h.numKnown == 0:
-		return MaxDistance
+		return maxDistance
 	case h.numKnown == 1: // it may be the longer of two
 		return max(0, int64(h.distances[0])-1)
 	case h.alternates():
@@ -74,7 +90,7 @@ func (h History) Cycle() int64 {
 	shorter := int64(min(h.distances[0], h.distances[1]))
 	longer := int64(max(h.distances[0], h.distances[1]))
 	switch {
-	case int(h.numExact) < len(h.distances), !h.alternates(), longer == MaxDistance:
+	case !h.showsPattern(), longer == maxDistance:
 		return int64(h.formerCycle)
 	case longer == shorter:
 		return longer
