@@ -44,7 +44,7 @@ func TestHistory_Cycle(t *testing.T) {
 		{[]int64{6, 12, 6, 6}, 0},
 		{[]int64{6, 12, 6, 12}, 0},
 		{[]int64{300, 400, 500, 600}, 0},
-		{[]int64{4, 5, inexact, 4, 5, 4, 5}, 0},
+		{[]int64{9, 5, inexact, 4, 5, 4, 5}, 0},
 		{[]int64{inexact, 4, 5, 4, 5, 4}, 9},
 		{[]int64{1, 2, 1, 2, inexact, 1, inexact, 4, inexact, 5}, 3},
 	} {
