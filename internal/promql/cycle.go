@@ -119,8 +119,8 @@ func (v *evaluation) countByBucket(s *resolvedSelector, span window.Span) ([]flo
 	return counts, ignoreUnknownMetric(err)
 }
 
-// findPeriod returns the least distance above 1 at which counts repeat, or else 1. It tries up to a third
-// of their number.
+// findPeriod returns the least distance above 1 at which counts repeat, or else 1. It tries the divisors of
+// a third of their number.
 func findPeriod(counts []float64) int {
 	longest := len(counts) / 3
 	mismatchAt := func(distance int) (sum float64) {
@@ -131,7 +131,7 @@ func findPeriod(counts []float64) int {
 	}
 
 	for distance := 2; distance <= longest; distance++ {
-		if cycleContrast*mismatchAt(distance) < mismatchAt(1) {
+		if longest%distance == 0 && cycleContrast*mismatchAt(distance) < mismatchAt(1) {
 			return distance
 		}
 	}

@@ -175,6 +175,7 @@ func TestGaps_EstimatesLieWithinTheirBounds(t *testing.T) {
 		`histogram_quantile(0.5, sum(rate(x{%s}[5m])))`,
 		`histogram_fraction(2, 7, sum(rate(x{dmt_bound="upper"}[5m]))) * 0 + histogram_fraction(2, 7, sum(rate(x{%s}[5m])))`,
 		`-sum(-2 * rate(x_bucket{le="4.2",%s}[135s]))`,
+		`histogram_fraction(2, 7, sum(-1 * rate(x{%s}[5m])))`,
 	}
 
 	for _, seed := range []uint64{0, 1, 442, 36, 153, 163} { // the last three need clampToBounds

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // scrapeSteadily adds a target with 9 fast values and one slow value a second, between two seconds since begin.
@@ -61,8 +62,13 @@ func TestSteadyRate_LeavesOtherResultsAlone(t *testing.T) {
 	for second := int64(3); second < 610; second += 60 {
 		s.add("own", "a", begin+second, repeat(1, 600)...)
 	}
+	s.add("mixed", "own", begin+3, 1)
 	s.commitAsClient()
 	s.scrapeSteadily("pay", "a", 3, 610, 60)
+	s.scrapeSteadily("mixed", "a", 3, 610, 60)
+	for second := int64(3); second < 610; second += 10 {
+		s.scrape("rising", "a", begin+second, uint64(second), 0)
+	}
 	for second := int64(3); second < 610; second += 30 { // the traffic has a cycle of its own
 		s.scrape("waves", "a", begin+second, 90+3*uint64(second%60-3), 0)
 	}
@@ -70,6 +76,8 @@ func TestSteadyRate_LeavesOtherResultsAlone(t *testing.T) {
 	s.wantNoted("sum(increase(pay_count[135s]))", at, "{} 1200 1800 1500 1200", "ripple")
 	s.wantNoted("sum(rate(own_count[135s]))", at, "{} 8.88889 13.3333 11.1111 8.88889", "ripple")
 	s.wantNoted("sum(rate(own_count[135s])) - sum(rate(pay_count[135s]))", at, "{} -1.11111 3.33333 1.11111 -1.11111", "own_count")
+	s.wantNoted("sum(rate(mixed_count[135s]))", at, "{} 8.88889 13.3333 11.1111 8.88889", "ripple")
+	s.wantNoted("sum(rate(rising_count[25s]))", instant(600), "{} 58.5", "")
 	s.wantNoted("sum(rate(pay_count[50s]))", at, "{} 0 12 12 12", "ripple")
 	s.wantNoted("sum(rate(waves_count[90s]))", at, "{} 5 4 4 4", "")
 
@@ -90,6 +98,7 @@ func TestSteadyRate_DoesNotTakeRareTrafficForAnInterval(t *testing.T) {
 	}
 
 	s.want("sum(rate(pay_count[5m]))", graph(480, 600, 60), "{} 2 1 2")
+	s.want("sum(rate(pay_count[200s]))", graph(480, 600, 60), "{} 1.5 1.5 1.5")
 }
 
 func TestSteadyRate_OfImportsThatLookLikeOwnValues(t *testing.T) {
@@ -99,6 +108,31 @@ func TestSteadyRate_OfImportsThatLookLikeOwnValues(t *testing.T) {
 	}
 
 	s.wantSteady("sum(rate(pay_count[135s]))", graph(300, 600, 10), 10)
+}
+
+func TestSteadyRate_RecognisesOldImportsByTheirValues(t *testing.T) {
+	for name, h := range map[string]sketch.Explicit{
+		"wide, with extremes":      {Edges: []float64{1, 10}, Counts: []uint64{0, 600, 0}, Min: new(2.0), Max: new(9.0)},
+		"narrow, without extremes": {Edges: []float64{1, 1.001}, Counts: []uint64{0, 600, 0}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newStore(t, window.ForeverTiers())
+			for second := int64(0); second < 610; second += 60 {
+				s.addExplicit("pay", begin+second, h)
+			}
+			s.forgetArrivals()
+
+			s.wantSteady("sum(rate(pay_count[135s]))", graph(300, 600, 10), 10)
+		})
+	}
+}
+
+func TestSteadyRate_NotesACycleThatDoesNotFit(t *testing.T) {
+	s := newStore(t, window.ForeverTiers())
+	s.scrapeSteadily("pay", "a", 3, 610, 15)
+	s.scrapeSteadily("pay", "b", 3, 610, 20)
+
+	s.wantNoted("sum(rate(pay_count[45s]))", instant(600), "{} 17.5", "ripple")
 }
 
 func TestSteadyRate_IgnoresCyclesLongerThanTheWindow(t *testing.T) {
@@ -208,6 +242,13 @@ func TestSteadyRate_LowerBoundIsZeroIfOnlyTheOldestPartHasValues(t *testing.T) {
 	s.scrapeSteadily("pay", "gone", 3, 430, 60)
 
 	s.want(`rate(pay_count{dmt_bound="lower"}[150s]) < 1`, instant(560), `{instance="gone"} 0`)
+}
+
+func TestFindPeriod_DividesAMinute(t *testing.T) {
+	counts := slices.Repeat([]float64{1, 0, 0, 0, 0}, 4)[:18]
+	if got := findPeriod(counts); got != 1 {
+		t.Errorf("period of %v = %d, want 1", counts, got)
+	}
 }
 
 func TestFindPeriod_IgnoresNoiseAndBursts(t *testing.T) {

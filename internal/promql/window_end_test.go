@@ -43,6 +43,14 @@ func TestWindowEnd_ExcludesScrapesAfterAPastTime(t *testing.T) {
 	s.want("sum(increase(pay_count[2m] offset 1m))", instant(604), "{} 120")
 }
 
+func TestWindowEnd_OfLongWindowsAndPresenceDoesNotMove(t *testing.T) {
+	s := storeWithSlowScrape(t, 60)
+	s.scrape("new", "a", begin+602, 1, 0)
+
+	s.want("sum(increase(pay_count[3h]))", instant(604), "{} 600")
+	s.want("sum(present_over_time(new_count[1m]))", instant(604), "")
+}
+
 func TestWindowEnd_WaitsForEverySelectorOfTheExpression(t *testing.T) {
 	s := storeWithSlowScrape(t, 60)
 	s.scrapeSteadily("other", "a", 7, 600, 60) // the next scrape is due at second 607
@@ -79,6 +87,9 @@ func TestWindowEnd_OfOwnClientsDoesNotMove(t *testing.T) {
 	s.advance(294) // the series is no longer live
 	s.want("sum(increase(own_count[310s]))", instant(904), "{} 602")
 	s.want("sum(increase(own_count[6m]))", instant(904), "{} 1144")
+
+	s.forgetArrivals()
+	s.want("sum(increase(own_count[95m]))", instant(6304), "{} 602")
 }
 
 // Each target has its own rate and phase, and each of its two series arrives up to 9 s after the scrape.
