@@ -19,17 +19,16 @@ func (s *recentSeries) recordPoint(at int64, signal rows.Signal, base window.Wid
 	switch {
 	case signal == rows.SignalEnd:
 	case distance < 0:
-		s.history = s.history.AddEarlier(-distance)
+		s.history.AddEarlier(-distance)
 	default:
 		isExact := signal == rows.SignalValue && s.Signal == rows.SignalValue
-		s.history = s.history.Add(distance, isExact)
+		s.history.Add(distance, isExact)
 	}
 }
 
 // arrivedUntil returns arrival.Summary.Until for one series, within a span.
 func (s *recentSeries) arrivedUntil(span window.Span, base window.Width) int64 {
-	history := s.history
-	due := s.Last + history.Next()*int64(base)
+	due := s.Last + s.history.Next()*int64(base)
 	isSilent := !isWithinLiveGap(s.Last, span.From, base)
 	isGone := isSilent && (due < span.From || s.origin == arrival.Unknown)
 
@@ -45,8 +44,9 @@ func (s *recentSeries) arrivedUntil(span window.Span, base window.Width) int64 {
 	}
 
 	// An overdue series has either ended or is behind. It holds up only the buckets of its later points.
+	history := s.history
 	for due < span.From {
-		history = history.Add(history.Next(), false)
+		history.Add(history.Next(), false)
 		if history.Next() == 0 {
 			return span.From
 		}
@@ -64,18 +64,20 @@ func (db *DB) Arrivals(ctx context.Context, f Filter) (arrival.Summary, error) {
 	span := f.Span
 	f.Span = window.Span{} // a series may be due in a span in which it is not live yet
 
+	var base window.Width
 	tally := arrival.NewTally()
 	err := db.eachRecentFamily(ctx, f, func(l *familyLister, metrics []*metric) error {
-		base, selected := l.catalogue.recentSeries.baseWidth, l.selectRecentNodes(metrics)
+		base = l.catalogue.recentSeries.baseWidth
+		selected := l.selectRecentNodes(metrics)
 		l.catalogue.eachRecentGroup(metrics, func(g *nodeGroupRecentSeries) {
 			for slot := range rows.SetBits(g.nodeMask & selected[g.number]) {
 				s := &g.series[g.indexOfNode(uint32(slot))]
-				tally.Add(s.origin, s.arrivedUntil(span, base), s.history.Cycle()*int64(base))
+				tally.Add(s.origin, s.arrivedUntil(span, base), &s.history)
 			}
 		})
 		return ctx.Err()
 	})
-	return tally.Summary(), err
+	return tally.Summary(base), err
 }
 
 // selectRecentNodes returns the selected nodes that have recently written one of the metrics, as masks

@@ -103,6 +103,33 @@ func TestArrivals_HaveTheCyclesOfConsecutiveValues(t *testing.T) {
 	}
 }
 
+// BenchmarkArrivals reads 100,000 series. LiveUntil, which most queries of the present call too, is the reference.
+func BenchmarkArrivals(b *testing.B) {
+	db := newLiveDB(b, ClusterFormat7, window.ForeverTiers())
+	for at := int64(600); at < 900; at += 60 {
+		for route := range 50 {
+			var write Marked
+			for node := range 2000 {
+				write.Deltas = append(write.Deltas, newDelta(fmt.Sprintf(`m{route="%d"}`, route), fmt.Sprint(node), at, 1))
+			}
+			db.apply(marked(0, 0, write))
+		}
+	}
+
+	b.Run("Arrivals", func(b *testing.B) {
+		for b.Loop() {
+			db.arrivals(890)
+		}
+	})
+	b.Run("LiveUntil", func(b *testing.B) {
+		for b.Loop() {
+			if _, err := db.LiveUntil(ctx, Filter{Names: []string{"m"}}, window.MaxTime); err != nil {
+				b.Fatal(err)
+			}
+		}
+	})
+}
+
 func TestSomeNodeIDs_AlwaysChoosesTheSameNodes(t *testing.T) {
 	db := newLiveDB(t, ClusterFormat7, window.ForeverTiers())
 	for node := range 20 {

@@ -32,7 +32,7 @@ func (v *evaluation) findCycles(r *sketchQuery) (cycles []int64, isImported bool
 		return nil, false, err
 	}
 	isImported = recent.Origin == arrival.Import
-	if ceilSeconds(r.rangeDuration)%commonPeriodSeconds == 0 {
+	if ceilSeconds(r.rangeDuration)%commonPeriodSeconds == 0 { // it fits any cycle that stored values could show
 		return recent.CycleSeconds, isImported, nil
 	}
 

@@ -175,7 +175,6 @@ func TestGaps_EstimatesLieWithinTheirBounds(t *testing.T) {
 		`histogram_quantile(0.5, sum(rate(x{%s}[5m])))`,
 		`histogram_fraction(2, 7, sum(rate(x{dmt_bound="upper"}[5m]))) * 0 + histogram_fraction(2, 7, sum(rate(x{%s}[5m])))`,
 		`-sum(-2 * rate(x_bucket{le="4.2",%s}[135s]))`,
-		`histogram_fraction(2, 7, sum(-1 * rate(x{%s}[5m])))`,
 	}
 
 	for _, seed := range []uint64{0, 1, 442, 36, 153, 163} { // the last three need clampToBounds
@@ -198,6 +197,13 @@ func TestGaps_EstimatesLieWithinTheirBounds(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestGaps_ANegativeFactorDoesNotSwapTheBoundsOfAFraction(t *testing.T) {
+	s, at := storeWithRandomGaps(t, 153), graph(800, 1200, 20)
+	want := textOf(s.mustEval(`histogram_fraction(2, 7, sum(rate(x[5m])))`, at))
+
+	s.want(`histogram_fraction(2, 7, sum(-1 * rate(x[5m])))`, at, want)
 }
 
 // randomHistogram returns a few values between 1 and 16, in classic or native buckets of the given layout.

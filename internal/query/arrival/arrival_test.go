@@ -20,7 +20,7 @@ func TestHistory_NeverPredictsALatePoint(t *testing.T) {
 				if got := h.Next(); got > actual && !mayBeLate || got < actual && isCommon && i >= 4 {
 					t.Fatalf("every %d s: %v predicts %d, want %d", interval, h, got, actual)
 				}
-				h = h.Add(actual, true)
+				h.Add(actual, true)
 			}
 		}
 	}
@@ -51,7 +51,7 @@ func TestHistory_Cycle(t *testing.T) {
 		var h History
 		for i, d := range c.distances {
 			if d != inexact {
-				h = h.Add(d, i == 0 || c.distances[i-1] != inexact)
+				h.Add(d, i == 0 || c.distances[i-1] != inexact)
 			}
 		}
 		if got := h.Cycle(); got != c.want {
@@ -61,17 +61,25 @@ func TestHistory_Cycle(t *testing.T) {
 }
 
 func TestTally_NeedsAShareOfTheSeriesOnlyForAnUncommonCycle(t *testing.T) {
+	every := func(distance int64) *History {
+		h := new(History)
+		for range 4 {
+			h.Add(distance, true)
+		}
+		return h
+	}
+
 	tally := NewTally()
-	for cycle, count := range map[int64]int{0: 14, 60: 1, 90: 2, 120: 1} {
+	for distance, count := range map[int64]int{0: 14, 6: 1, 9: 2, 12: 1} {
 		for range count {
-			tally.Add(Import, 1000+cycle, cycle)
+			tally.Add(Import, 1000+distance, every(distance))
 		}
 	}
-	tally.Add(Client, window.MaxTime, 20)
-	tally.Add(Unknown, window.MaxTime, 0)
+	tally.Add(Client, window.MaxTime, every(2))
+	tally.Add(Unknown, window.MaxTime, new(History))
 
 	want := Summary{Until: 1000, Origin: Client, CycleSeconds: []int64{60, 90}}
-	if got := tally.Summary(); !reflect.DeepEqual(got, want) {
+	if got := tally.Summary(window.TenSeconds); !reflect.DeepEqual(got, want) {
 		t.Errorf("Summary = %v, want %v", got, want)
 	}
 }

@@ -24,9 +24,9 @@ type History struct {
 	formerCycle uint8    // the cycle before the last inexact distance, as before a series became idle
 }
 
-// Add returns the history after another point. The distance is exact unless points in between may have
+// Add records another point. The distance is exact unless points in between may have
 // been dropped.
-func (h History) Add(distance int64, isExact bool) History {
+func (h *History) Add(distance int64, isExact bool) {
 	const size = uint8(len(h.distances))
 	if !isExact {
 		h.formerCycle = uint8(min(h.Cycle(), maxDistance))
@@ -40,30 +40,28 @@ func (h History) Add(distance int64, isExact bool) History {
 	if !isExact {
 		h.numExact = 0
 	}
-	return h
 }
 
-// AddEarlier returns the history after a point that precedes the newest one by the given distance. If it
+// AddEarlier records a point that precedes the newest one by the given distance. If it
 // lies among the last points, their distances were wrong.
-func (h History) AddEarlier(distance int64) History {
+func (h *History) AddEarlier(distance int64) {
 	for _, d := range h.distances[:h.numExact] {
 		distance -= int64(d)
 	}
 	if distance < 0 {
 		h.numExact = 0
 	}
-	return h
 }
 
-func (h History) alternates() bool {
-	d := h.distances
+func (h *History) alternates() bool {
+	d := &h.distances
 	return int(h.numKnown) == len(d) && d[0] == d[2] && d[1] == d[3]
 }
 
 // showsPattern reports whether the two newest distances describe the series. A new series needs fewer
 // points for a short interval, and the first of them may be a baseline.
-func (h History) showsPattern() bool {
-	d := h.distances
+func (h *History) showsPattern() bool {
+	d := &h.distances
 	if int(h.numKnown) == len(d) {
 		return h.numExact == h.numKnown && h.alternates()
 	}
@@ -73,7 +71,7 @@ func (h History) showsPattern() bool {
 }
 
 // Next predicts the distance to the next point. Without a pattern, it errs on the early side.
-func (h History) Next() int64 {
+func (h *History) Next() int64 {
 	switch {
 	case h.numKnown == 0:
 		return maxDistance
@@ -86,7 +84,7 @@ func (h History) Next() int64 {
 }
 
 // Cycle returns the number of buckets after which the points repeat, or did so last. It is 0 if unknown.
-func (h History) Cycle() int64 {
+func (h *History) Cycle() int64 {
 	shorter := int64(min(h.distances[0], h.distances[1]))
 	longer := int64(max(h.distances[0], h.distances[1]))
 	switch {

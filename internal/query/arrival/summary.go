@@ -1,7 +1,6 @@
 package arrival
 
 import (
-	"maps"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -18,19 +17,18 @@ const uncommonShareDivisor = 10
 // Origin is the kind of sender of a series.
 type Origin uint8
 
-// These are the values of Origin.
+// These are the values of Origin. Several series together have the greatest of their origins.
 const (
 	Unknown Origin = iota
-	Client         // one of dmt's own, which send values at any time
 	Import         // OTLP or remote write
+	Client         // one of dmt's own, which send values at any time
 )
 
 // Summary describes some series at the present.
 type Summary struct {
 	// Until is the start of the first bucket in which a point is outstanding. It is window.MinTime if a
 	// series is unpredictable, and window.MaxTime if none is live.
-	Until int64
-	// Origin is Client if any series has that origin, and otherwise Import if any has that.
+	Until  int64
 	Origin Origin
 	// CycleSeconds lists the times after which the points of imported series repeat, in ascending order.
 	CycleSeconds []int64
@@ -39,9 +37,7 @@ type Summary struct {
 // Merge adds the series of another summary.
 func (s *Summary) Merge(other Summary) {
 	s.Until = min(s.Until, other.Until)
-	if s.Origin == Unknown || other.Origin == Client {
-		s.Origin = other.Origin
-	}
+	s.Origin = max(s.Origin, other.Origin)
 
 	s.CycleSeconds = append(s.CycleSeconds, other.CycleSeconds...)
 	slices.Sort(s.CycleSeconds)
@@ -50,31 +46,36 @@ func (s *Summary) Merge(other Summary) {
 
 // Tally collects series for a Summary.
 type Tally struct {
-	summary      Summary
+	until        int64
+	origin       Origin
 	numSeries    int
-	countByCycle map[int64]int
+	countByCycle [2 * maxDistance]int // by History.Cycle
 }
 
 // NewTally returns a Tally without series.
-func NewTally() *Tally {
-	return &Tally{summary: Summary{Until: window.MaxTime}, countByCycle: make(map[int64]int)}
-}
+func NewTally() *Tally { return &Tally{until: window.MaxTime} }
 
-// Add adds one series. cycleSeconds is 0 if it has none.
-func (t *Tally) Add(origin Origin, until, cycleSeconds int64) {
-	t.summary.Merge(Summary{Until: until, Origin: origin})
+// Add adds one series.
+func (t *Tally) Add(origin Origin, until int64, h *History) {
+	t.until = min(t.until, until)
+	t.origin = max(t.origin, origin)
 	t.numSeries++
-	if origin == Import && cycleSeconds > 0 {
-		t.countByCycle[cycleSeconds]++
+	if origin == Import {
+		t.countByCycle[h.Cycle()]++
 	}
 }
 
-// Summary returns the summary of the added series.
-func (t *Tally) Summary() Summary {
-	s := t.summary
-	for _, cycle := range slices.Sorted(maps.Keys(t.countByCycle)) {
-		if CommonPeriodSeconds%cycle == 0 || t.countByCycle[cycle]*uncommonShareDivisor >= t.numSeries {
-			s.CycleSeconds = append(s.CycleSeconds, cycle)
+// Summary returns the summary of the added series, given the width of their buckets.
+func (t *Tally) Summary(base window.Width) Summary {
+	s := Summary{Until: t.until, Origin: t.origin}
+	for cycle, count := range t.countByCycle {
+		if cycle == 0 || count == 0 {
+			continue
+		}
+
+		seconds := int64(cycle) * int64(base)
+		if CommonPeriodSeconds%seconds == 0 || count*uncommonShareDivisor >= t.numSeries {
+			s.CycleSeconds = append(s.CycleSeconds, seconds)
 		}
 	}
 	return s
