@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
@@ -105,6 +106,15 @@ func TestStack_PanelsAgreeWithPrometheus(t *testing.T) {
 	}
 }
 
+// withoutFirstInterval removes the NaN quantiles just before a time. In dmt a series is live from its first
+// scrape on, whereas a rate of Prometheus begins with the second.
+func withoutFirstInterval(points []model.SamplePair, start model.Time) []model.SamplePair {
+	return slices.DeleteFunc(points, func(p model.SamplePair) bool {
+		before := start.Sub(p.Timestamp)
+		return 0 < before && before <= scrapeInterval+10*time.Second && math.IsNaN(float64(p.Value))
+	})
+}
+
 // compareGraphs returns the first difference in series, steps or values. It ignores external labels,
 // but not a series that they split in two.
 func compareGraphs(got, want model.Matrix, tolerance float64) error {
@@ -116,9 +126,9 @@ func compareGraphs(got, want model.Matrix, tolerance float64) error {
 		return fmt.Errorf("%d series, want %d and at least one", len(got), len(want))
 	}
 	for _, series := range want {
-		points := pointsBySeries[series.Metric.String()]
+		points := withoutFirstInterval(pointsBySeries[series.Metric.String()], series.Values[0].Timestamp)
 		if len(points) != len(series.Values) {
-			return fmt.Errorf("%v has %d points, want %d", series.Metric, len(points), len(series.Values))
+			return fmt.Errorf("%v has the points %v, want %v", series.Metric, points, series.Values)
 		}
 		for i, w := range series.Values {
 			p := points[i]
