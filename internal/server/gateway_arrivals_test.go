@@ -13,7 +13,6 @@ import (
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite/writetest"
-	"github.com/distributed-median-tracker/dmt/internal/server"
 )
 
 // scrapeEveryMinute sends ten scrapes of a target with 10 values a second. The last is at the given time,
@@ -27,7 +26,7 @@ func scrapeEveryMinute(t *testing.T, address, node string, last time.Time, extra
 			SampleSum:   new(float64(count) / 2),
 			Bucket:      []*dto.Bucket{{UpperBound: new(1.0), CumulativeCount: &count}},
 		}
-		series := writetest.Classic("lat", last.Add(-time.Duration(9-i)*time.Minute), h, "instance", node)
+		series := writetest.Classic("pay", last.Add(-time.Duration(9-i)*time.Minute), h, "instance", node)
 
 		status, response := remoteWrite(t, address, writetest.Compressed(series...))
 		if status != http.StatusNoContent {
@@ -64,9 +63,8 @@ func TestGateway_ReadsScrapesThatHaveArrivedInAllClusters(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		a, b := startTwoClusters(t)
 		current := dial(t, startGateway(t, nil, a, b).Addr())
-		old := dial(t, startGateway(t, func(o *server.GatewayOptions) {
-			withCluster("old", serveInBubble(t, withoutArrivals(t, a.Addr(0))))(o)
-		}).Addr())
+		oldAddress := serveInBubble(t, withoutArrivals(t, a.Addr(0)))
+		old := dial(t, startGateway(t, withCluster("c0", oldAddress)).Addr())
 
 		minute := time.Now().Truncate(time.Minute).Add(2 * time.Minute)
 		time.Sleep(time.Until(minute.Add(-30 * time.Second)))
@@ -74,10 +72,10 @@ func TestGateway_ReadsScrapesThatHaveArrivedInAllClusters(t *testing.T) {
 		scrapeEveryMinute(t, b.Addr(0), "due", minute.Add(-53*time.Second), 0)
 		time.Sleep(time.Until(minute.Add(4 * time.Second)))
 
-		arrived := instantQuery(`sum(rate(lat_count{instance="arrived"}[135s]))`)
+		arrived := instantQuery(`sum(rate(pay_count{instance="arrived"}[135s]))`)
 		wantPage(t, dial(t, a.Addr(0)), arrived, http.StatusOK, `"11"]`)
 		wantPage(t, current, arrived, http.StatusOK, `"11"]`)
-		wantPage(t, current, instantQuery(`sum(rate(lat_count[135s]))`), http.StatusOK, `"20"]`)
+		wantPage(t, current, instantQuery(`sum(rate(pay_count[135s]))`), http.StatusOK, `"20"]`)
 		wantPage(t, old, arrived, http.StatusOK, `"10"]`)
 	})
 }
