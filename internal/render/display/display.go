@@ -60,8 +60,11 @@ func Upper(e sketch.Estimate) string {
 }
 
 // Range returns the interval of e: "5 to 10", "above 10", "at least 42", "at most 0.005" or
-// "unknown".
-func Range(e sketch.Estimate) string { return Between(Lower(e), Upper(e), e.AboveLower) }
+// "unknown". It rounds like WithShortBounds.
+func Range(e sketch.Estimate) string {
+	e = WithShortBounds(e)
+	return Between(Lower(e), Upper(e), e.AboveLower)
+}
 
 // Between describes an interval in words, such as "5 to 10", given its formatted bounds.
 func Between(lower, upper string, lowerExcluded bool) string {

@@ -101,7 +101,8 @@ func (ui *UI) queryGroups(ctx context.Context, form url.Values, q *dmtv1.QueryRe
 		v.Widths.Add(r.Resolutions)
 		line := groupRow{pageLink: pageLink{Text: display.Labels(r.Labels), Link: groupLink(form, r.Labels)}, Count: strconv.FormatUint(r.Count, 10), Nodes: formatNodeCount(r.Nodes, r.NodesUpperBound)}
 		if e, ok := r.Quantile(0.5); ok {
-			line.Median, line.Lower, line.Upper = display.Value(e), display.Lower(e), display.Upper(e)
+			short := display.WithShortBounds(e)
+			line.Median, line.Lower, line.Upper = display.Value(e), display.Lower(short), display.Upper(short)
 		}
 		v.Lines = append(v.Lines, line)
 	}

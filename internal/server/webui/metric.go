@@ -258,17 +258,16 @@ func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, t
 	}
 	r := res.Results[0]
 	v.Count, v.NodeCount = strconv.FormatUint(r.Count, 10), formatNodeCount(r.Nodes, r.NodesUpperBound)
-	v.From, v.To, v.Min, v.Max = formatPageTime(r.Span.From, v.zone), formatPageTime(r.Span.To, v.zone), r.Min.Rounded(-1), r.Max.Rounded(1)
-	if v.Bounds = r.Extremes != nil; v.Bounds {
-		v.Min, v.Max = display.Extremes(r.Extremes)
-	}
+	v.From, v.To = formatPageTime(r.Span.From, v.zone), formatPageTime(r.Span.To, v.zone)
+	v.Min, v.Max = formatExtremes(r)
+	v.Bounds = r.Extremes != nil
+
 	for _, e := range r.Estimates {
-		name := "median"
-		if e.Q != 0.5 {
-			name = "p" + strconv.FormatFloat(e.Q*100, 'g', 4, 64)
-		}
-		v.Estimates = append(v.Estimates, quantileRow{name, display.Value(e.Estimate), display.Lower(e.Estimate), display.Upper(e.Estimate)})
+		short := display.WithShortBounds(e.Estimate)
+		row := quantileRow{display.QuantileName(e.Q), display.Value(e.Estimate), display.Lower(short), display.Upper(short)}
+		v.Estimates = append(v.Estimates, row)
 	}
+
 	v.Missing, v.Warnings = newMissingNodesView(res.Completeness, v.zone), res.Warnings
 	if len(res.Units) > 0 {
 		v.Units = &pageLink{Text: strings.Join(res.Units, ", "), Link: metricLink(form, "by", "unit")}
@@ -296,6 +295,17 @@ func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, t
 		v.Compared, err = &nodesView{Problem: tooMany.Message}, nil
 	}
 	return err
+}
+
+// formatExtremes formats the minimum and the maximum of a result, rounded outwards.
+func formatExtremes(r window.Result) (least, greatest string) {
+	if x := r.Extremes; x != nil {
+		return display.Extremes(&window.Extremes{Min: display.WithShortBounds(x.Min), Max: display.WithShortBounds(x.Max)})
+	}
+
+	below, _ := display.RoundOutwards(r.Min, r.Min)
+	_, above := display.RoundOutwards(r.Max, r.Max)
+	return below.Rounded(-1), above.Rounded(1)
 }
 
 func formatPageTime(unix int64, zone *time.Location) string {

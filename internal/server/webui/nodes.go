@@ -57,7 +57,11 @@ func newMissingNodesView(c *window.Completeness, zone *time.Location) *missingNo
 		v.Values = strconv.FormatUint(c.Estimated, 10)
 	}
 	if c.Bounded {
-		v.Bounds = display.MedianBounds(c, sketch.Number.Rounded)
+		short := *c
+		if !c.OpenBelow && !c.OpenAbove {
+			short.Lower, short.Upper = display.RoundOutwards(c.Lower, c.Upper)
+		}
+		v.Bounds = display.MedianBounds(&short, sketch.Number.Rounded)
 	}
 	return v
 }
@@ -119,12 +123,23 @@ func newNodesView(o window.Outliers, form url.Values) *nodesView {
 			Shift: "-", ShiftWithin: "-", Distance: strconv.FormatFloat(n.Distance, 'f', 1, 64),
 		}
 		if n.Shift.Defined() { // the shift of the median is undefined if there is only one node
-			shift, lower, upper := display.Interval(n.Shift)
-			line.Shift, line.ShiftWithin = shift, display.Between(lower, upper, false)
+			line.Shift, line.ShiftWithin = formatShift(n.Shift)
 		}
 		v.Nodes = append(v.Nodes, line)
 	}
 	return v
+}
+
+// formatShift formats a node's effect on the median, and its interval.
+func formatShift(shift window.Interval) (value, within string) {
+	value, lower, upper := display.Interval(shift)
+
+	below, errBelow := sketch.Float(shift.Lower)
+	above, errAbove := sketch.Float(shift.Upper)
+	if errBelow != nil || errAbove != nil { // an end is infinite
+		return value, display.Between(lower, upper, false)
+	}
+	return value, display.Range(sketch.Estimate{Lower: below, Upper: above})
 }
 
 // nodeParameter returns the value of the URL parameter "node" that selects exactly one node. The
