@@ -324,14 +324,19 @@ func (d *svgBuilder) drawUnboundedArrows() bool {
 	drawn, _ := d.splitPoints()
 	for _, p := range drawn {
 		if top := p.highestDrawnQuantile(!d.opts.NoTail); top.OpenAbove {
-			x, y := (d.timeToX(p.Span.From)+d.timeToX(p.Span.To))/2, d.valueToY(top.Float64())
-			fmt.Fprintf(&path, "M%s %sH%sL%s %sZ", formatPixels(x-3), formatPixels(y-3), formatPixels(x+3), formatPixels(x), formatPixels(y-9))
+			path.WriteString(d.arrowPath(p.Span, top.Float64()))
 		}
 	}
 	if path.Len() > 0 {
 		d.printf(`<path d="%s" %s/>`+"\n", path.String(), mutedTextAttrs)
 	}
 	return path.Len() > 0
+}
+
+// arrowPath returns the path of an arrow above a value, in the middle of a step.
+func (d *svgBuilder) arrowPath(step window.Span, value float64) string {
+	x, y := (d.timeToX(step.From)+d.timeToX(step.To))/2, d.valueToY(value)
+	return fmt.Sprintf("M%s %sH%sL%s %sZ", formatPixels(x-3), formatPixels(y-3), formatPixels(x+3), formatPixels(x), formatPixels(y-9))
 }
 
 func (d *svgBuilder) drawLine(run []Point, attrs string, value func(Point) float64) {

@@ -1,7 +1,9 @@
 package plot
 
 import (
+	"math"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -56,6 +58,12 @@ func UnitOf(name, stated string) Unit {
 		return Unit{}
 	}
 	return Unit{symbol: truncateRunes(escapeUnprintable(stated), maxUnitLength)}
+}
+
+// Normalise converts v to the smallest multiple of its unit, so that values in seconds and in milliseconds
+// can be compared. isTime reports whether that is nanoseconds.
+func (u Unit) Normalise(v float64) (converted float64, isTime bool) {
+	return v * math.Pow10(3*u.symbolIndex), slices.Equal(u.symbolsWithSIPrefix, timeSymbols)
 }
 
 var numberPattern = regexp.MustCompile(`-?\d+(,\d{3})*(\.\d+)?(e[-+]?\d+)?`)
