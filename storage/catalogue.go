@@ -114,6 +114,10 @@ type metric struct {
 	// hasCorruptSeries is true if nodesWithValues lacks nodes whose counters could not be read.
 	hasCorruptSeries bool
 
+	// mayBeEmptied is true if a delete or quarantine has removed values since the metric became
+	// resident. Only its counters then tell whether any are left.
+	mayBeEmptied bool
+
 	// recentSeries holds the metric's recently written series, as part of catalogue.recentSeries.
 	recentSeries metricRecentSeries
 

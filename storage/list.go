@@ -126,8 +126,8 @@ func (l *metricInfoList) add(m *metric) error {
 	if err != nil {
 		return err
 	}
-	if row.Count == 0 || row.Last < l.snapshotState.oldestRetainedTime(fleetRows) || l.snapshotState.hasExpiredByRule(m, row.Last) {
-		return nil // the metric was deleted, has expired, or is newer than the snapshot
+	if !l.hasUnexpiredValues(m, &row) {
+		return nil
 	}
 
 	l.infos = append(l.infos, MetricInfo{
@@ -135,6 +135,12 @@ func (l *metricInfoList) add(m *metric) error {
 		Span: row.Span(l.cluster.Tiers.Base()), Buckets: row.Buckets,
 	})
 	return nil
+}
+
+// hasUnexpiredValues is false if a metric was deleted, has expired, or is newer than the snapshot.
+func (l *listingEvaluator) hasUnexpiredValues(m *metric, row *rows.MetricRow) bool {
+	state := l.snapshotState
+	return row.Count > 0 && row.Last >= state.oldestRetainedTime(fleetRows) && !state.hasExpiredByRule(m, row.Last)
 }
 
 // FirstMetrics returns the first metrics in alphabetical order; the argument most limits their
@@ -145,13 +151,9 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 	err = db.withListingEvaluator(ctx, Filter{}, func(l *listingEvaluator) error {
 		chosen := &firstMetricsChooser{limit: most}
 		err := l.eachFamily(nil, func(f *familyLister) error {
-			retained := l.retainedSpan()
-			resident, _ := f.sets.(*residentSets)
-			l.catalogue.keepWhere(f.selected, func(p uint32) bool {
-				values, _ := f.sets.boundsAt(p)
-				isDeleted := resident != nil && !resident.metrics[p].hasSeries() && !resident.metrics[p].hasCorruptSeries
-				return values.Overlaps(retained) && !isDeleted
-			})
+			if err := f.deselectEmptyMetrics(); err != nil {
+				return err
+			}
 			if f.selected.Count == 0 {
 				return nil
 			}
@@ -174,6 +176,45 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 		return nil
 	})
 	return first, all, err
+}
+
+// deselectEmptyMetrics removes the metrics without unexpired values from the selection. It reads only
+// the counters of those that have lost values to a delete or quarantine.
+func (l *familyLister) deselectEmptyMetrics() error {
+	retained := l.retainedSpan()
+	resident, _ := l.sets.(*residentSets)
+
+	var uncertain []uint32
+	l.catalogue.keepWhere(l.selected, func(position uint32) bool {
+		if values, _ := l.sets.boundsAt(position); !values.Overlaps(retained) {
+			return false
+		}
+		if resident == nil {
+			return true
+		}
+
+		m := resident.metrics[position]
+		if !m.hasSeries() && !m.hasCorruptSeries {
+			return false
+		}
+		if m.mayBeEmptied {
+			uncertain = append(uncertain, position)
+		}
+		return true
+	})
+
+	for _, position := range uncertain {
+		m := resident.metrics[position]
+		row, err := l.metricRow(m)
+		if err := cmp.Or(err, l.checkAborted(l.ctx)); err != nil {
+			return err
+		}
+
+		if !l.hasUnexpiredValues(m, &row) {
+			l.selected.Remove(position)
+		}
+	}
+	return nil
 }
 
 // firstMetricsChooser keeps the alphabetically first metrics.

@@ -95,6 +95,7 @@ func (sm *stateMachine) queueRemovals(metrics []*metric, d *Deletion, index uint
 			tierCutoffs: sm.appliedState.cutoffs, removesWholeMetric: whole, result: results.add(),
 		}
 		m.lastChangeLogIndex, sm.catalogue.lastChangeLogIndex = index, index
+		m.mayBeEmptied = true
 		sm.useMetric(m)
 		sm.currentHead.splitAtRemoval(list[i])
 	}

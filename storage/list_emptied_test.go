@@ -1,0 +1,24 @@
+package storage
+
+import (
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+func TestFirstMetrics_SkipsEmptiedLabelSets(t *testing.T) {
+	db := newDB(t)
+	mustApply(t, db, batches(2, 1000, batch(1, 1, 0,
+		newDelta("by_node", "a", 0, 1), newDelta("by_time", "a", 0, 1),
+		newDelta("partly", "a", 0, 1), newDelta("partly", "b", 0, 1),
+	)))
+
+	mustDelete(t, db, deletion(3, 1000, "by_node", allTime, "a"))
+	mustDelete(t, db, deletion(4, 1000, "by_time", window.Span{From: 0, To: 10}))
+	mustDelete(t, db, deletion(5, 1000, "partly", allTime, "a"))
+
+	first, all, err := db.FirstMetrics(ctx, 1)
+	if err != nil || len(all) != 1 || all["partly"] != 1 || len(first) != 1 || first[0].Metric != "partly" {
+		t.Errorf("FirstMetrics = %v of %v, %v, want only the metric partly", first, all, err)
+	}
+}
