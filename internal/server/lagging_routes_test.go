@@ -114,6 +114,7 @@ var readProbes = map[string][]readProbe{
 	"/plot.svg": {{freshOrError, "/plot.svg?metric=fresh_metric&last=10m&read=$READ", "<svg"}},
 
 	"/{$}":                                   {{localState, "/", "fresh_metric"}},
+	"/cluster":                               {{localState, "/cluster", ""}},
 	"/usage":                                 {{localState, "/usage", "fresh_metric"}},
 	"/metrics":                               {{localState, "/metrics", `\ndmt_raft_applied_index (\d+)`}},
 	dmtv1connect.TrackerStatusProcedure:      {{localState, `{}`, ""}},

@@ -31,6 +31,10 @@ func TestPage_ShowsMetrics(t *testing.T) {
 			return body
 		}
 		f("/", 200, "No values have been recorded yet", "leader")
+		f("/cluster", 200, "No alarms", "<td>leader</td>", `<a href="./cluster" aria-current="true">`)
+		for _, path := range []string{"/", "/metric?metric=m", "/explain?metric=m", "/senders", "/usage", "/cluster"} {
+			f(path, 200, ">Metrics</a>", `<a href="./senders"`, `<a href="./usage"`, `<a href="./cluster"`)
+		}
 
 		// Values without a time fall into the last hour. Some names contain HTML, which the pages
 		// must escape.
@@ -164,6 +168,7 @@ func TestPage_WithoutALeader(t *testing.T) {
 			}
 		}
 		f("/metric?metric=rtt", http.StatusOK, notice, "1 value of 1 node", "Alarm: no_leader", "p99=off&amp;read=stale")
+		f("/cluster", http.StatusOK, "3 members, no leader", "Alarm: no_leader", "not reachable")
 		f(panel, http.StatusOK, notice, `"warnings"`)
 		f("/api/v1/label/node/values", http.StatusOK, notice, `["a"]`)
 		f("/plot.svg?metric=rtt&last=1h", http.StatusServiceUnavailable, notice, "&read=stale")

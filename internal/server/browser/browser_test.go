@@ -380,7 +380,7 @@ func TestFilters_InABrowser(t *testing.T) {
 	if got, want := eval[string](b, "document.forms.query.metric.value"), `lat{route="z \"<b>&ü",*}`; got != want {
 		t.Errorf("selector after a click = %s, want %s", got, want)
 	}
-	b.do(chromedp.Click("#filter-route summary"), chromedp.Click("main > h1"))
+	b.do(chromedp.Click("#filter-route summary"), chromedp.Click("h1"))
 	b.await("!document.querySelector('details[open]')")
 	b.checkConsoleClean()
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"net/url"
 	"slices"
@@ -15,8 +14,6 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
-	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/render/display/senderview"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -34,20 +31,17 @@ const (
 // overviewView is the template data for the start page.
 type overviewView struct {
 	layoutView
-	Alarms []string // active alarms, each with its details
-	Losing string   // metric names with continuing loss
+	healthView
 	Search string
 	Sort   string
 	Name   string // metric name whose label sets the table lists; empty if the table lists metric names
 	// URL of the link back to the list of metric names, shown when the table lists label sets
-	AllNames          string
-	Problem           string // error message if the search is invalid
-	Columns           []columnHeader
-	Metrics           []metricTableRow
-	Omitted           int  // number of matching rows that are not listed
-	CountsOmitted     bool // the rows have no counts, because there are too many label sets to add up
-	Members           []memberRow
-	FailuresTolerated int // number of voter failures that the cluster tolerates; -1 if unknown
+	AllNames      string
+	Problem       string // error message if the search is invalid
+	Columns       []columnHeader
+	Metrics       []metricTableRow
+	Omitted       int  // number of matching rows that are not listed
+	CountsOmitted bool // the rows have no counts, because there are too many label sets to add up
 }
 
 type metricTableRow struct{ Name, Link, Sets, SetsLink, Count, Nodes, First, Last string }
@@ -60,19 +54,13 @@ type metricSummary struct {
 	labelSetCount int
 }
 
-type memberRow struct {
-	ID, Address, Role, Applied, FreeDisk, Skew string
-	Bad                                        bool
-}
-
-// overviewPage lists the metrics and the members. It works without a leader, because operators need
+// overviewPage lists the alarms and the metrics. It works without a leader, because operators need
 // it most then.
 func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*renderedPage, error) {
 	began := time.Now()
 	status := ui.Status(ctx)
-	data := overviewView{layoutView: ui.newLayout("Distributed Median Tracker"), Alarms: alarmLines(status)}
+	data := overviewView{layoutView: ui.newLayout("Distributed Median Tracker"), healthView: ui.newHealthView(status)}
 	data.Search, data.Sort, data.Name = form.Get("q"), form.Get("sort"), form.Get("name")
-	data.Losing = senderview.LosingNames(status.GetContinuingLoss())
 	data.AllNames = "./?" + withParams(form, "name", "").Encode()
 	rows, total, err := ui.findMetrics(ctx, data.Search, data.Name, data.Sort)
 	var input *window.InputError
@@ -89,70 +77,8 @@ func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*renderedPage,
 		data.CountsOmitted = data.CountsOmitted || row.Count == 0
 	}
 	data.Omitted = total - len(data.Metrics)
-	if !ui.IsGateway {
-		data.Members = memberRows("", status)
-	}
-	for _, c := range status.GetGateway().GetClusters() {
-		data.Members = append(data.Members, memberRows(c.GetName()+"/", c.GetStatus())...)
-		if c.GetStatus() == nil {
-			address := strings.Join(c.GetAddresses(), ", ")
-			data.Members = append(data.Members, memberRow{c.GetName(), address, c.GetState(), "-", "-", "-", true})
-		}
-	}
-	data.FailuresTolerated = -1
-	if n := status.FailuresTolerated; n != nil {
-		data.FailuresTolerated = int(*n)
-	}
 	data.throttleAutoRefresh(time.Since(began))
 	return renderTemplate("overview.html", data)
-}
-
-// alarmLines returns one line for each detail of each alarm. An alarm without details gets a line
-// with just its name.
-func alarmLines(s *dmtv1.StatusResponse) []string {
-	var lines []string
-	for _, name := range s.GetAlarms() {
-		before := len(lines)
-		for _, d := range s.GetAlarmDetails() {
-			if d.GetAlarm() == name {
-				lines = append(lines, name+": "+d.GetText())
-			}
-		}
-		if len(lines) == before {
-			lines = append(lines, name)
-		}
-	}
-	return lines
-}
-
-func memberRows(prefix string, status *dmtv1.StatusResponse) (rows []memberRow) {
-	for _, m := range status.GetMembers() {
-		line := newMemberRow(m)
-		line.ID = prefix + line.ID
-		if status.GetLeaderId() == "" {
-			line.Skew = "-" // clock skew is unknown, because only a leader measures it
-		}
-		rows = append(rows, line)
-	}
-	return rows
-}
-
-func newMemberRow(m *dmtv1.Member) memberRow {
-	line := memberRow{
-		ID: m.GetId(), Address: m.GetAddress(), Role: "voter", Applied: strconv.FormatUint(m.GetAppliedIndex(), 10),
-		FreeDisk: fmt.Sprintf("%.1f GiB", float64(m.GetFreeDiskBytes())/(1<<30)),
-		Skew:     (time.Duration(m.GetClockSkewMs()) * time.Millisecond).String(),
-	}
-	switch {
-	case !m.GetReachable():
-		line.Role, line.Bad = "not reachable", true
-		line.Applied, line.FreeDisk, line.Skew = "-", "-", "-"
-	case m.GetLeader():
-		line.Role = "leader"
-	case !m.GetVoter():
-		line.Role = "catching up"
-	}
-	return line
 }
 
 // parseSearch parses a search within the label sets of a name, or within all metrics. Text that

@@ -1,5 +1,5 @@
 // Package webui serves the web UI: the overview, the metric page, its chart as an SVG file, the explanation
-// of a change, the tables of senders and of usage, and the login page.
+// of a change, the tables of senders, usage and members, and the login page.
 //
 // Pages load nothing from other sites, and escape every name. They work without JavaScript, which
 // only makes them update faster. All links are relative, so that a proxy can serve the pages under
@@ -69,6 +69,7 @@ type Authenticator interface {
 type UI struct {
 	Sources query.Opener
 	Reader  query.Source // set in the copy
+	path    string       // of the request; set in the copy
 	Auth    Authenticator
 	Errors  rpcerr.Mapper
 
@@ -97,6 +98,7 @@ func (ui *UI) Routes() []route.Route {
 		view("/explain", (*UI).explainPage),
 		view("/senders", (*UI).sendersPage),
 		view("/usage", (*UI).usagePage),
+		view("/cluster", (*UI).clusterPage),
 		view("/plot.svg", (*UI).plotPage),
 		// the script is public because the login page loads it too
 		{Pattern: scriptPath, Methods: get, Permission: route.Public, Handler: ui.servePage((*UI).loadJavaScriptFile)},
@@ -131,12 +133,14 @@ func (ui *UI) servePage(build pageBuilder) http.HandlerFunc {
 	}
 }
 
-// forRequest returns a copy of ui with the Reader of a request. The overview is always allowed to be
-// partial, because operators need it most when a cluster is down.
+// forRequest returns a copy of ui with the Reader of a request. The overview and the page of the cluster are
+// always allowed to be partial, because operators need them most when a cluster is down.
 func (ui *UI) forRequest(ctx context.Context, r *http.Request) (*UI, error) {
 	own, form := *ui, r.URL.Query()
+	own.path = r.URL.Path
+
 	partial, err := query.ParsePartial(form)
-	usage := query.Request{Partial: partial || r.URL.Path == "/"}
+	usage := query.Request{Partial: partial || own.path == "/" || own.path == "/cluster"}
 	if sel, err := window.ParseSelector(form.Get("metric")); err == nil { // the page reports an invalid one
 		usage.Selectors = [][]storage.LabelCondition{storageFilter(sel.Name(), conditionsOf(sel), window.Span{}).Labels}
 	}
@@ -195,8 +199,9 @@ type layoutView struct {
 	Title                    string
 	Refresh                  int
 	Member, Cluster, Version string
-	Zone                     string // name of the time zone in which the page shows times
-	Tokens                   bool   // the cluster has tokens, so the page offers a logout
+	Zone                     string     // name of the time zone in which the page shows times
+	Tokens                   bool       // the cluster has tokens, so the page offers a logout
+	Sections                 []pageLink // of the navigation bar; nil before the login
 
 	IsGateway bool
 	Notices   query.Notices
@@ -205,10 +210,24 @@ type layoutView struct {
 func (ui *UI) newLayout(title string) layoutView {
 	v := layoutView{Title: title, Refresh: refreshSeconds, Version: ui.Version, Zone: "UTC", IsGateway: ui.IsGateway}
 	v.Tokens = ui.Auth.HasTokens()
+	v.Sections = ui.sectionLinks()
 	if !ui.IsGateway {
 		v.Member, v.Cluster = ui.MemberID, ui.ClusterID()
 	}
 	return v
+}
+
+// sectionLinks returns the links of the navigation bar.
+func (ui *UI) sectionLinks() []pageLink {
+	link := func(text string, paths ...string) pageLink {
+		return pageLink{text, "." + paths[0], slices.Contains(paths, ui.path)}
+	}
+
+	links := []pageLink{link("Metrics", "/", "/metric", "/explain"), link("Senders", "/senders")}
+	if !ui.IsGateway {
+		links = append(links, link("Usage", "/usage"))
+	}
+	return append(links, link("Cluster", "/cluster"))
 }
 
 // throttleAutoRefresh lengthens the refresh interval of a slow page, so that an open tab
