@@ -121,6 +121,12 @@ type Explanation struct {
 	// Causes are ordered by the strength of the evidence. Each was found among the series that the earlier
 	// ones leave. There are none unless the verdict is Localised.
 	Causes []Cause
+	// Movers are the labels and nodes whose own values have moved most, whatever the verdict and the quantile.
+	// The strongest is first. There are none if all series have moved alike.
+	Movers []Mover
+	// OtherQuantiles are those of the median, p90, p99 and p99.9 that have moved clearly further than Q, the
+	// furthest first.
+	OtherQuantiles []QuantileChange
 
 	Q             float64
 	Base, Current ComparedWindow
@@ -136,6 +142,8 @@ type Explanation struct {
 
 	// Warnings, Units and MissingClusters are as in Answer, for both windows together.
 	Warnings, Units, MissingClusters []string
+	// Unit is the unit that the senders state. It is empty if they state none, or several.
+	Unit string
 }
 
 // ComparedWindow describes one of the two windows of an Explanation. Its fields are as in Answer.
@@ -159,6 +167,28 @@ type Cause struct {
 	Change Change
 	// Selected describes the series that meet the conditions, and Others all other series.
 	Selected, Others Comparison
+}
+
+// Mover is a label or a node whose values have moved further than those of the other series.
+type Mover struct {
+	// Either Labels has one condition, or Node is set. These fields are as in Cause.
+	Labels             []Label
+	Node               string
+	Aliases            []Label
+	BaseMetric, Metric Metric
+
+	Change Change // Slower or Faster
+	// Factor estimates the ratio of a typical value to one in the base: the geometric mean of the ratios of
+	// the series. It is not certified. It is 0 if the metric has negative values, for which a ratio means nothing.
+	Factor float64
+	// Selected describes the series that meet the condition.
+	Selected Comparison
+}
+
+// QuantileChange describes a quantile of all series in both windows.
+type QuantileChange struct {
+	Q   float64
+	All Comparison
 }
 
 // Comparison describes some series in both windows.

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
@@ -29,6 +30,7 @@ type diffArgs struct {
 	current, base                   dmtv1.QueryRequest
 	quantile                        float64
 	offset, readLevel, maxStaleness string
+	usesOldOffset                   bool // --base-offset was spelled --offset
 }
 
 func newDiffCmd(s cli.Streams) *cobra.Command {
@@ -53,6 +55,11 @@ docs/querying.md describes the JSON output.`,
 		Args: oneOrTwoMetrics,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.current.Metric, a.base.Metric = args[0], args[len(args)-1]
+
+			// Without another metric or node, the offset can only be meant for the base.
+			if len(args) > 1 || len(a.base.Nodes) > 0 {
+				a.warnOldOffset(s.Err)
+			}
 			return runDiff(cmd.Context(), s, a)
 		},
 	}
@@ -71,7 +78,7 @@ func (a *diffArgs) flags(cmd *cobra.Command) {
 	r, f := &a.current, cmd.Flags()
 	querycmd.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
 	f.StringVar(&a.offset, "base-offset", "", "use the window this `duration` earlier as the base")
-	cli.AliasFlag(cmd, "offset", "base-offset")
+	a.aliasOffset(cmd)
 	f.StringVar(&a.base.From, "base-from", "", "start `time` of the base window")
 	f.StringVar(&a.base.To, "base-to", "", "end `time` of the base window (exclusive)")
 	f.StringArrayVar(&a.base.Nodes, "base-node", nil, "node name or `glob` for the base; may be repeated")
@@ -82,6 +89,27 @@ func (a *diffArgs) flags(cmd *cobra.Command) {
 	querycmd.FreshFlags(cmd, &a.readLevel, &a.maxStaleness)
 	a.RequestFlags.Flags(cmd)
 	a.PartialFlag(cmd, &a.Output)
+}
+
+// aliasOffset accepts --offset for --base-offset, and records its use.
+func (a *diffArgs) aliasOffset(cmd *cobra.Command) {
+	cli.AliasFlag(cmd, "offset", "base-offset")
+
+	normalise := cmd.Flags().GetNormalizeFunc()
+	cmd.Flags().SetNormalizeFunc(func(f *pflag.FlagSet, name string) pflag.NormalizedName {
+		if name == "offset" {
+			a.usesOldOffset = true
+		}
+		return normalise(f, name)
+	})
+}
+
+// warnOldOffset warns of --offset, which moves the window itself in other commands.
+func (a *diffArgs) warnOldOffset(to io.Writer) {
+	if a.usesOldOffset && a.offset != "" {
+		cli.Notef(to, `warning: --offset moves the base here, and not the window as in "dmt query": `+
+			"write --base-offset, or choose an earlier window with --from and --to")
+	}
 }
 
 func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {

@@ -19,6 +19,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
+	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -37,6 +38,10 @@ the quantile of everything else, whether the series became slower or only busier
 query that shows it. The intervals are certified. The choice and order of the selectors
 are statistical evidence.
 
+Beside every verdict, "Moved most" ranks the single labels and nodes whose own values
+changed by the largest factor, even if the quantile did not. If the median, p90, p99 or
+p99.9 moved further than the chosen quantile, it prints the command that explains that one.
+
 The verdict is "localised", "everywhere", "unchanged" or "undecided", and the exit code is
 0 for each. It is 3 if either side has no data. docs/explain.md describes the output.`,
 		Example: `  dmt explain 'latency_us{*}' -q p99 --last 10m
@@ -53,6 +58,7 @@ The verdict is "localised", "everywhere", "unchanged" or "undecided", and the ex
 			shared := cli.GivenFlags(cmd, func(name string) bool {
 				return slices.Contains([]string{"addr", "ca", "cert", "key", "token-file", "partial", "read", "vote", "max-share"}, name)
 			})
+			a.warnOldOffset(s.Err)
 			return runExplain(cmd.Context(), s, &a.RequestFlags, r, shared)
 		},
 	}
@@ -79,6 +85,9 @@ func runExplain(ctx context.Context, s cli.Streams, a *cli.RequestFlags, r *dmtv
 		}
 		if a.Format == "csv" && (e.Doubt != "" || e.Narrowed) { // CSV has no fields for them
 			cli.Notef(s.Err, "%s", strings.Join(append([]string{display.Verdict(e)}, display.ExplanationNotes(e)...), " "))
+		}
+		if a.Format == "csv" {
+			noteMovers(s.Err, e)
 		}
 		querycmd.WarnUnmatched(s.Err, e.Current.Unmatched)
 		if len(q.BaseNodes) > 0 {
@@ -122,24 +131,79 @@ func explanationTable(o *cli.Output, e window.Explanation) cli.Table {
 	return t
 }
 
-// writeExplanation writes the verdict, the windows, the table, and a sentence and a query for each cause.
+// noteMovers names the movers and the other quantile, for a format that has no fields for them.
+func noteMovers(to io.Writer, e window.Explanation) {
+	if len(e.OtherQuantiles) > 0 {
+		cli.Notef(to, "%s", display.OtherQuantile(e.OtherQuantiles[0]))
+	}
+	for _, m := range e.Movers {
+		cli.Notef(to, "moved most: %s, %s", display.MoverConditions(m), display.MoverChange(m))
+	}
+}
+
+// explanationUnit returns the unit of both windows. It is zero if they could have different ones.
+func explanationUnit(e window.Explanation) plot.Unit {
+	unit := plot.UnitOf(e.Current.Metric.Name(), e.Unit)
+	baseUnit := plot.UnitOf(e.Base.Metric.Name(), e.Unit)
+	if len(e.Units) > 0 || unit.Format("1") != baseUnit.Format("1") {
+		return plot.Unit{}
+	}
+	return unit
+}
+
+// writeExplanation writes the verdict, the windows, the table, and a sentence and a query for each cause and mover.
 func writeExplanation(to io.Writer, o *cli.Output, q window.ExplainQuery, e window.Explanation, sharedFlags []string) error {
+	unit := explanationUnit(e)
+	withUnit := func(sentence string, c window.Comparison) string {
+		return cli.Printable(display.WithUnit(sentence, c, unit.Format))
+	}
+	command := func(words []string) string {
+		return shell.Join(append(words, sharedFlags...)...)
+	}
+
 	var b strings.Builder
+	fmt.Fprintln(&b, withUnit(display.Verdict(e), e.All))
+	if len(e.OtherQuantiles) > 0 {
+		other := e.OtherQuantiles[0]
+		fmt.Fprintln(&b, withUnit(display.OtherQuantile(other), other.All))
+		fmt.Fprintf(&b, "   %s\n", command(comparisonCommand("explain", q, e, other.Q)))
+	}
+
 	describe := func(span window.Span, p window.Portion) string {
 		return fmt.Sprintf("%s to %s, %s", o.Time(span.From), o.Time(span.To), cli.Count(p.Count, "value"))
 	}
-	fmt.Fprintf(&b, "%s\n\nbase:    %s\ncurrent: %s\n\n",
-		display.Verdict(e), describe(e.Base.Span, e.All.Base), describe(e.Current.Span, e.All.Current))
+	fmt.Fprintf(&b, "\nbase:    %s\ncurrent: %s\n\n", describe(e.Base.Span, e.All.Base), describe(e.Current.Span, e.All.Current))
 	t := explanationTable(o, e)
 	if err := t.WriteText(&b); err != nil {
 		return err
 	}
+
 	for i, c := range e.Causes {
-		command := shell.Join(append(causeCommand(q, e, c), sharedFlags...)...)
-		fmt.Fprintf(&b, "\n%d. %s\n   %s\n", i+1, cli.Printable(display.Conditions(c)+": "+display.Change(c)), command)
+		sentence := cli.Printable(display.Conditions(c) + ": " + display.Change(c))
+		fmt.Fprintf(&b, "\n%d. %s\n   %s\n", i+1, sentence, command(causeCommand(q, e, c)))
 	}
-	if notes := display.ExplanationNotes(e); len(notes) > 0 {
-		fmt.Fprintf(&b, "\n%s\n", strings.Join(notes, "\n"))
+
+	switch {
+	case len(e.Movers) > 0:
+		fmt.Fprintln(&b, "\nMoved most:")
+	case len(e.Causes) == 0 && e.Series > 1:
+		fmt.Fprintf(&b, "\n%s\n", display.NoMovers)
+	}
+	for _, m := range e.Movers {
+		detail := withUnit(display.MoverDetail(e.Q, m), m.Selected)
+		fmt.Fprintf(&b, "- %s: These series are %s. %s\n", cli.Printable(display.MoverConditions(m)), display.MoverChange(m), detail)
+	}
+	if len(e.Movers) > 0 && len(e.Causes) == 0 {
+		m := e.Movers[0]
+		first := window.Cause{Node: m.Node, Metric: m.Metric, BaseMetric: m.BaseMetric, Selected: m.Selected}
+		fmt.Fprintf(&b, "To show the first:\n   %s\n", command(causeCommand(q, e, first)))
+	}
+
+	for i, note := range display.ExplanationNotes(e) {
+		if i == 0 {
+			fmt.Fprintln(&b)
+		}
+		fmt.Fprintln(&b, withUnit(note, e.Remainder))
 	}
 	_, err := io.WriteString(to, b.String())
 	return err
@@ -148,34 +212,58 @@ func writeExplanation(to io.Writer, o *cli.Output, q window.ExplainQuery, e wind
 // causeCommand returns the command that shows the series of a cause. It is "dmt diff", or "dmt query" if they
 // have values in only one window.
 func causeCommand(q window.ExplainQuery, e window.Explanation, c window.Cause) []string {
-	side := func(prefix string, w window.ComparedWindow, nodes []string) []string {
-		words := []string{prefix + "from", window.FormatTime(w.Span.From), prefix + "to", window.FormatTime(w.Span.To)}
-		for _, node := range nodes {
-			words = append(words, prefix+"node", node)
-		}
-		return words
-	}
-	nodes, baseNodes, syntax := q.Nodes, q.Base(e.Current.Span).Nodes, q.NodeSyntax
+	e.Current.Metric = c.Metric
+	e.Base.Metric = c.BaseMetric
 	if c.Node != "" {
-		nodes, baseNodes, syntax = []string{c.Node}, []string{c.Node}, window.AutoNodes
+		q.Nodes = []string{c.Node}
+		q.BaseNodes = nil
+		q.NodeSyntax = window.AutoNodes
 		if strings.ContainsAny(c.Node, "*?") {
-			syntax = window.LiteralNodes
+			q.NodeSyntax = window.LiteralNodes
 		}
 	}
+
 	var words []string
 	switch {
 	case c.Selected.Base.Count == 0:
-		words = append([]string{"dmt", "query", string(c.Metric)}, side("--", e.Current, nodes)...)
+		words = windowWords("--", e.Current.Span, q.Nodes)
+		words = append([]string{"dmt", "query", string(c.Metric)}, words...)
 	case c.Selected.Current.Count == 0:
-		words = append([]string{"dmt", "query", string(c.BaseMetric)}, side("--", e.Base, baseNodes)...)
+		words = windowWords("--", e.Base.Span, q.Base(e.Current.Span).Nodes)
+		words = append([]string{"dmt", "query", string(c.BaseMetric)}, words...)
 	default:
-		if slices.Equal(nodes, baseNodes) {
-			baseNodes = nil
-		}
-		words = slices.Concat([]string{"dmt", "diff"}, slices.Compact([]string{string(c.Metric), string(c.BaseMetric)}),
-			side("--", e.Current, nodes), side("--base-", e.Base, baseNodes))
+		return comparisonCommand("diff", q, e, e.Q)
 	}
-	words = append(words, "-q", strconv.FormatFloat(e.Q, 'g', -1, 64))
+	return append(words, quantileAndSyntaxWords(e.Q, q.NodeSyntax)...)
+}
+
+// comparisonCommand returns "dmt diff" or "dmt explain" for the selectors and windows of e, and the nodes of q.
+func comparisonCommand(name string, q window.ExplainQuery, e window.Explanation, quantile float64) []string {
+	baseNodes := q.BaseNodes
+	if slices.Equal(q.Nodes, baseNodes) {
+		baseNodes = nil
+	}
+
+	return slices.Concat(
+		[]string{"dmt", name},
+		slices.Compact([]string{string(e.Current.Metric), string(e.Base.Metric)}),
+		windowWords("--", e.Current.Span, q.Nodes),
+		windowWords("--base-", e.Base.Span, baseNodes),
+		quantileAndSyntaxWords(quantile, q.NodeSyntax),
+	)
+}
+
+// windowWords returns the flags that select a window and its nodes. Their names begin with prefix.
+func windowWords(prefix string, span window.Span, nodes []string) []string {
+	words := []string{prefix + "from", window.FormatTime(span.From), prefix + "to", window.FormatTime(span.To)}
+	for _, node := range nodes {
+		words = append(words, prefix+"node", node)
+	}
+	return words
+}
+
+func quantileAndSyntaxWords(quantile float64, syntax window.NodeSyntax) []string {
+	words := []string{"-q", strconv.FormatFloat(quantile, 'g', -1, 64)}
 	if syntax != window.AutoNodes {
 		words = append(words, "--node-syntax", syntax.String())
 	}

@@ -36,7 +36,7 @@ var variableOutput = []struct{ command, pattern string }{
 
 	// The tutorial: its data ends at the wall clock, and its Prometheus measures its own responses.
 	{`dmt plot 'checkout_ms`, `: (\d+) points`},
-	{`dmt explain 'checkout_ms`, `went from ([\d.]+) to ([\d.]+)\.`},
+	{`dmt explain 'checkout_ms`, `went from ([\d.]+) ms to ([\d.]+ m?s)\.`},
 	{`dmt query 'prometheus_`, `\* 1 (\d+ .*)$`},
 }
 

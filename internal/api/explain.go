@@ -64,15 +64,8 @@ func ExplainToProto(e window.ExplainQuery, now time.Time) *dmtv1.ExplainRequest 
 
 // ExplanationToProto converts an explanation to its response.
 func ExplanationToProto(e window.Explanation) *dmtv1.ExplainResponse {
-	portion := func(p window.Portion) *dmtv1.Portion {
-		m := &dmtv1.Portion{Count: p.Count, Share: p.Share}
-		if p.Count > 0 {
-			m.Quantile = estimateToProto(window.QuantileEstimate{Q: e.Q, Estimate: p.Quantile})
-		}
-		return m
-	}
 	comparison := func(c window.Comparison) *dmtv1.Comparison {
-		return &dmtv1.Comparison{Base: portion(c.Base), Current: portion(c.Current)}
+		return comparisonToProto(e.Q, c)
 	}
 	return &dmtv1.ExplainResponse{
 		Verdict: string(e.Verdict), Doubt: textOrNil(string(e.Doubt)), Q: e.Q,
@@ -86,7 +79,42 @@ func ExplanationToProto(e window.Explanation) *dmtv1.ExplainResponse {
 				Metric: string(c.Metric), BaseMetric: string(c.BaseMetric), Selected: comparison(c.Selected), Others: comparison(c.Others),
 			}
 		}),
+		Movers: lists.Map(e.Movers, func(m window.Mover) *dmtv1.Mover {
+			return MoverToProto(e.Q, m)
+		}),
+		OtherQuantiles: lists.Map(e.OtherQuantiles, func(c window.QuantileChange) *dmtv1.QuantileChange {
+			return &dmtv1.QuantileChange{Q: c.Q, All: comparisonToProto(c.Q, c.All)}
+		}),
+		Unit: textOrNil(e.Unit),
 	}
+}
+
+// MoverToProto converts a mover whose figures describe the quantile q.
+func MoverToProto(q float64, m window.Mover) *dmtv1.Mover {
+	message := &dmtv1.Mover{
+		Labels:     labelsToMap(m.Labels),
+		Node:       textOrNil(m.Node),
+		Aliases:    labelsToMap(m.Aliases),
+		Metric:     string(m.Metric),
+		BaseMetric: string(m.BaseMetric),
+		Change:     string(m.Change),
+		Selected:   comparisonToProto(q, m.Selected),
+	}
+	if m.Factor != 0 {
+		message.Factor = &m.Factor
+	}
+	return message
+}
+
+func comparisonToProto(q float64, c window.Comparison) *dmtv1.Comparison {
+	portion := func(p window.Portion) *dmtv1.Portion {
+		m := &dmtv1.Portion{Count: p.Count, Share: p.Share}
+		if p.Count > 0 {
+			m.Quantile = estimateToProto(window.QuantileEstimate{Q: q, Estimate: p.Quantile})
+		}
+		return m
+	}
+	return &dmtv1.Comparison{Base: portion(c.Base), Current: portion(c.Current)}
 }
 
 // textOrNil returns nil for an empty text, so that the field is absent in JSON.
@@ -126,13 +154,16 @@ func ExplanationFromProto(r *dmtv1.ExplainResponse) (window.Explanation, error) 
 		Q: r.GetQ(), Series: int(r.GetSeries()), Candidates: int(r.GetCandidates()), Narrowed: r.GetNarrowed(),
 		Warnings: StringsFromProto(r.GetWarnings()), Units: StringsFromProto(r.GetUnits()),
 		MissingClusters: StringsFromProto(r.GetMissingClusters()),
+		Unit:            r.GetUnit(),
 	}
-	var errs [5]error
+	var errs [7]error
 	e.Base, errs[0] = comparedWindowFromProto("base.", r.GetBase())
 	e.Current, errs[1] = comparedWindowFromProto("current.", r.GetCurrent())
 	e.All, errs[2] = comparisonFromProto("all.", r.GetAll())
 	e.Remainder, errs[3] = comparisonFromProto("remainder.", r.GetRemainder())
 	e.Causes, errs[4] = listFromProto("causes", r.GetCauses(), causeFromProto)
+	e.Movers, errs[5] = listFromProto("movers", r.GetMovers(), MoverFromProto)
+	e.OtherQuantiles, errs[6] = listFromProto("other_quantiles", r.GetOtherQuantiles(), quantileChangeFromProto)
 	return e, cmp.Or(errs[:]...)
 }
 
@@ -151,6 +182,26 @@ func causeFromProto(m *dmtv1.Cause) (window.Cause, error) {
 		Labels: labelsFromMap(m.GetLabels()), Node: m.GetNode(), Aliases: labelsFromMap(m.GetAliases()), Change: window.Change(m.GetChange()),
 		Metric: window.Metric(m.GetMetric()), BaseMetric: window.Metric(m.GetBaseMetric()), Selected: selected, Others: others,
 	}, cmp.Or(err, othersErr)
+}
+
+// MoverFromProto is the inverse of MoverToProto. Errors are *window.InputErrors.
+func MoverFromProto(m *dmtv1.Mover) (window.Mover, error) {
+	selected, err := comparisonFromProto("selected.", m.GetSelected())
+	return window.Mover{
+		Labels:     labelsFromMap(m.GetLabels()),
+		Node:       m.GetNode(),
+		Aliases:    labelsFromMap(m.GetAliases()),
+		Metric:     window.Metric(m.GetMetric()),
+		BaseMetric: window.Metric(m.GetBaseMetric()),
+		Change:     window.Change(m.GetChange()),
+		Factor:     m.GetFactor(),
+		Selected:   selected,
+	}, err
+}
+
+func quantileChangeFromProto(m *dmtv1.QuantileChange) (window.QuantileChange, error) {
+	all, err := comparisonFromProto("all.", m.GetAll())
+	return window.QuantileChange{Q: m.GetQ(), All: all}, err
 }
 
 func comparisonFromProto(prefix string, m *dmtv1.Comparison) (window.Comparison, error) {

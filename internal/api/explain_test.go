@@ -2,11 +2,15 @@ package api
 
 import (
 	"errors"
+	"fmt"
 	"reflect"
+	"regexp"
+	"strings"
 	"testing"
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -30,6 +34,12 @@ func sampleExplanation() window.Explanation {
 			Node: "web-1", Aliases: []window.Label{{Name: "pod", Value: "p1"}}, Metric: "m{*}", BaseMetric: "m{*}", Change: window.Slower,
 			Selected: window.Comparison{Base: window.Portion{Quantile: sketch.Estimate{Empty: true}}, Current: portion(25, 40)}, Others: rest,
 		}},
+		Movers: []window.Mover{{
+			Labels: []window.Label{{Name: "zone", Value: "b"}}, Metric: `m{zone="b",*}`, BaseMetric: `m{zone="b",*}`,
+			Change: window.Slower, Factor: 2.5, Selected: window.Comparison{Base: portion(50, 10), Current: portion(50, 25)},
+		}},
+		OtherQuantiles: []window.QuantileChange{{Q: 0.99, All: window.Comparison{Base: portion(100, 12), Current: portion(100, 90)}}},
+		Unit:           "ms",
 	}
 }
 
@@ -38,6 +48,36 @@ func TestGolden_Explain(t *testing.T) {
 	checkGolden(t, "explain_response.json", ExplanationToProto(want))
 	if got, err := ExplanationFromProto(ExplanationToProto(want)); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("round trip gives %+v, %v, want %+v", got, err, want)
+	}
+}
+
+func TestExplanationToProto_MarksOpenEndsInJSON(t *testing.T) {
+	e := sampleExplanation()
+	e.Movers[0].Selected.Current.Quantile.OpenAbove = true
+	e.OtherQuantiles[0].All.Current.Quantile.OpenAbove = true
+
+	text, err := MarshalJSON(ExplanationToProto(e))
+	if got := strings.Count(string(text), `"upper":"inf"`); err != nil || got != 2 {
+		t.Errorf("MarshalJSON = %s, %v, want two infinite ends", text, err)
+	}
+}
+
+func TestUnmarshalJSON_AcceptsNumbersForAllTimes(t *testing.T) {
+	isTime := regexp.MustCompile(`(^|_)(at|from|to|time|since|until|start|end)$`)
+
+	messages := dmtv1.File_dmt_v1_tracker_proto.Messages()
+	for i := range messages.Len() {
+		d := messages.Get(i)
+		for j := range d.Fields().Len() {
+			f := d.Fields().Get(j)
+			if f.Kind() != protoreflect.StringKind || !isTime.MatchString(string(f.Name())) {
+				continue
+			}
+
+			if _, err := checkJSON(fmt.Appendf(nil, `{%q:1795428000}`, f.Name()), d); err != nil {
+				t.Errorf("%s rejects Unix seconds: %v", f.FullName(), err)
+			}
+		}
 	}
 }
 

@@ -50,7 +50,7 @@ func (w *jsonValidator) checkValue(token json.Token, f protoreflect.FieldDescrip
 // stringFieldsAcceptingNumbers lists the string fields that also accept a JSON number: values that
 // responses write as numbers, and times in Unix seconds.
 var stringFieldsAcceptingNumbers = map[protoreflect.Name]bool{
-	"at": true, "from": true, "to": true, "time": true,
+	"at": true, "from": true, "to": true, "time": true, "base_from": true, "base_to": true,
 	"at_most": true, "below": true, "edges": true, "max_share": true,
 }
 

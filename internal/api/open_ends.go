@@ -75,6 +75,12 @@ func (visit openEndVisitor) visitMessage(m proto.Message) {
 		for _, c := range m.GetCauses() {
 			list = append(list, c.GetSelected(), c.GetOthers())
 		}
+		for _, mover := range m.GetMovers() {
+			list = append(list, mover.GetSelected())
+		}
+		for _, other := range m.GetOtherQuantiles() {
+			list = append(list, other.GetAll())
+		}
 		for _, c := range list {
 			visit.visitEstimates(c.GetBase().GetQuantile(), c.GetCurrent().GetQuantile())
 		}

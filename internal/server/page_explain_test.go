@@ -151,3 +151,23 @@ func TestExplainPage_ThroughAGatewayWithALimitedToken(t *testing.T) {
 		wantPage(t, c, linkAfter(t, c, explainPath("lat{*}"), `<p class="bad">`), 200, "Partial result", "one selector", "<svg")
 	})
 }
+
+func TestExplainPage_ShowsMoversAndTheOtherQuantile(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+		c := dial(t, cluster.Addr(0))
+		addIncident(t, cluster, "lat_us", func(_, _ string) bool { return false })
+		wantPage(t, c, explainPath("lat_us{*}"), 200, "No single label or node")
+
+		rare := fmt.Sprintf("lat_us{route=%q}", hostileRoute+"rare")
+		addLatencies(t, cluster, rare, "web-1", 15, 100, 1000)
+		addLatencies(t, cluster, rare, "web-1", 5, 100, 20_000)
+
+		path := explainPath("lat_us{*}") + "&quantile=0.5"
+		wantPage(t, c, path, 200, "but some series have moved", "Moved most", "about 20 times slower",
+			"their median went from 1.49", "The p99 has moved further: it went from 1.9")
+		wantPage(t, c, linkAfter(t, c, path, `id="movers"`), 200, "100 values of 1 node")
+		wantPage(t, c, linkAfter(t, c, path, `id="other-quantile"`), 200, "The p99 went", "one selector")
+	})
+}

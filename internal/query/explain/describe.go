@@ -77,6 +77,9 @@ func (t *table) mergeByCauses(causes []candidate) (*partition, error) {
 	return p, nil
 }
 
+// everyPart makes describe include all series.
+func everyPart(uint) bool { return true }
+
 // describe merges the parts whose causes meet a condition. The results equal those of a query of their series.
 func (p *partition) describe(includes func(causes uint) bool) (_ window.Comparison, pooled [2]*sketch.Sketch) {
 	var portions [2]window.Portion
@@ -131,17 +134,7 @@ func (t *table) describeCauses(e *window.Explanation, causes []candidate) error 
 			Change:  c.change,
 			Aliases: t.aliasesOf(c),
 		}
-		for _, condition := range c.conditions {
-			l := t.labelOf(condition)
-			if condition.column == nodeColumn {
-				cause.Node = l.Value
-			} else {
-				cause.Labels = append(cause.Labels, l)
-			}
-		}
-		slices.SortFunc(cause.Labels, func(a, b window.Label) int {
-			return strings.Compare(a.Name, b.Name)
-		})
+		cause.Labels, cause.Node = t.conditionsOf(c)
 		cause.BaseMetric = narrow(e.Base.Metric, cause.Labels)
 		cause.Metric = narrow(e.Current.Metric, cause.Labels)
 
@@ -151,6 +144,23 @@ func (t *table) describeCauses(e *window.Explanation, causes []candidate) error 
 		e.Causes = append(e.Causes, cause)
 	}
 	return nil
+}
+
+// conditionsOf returns the labels of a candidate, sorted by name, and its node.
+func (t *table) conditionsOf(c candidate) (labels []window.Label, node string) {
+	for _, condition := range c.conditions {
+		l := t.labelOf(condition)
+		if condition.column == nodeColumn {
+			node = l.Value
+		} else {
+			labels = append(labels, l)
+		}
+	}
+
+	slices.SortFunc(labels, func(a, b window.Label) int {
+		return strings.Compare(a.Name, b.Name)
+	})
+	return labels, node
 }
 
 func (t *table) labelOf(c condition) window.Label {

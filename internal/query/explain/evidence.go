@@ -226,29 +226,11 @@ func (t *table) compare(r ramp, w int, sign float64) (pairs []*pair, hasReplacem
 		}
 	}
 
-	other := 1 - w
-	all := make([]pair, len(t.series))
-	strata := make(map[int32][]*pair)
-	for i, s := range t.series {
-		p := &all[i]
-		p.series = s
-		p.got = profileOf(&s.in[w])
-		p.want = profileOf(&s.in[other])
-		p.want.weight = p.want.weight * t.counts[w] / t.counts[other]
-
-		strata[s.stratum] = append(strata[s.stratum], p)
-		if !s.isExplained {
-			pairs = append(pairs, p)
-		}
-	}
-
 	// A series of an earlier cause keeps its predecessor, which would otherwise seem to have ended.
-	for _, stratum := range strata {
-		if findPredecessors(stratum) {
-			hasReplacements = true
-		}
-	}
+	pairs, hasReplacements = t.pairSeries(w, profileOf)
+	pairs = slices.DeleteFunc(pairs, func(p *pair) bool { return p.isExplained })
 
+	other := 1 - w
 	var gotWeight, wantWeight float64
 	for _, p := range pairs {
 		gotWeight += p.got.weight
@@ -299,6 +281,31 @@ func (t *table) compare(r ramp, w int, sign float64) (pairs []*pair, hasReplacem
 		e.gain = gained / change
 		e.busier = e.gain * (want.rate - overall)
 		e.bound = max(e.slower, e.busier, 0)
+	}
+	return pairs, hasReplacements
+}
+
+// pairSeries returns each series of the table with its expectation from the window other than w.
+func (t *table) pairSeries(w int, profileOf func(*summary) profile) (pairs []*pair, hasReplacements bool) {
+	other := 1 - w
+	all := make([]pair, len(t.series))
+	pairs = make([]*pair, len(t.series))
+	strata := make(map[int32][]*pair)
+	for i, s := range t.series {
+		p := &all[i]
+		p.series = s
+		p.got = profileOf(&s.in[w])
+		p.want = profileOf(&s.in[other])
+		p.want.weight = p.want.weight * t.counts[w] / t.counts[other]
+
+		pairs[i] = p
+		strata[s.stratum] = append(strata[s.stratum], p)
+	}
+
+	for _, stratum := range strata {
+		if findPredecessors(stratum) {
+			hasReplacements = true
+		}
 	}
 	return pairs, hasReplacements
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // SeriesBytes estimates the memory that Explain needs for one Series, without its sketch.
-const SeriesBytes = 900
+const SeriesBytes = 950
 
 const (
 	// minChange is the relative change of the quantile below which nothing is explained, and minEffect the
@@ -71,20 +71,24 @@ func Explain(ctx context.Context, q window.Query, before, after Window) (window.
 		Base:    before.ComparedWindow,
 		Current: after.ComparedWindow,
 		Series:  len(t.series),
-		Units:   t.units,
+	}
+	if len(t.units) == 1 {
+		e.Unit = t.units[0]
+	} else {
+		e.Units = t.units
 	}
 
 	whole, err := t.mergeByCauses(nil)
 	if err != nil {
 		return e, err
 	}
-	all, pooled := whole.describe(func(uint) bool { return true })
+	all, pooled := whole.describe(everyPart)
 	e.All = all
 	e.Remainder = all
 
 	e.Verdict, e.Doubt = t.checkCertifiedChange(all, pooled)
 	e.RemainderVerdict = e.Verdict
-	if e.Verdict != "" {
+	if all.Base.Count == 0 || all.Current.Count == 0 {
 		return e, nil
 	}
 
@@ -92,6 +96,12 @@ func Explain(ctx context.Context, q window.Query, before, after Window) (window.
 		return e, err
 	}
 	e.Narrowed = t.lacksLabels
+	e.OtherQuantiles = whole.findOtherQuantiles(all, pooled)
+
+	e.Movers, err = t.describeMovers(t.findMovers(), before.Metric, after.Metric)
+	if err != nil || e.Verdict != "" {
+		return e, err
+	}
 
 	causes, err := t.findCauses(ctx, &e)
 	if err != nil {

@@ -19,11 +19,13 @@ type table struct {
 	q           float64
 	columns     []column // in the order of preference: the node, the labels by name, the cluster
 	series      []*series
-	units       []string // sorted; nil unless they conflict
+	units       []string // that the metrics state, sorted
 	lacksLabels bool     // see maxLabels
 
 	counts [2]float64 // of all values
 	edges  []float64  // divide the values into cells; a cell includes its upper edge
+
+	hasNegatives bool // some values are certainly below zero
 }
 
 const (
@@ -66,6 +68,16 @@ type summary struct {
 	variance float64   // of those logarithms
 	blur     float64   // how far the level could move unseen, if most values share a wide bin
 	cells    []float32 // the fraction of the values in each cell
+
+	geometric geometricSummary
+}
+
+// geometricSummary has a level whose differences are the logarithms of ratios. The level of a summary understates the
+// ratios of the smallest values, which matter little to a quantile.
+type geometricSummary struct {
+	level    float64
+	variance float64
+	blur     float64 // the error of the level, if most values share a wide bin
 }
 
 func newTable(q window.Query, before, after []Series) *table {
@@ -88,9 +100,7 @@ func newTable(q window.Query, before, after []Series) *table {
 	}
 
 	delete(units, "")
-	if len(units) > 1 {
-		t.units = slices.Sorted(maps.Keys(units))
-	}
+	t.units = slices.Sorted(maps.Keys(units))
 
 	delete(uses, clusterLabel) // it has a column of its own
 	labels := slices.SortedFunc(maps.Keys(uses), func(a, b string) int {
@@ -209,6 +219,7 @@ func (t *table) summarise(ctx context.Context, pooled [2]*sketch.Sketch) error {
 	for w, values := range pooled {
 		t.counts[w] = float64(values.Count())
 	}
+	geometricScale := t.chooseGeometricScale(pooled, scale)
 
 	// All summaries share one allocation.
 	numCells := len(t.edges) - 1
@@ -234,6 +245,7 @@ func (t *table) summarise(ctx context.Context, pooled [2]*sketch.Sketch) error {
 			}
 			decoded.Coarsen(sketch.MinPrecision) // a quarter of the bins, still narrower than most cells
 			in.fill(&decoded, t.edges, scale)
+			in.geometric.fill(&decoded, geometricScale)
 		}
 	}
 
@@ -288,6 +300,21 @@ func (t *table) chooseEdges(pooled [2]*sketch.Sketch) (scale float64) {
 		scale = min(scale, magnitude)
 	}
 	return scale
+}
+
+// chooseGeometricScale returns the scale of the geometric summaries, and sets hasNegatives. If all values are positive,
+// it lies far below them. Otherwise it stays, because the step from zero to any value would be a huge ratio.
+func (t *table) chooseGeometricScale(pooled [2]*sketch.Sketch, scale float64) float64 {
+	least := math.Inf(1)
+	for _, values := range pooled {
+		least = min(least, values.NearestRank(0).Upper.Float64())
+	}
+	t.hasNegatives = least < 0
+
+	if least <= 0 {
+		return scale
+	}
+	return max(scale/1024, math.SmallestNonzeroFloat64)
 }
 
 // finiteRange returns the bounds of a bin, with a guess for an open end.
@@ -352,6 +379,32 @@ func (s *summary) fill(values *sketch.Sketch, edges []float64, scale float64) {
 			}
 			s.cells[i] += float32(part)
 			share -= part
+		}
+	}
+	s.variance = max(0, squares-s.level*s.level)
+}
+
+// fill summarises a sketch. It takes the values of a bin to lie at its middle.
+func (s *geometricSummary) fill(values *sketch.Sketch, scale float64) {
+	logScale := math.Log(scale)
+	levelOf := func(v float64) float64 {
+		return math.Copysign(math.Log(scale+math.Abs(v))-logScale, v)
+	}
+
+	count := float64(values.Count())
+	squares := 0.0
+	for b := range values.Bins() {
+		lower, upper := finiteRange(b)
+		share := float64(b.Count) / count
+
+		level := levelOf(lower/2 + upper/2)
+		s.level += share * level
+		squares += share * level * level
+
+		// The more values lie in the neighbouring bins, the better they locate the level.
+		if share > 0.5 {
+			toEdge := min(levelOf(upper)-level, level-levelOf(lower))
+			s.blur = share * share * share * toEdge
 		}
 	}
 	s.variance = max(0, squares-s.level*s.level)

@@ -28,6 +28,46 @@ func Conditions(c window.Cause) string {
 	return strings.Join(parts, ", ")
 }
 
+// MoverConditions formats the condition of a mover, such as: peer="cart".
+func MoverConditions(m window.Mover) string {
+	return Conditions(window.Cause{Labels: m.Labels, Node: m.Node})
+}
+
+// MoverChange describes the change of a mover, such as "about 12 times slower".
+func MoverChange(m window.Mover) string {
+	if m.Factor == 0 {
+		return string(m.Change)
+	}
+	factor := max(m.Factor, 1/m.Factor)
+
+	twoDigits, _ := strconv.ParseFloat(strconv.FormatFloat(factor, 'g', 2, 64), 64) // cannot fail: it is a formatted number
+	return fmt.Sprintf("about %.6g times %s", twoDigits, m.Change)
+}
+
+// MoverDetail describes the quantile q of a mover, its share of the values and its aliases, in sentences.
+func MoverDetail(q float64, m window.Mover) string {
+	share := 100 * m.Selected.Current.Share
+	text := fmt.Sprintf("They have %.3g%% of the values, and their %s %s.", share, QuantileName(q), Movement(m.Selected))
+	if m.Selected.Base.Count == 0 {
+		text = fmt.Sprintf("They are new, have %.3g%% of the values, and are compared with the series that they replace.", share)
+	}
+	return text + aliasSentence(m.Aliases)
+}
+
+// NoMovers is the sentence for an explanation without movers.
+const NoMovers = "No single label or node has clearly moved further than the others."
+
+// OtherQuantile states that another quantile has moved, in a sentence.
+func OtherQuantile(c window.QuantileChange) string {
+	return fmt.Sprintf("The %s has moved further: it %s.", QuantileName(c.Q), Movement(c.All))
+}
+
+// WithUnit applies formatUnit to the movement of c in a sentence, and leaves the other numbers of the sentence alone.
+func WithUnit(sentence string, c window.Comparison, formatUnit func(string) string) string {
+	movement := Movement(c)
+	return strings.Replace(sentence, movement, formatUnit(movement), 1)
+}
+
 // Movement describes how a quantile has moved, such as "went from 5 to 10".
 func Movement(c window.Comparison) string {
 	from, to := Value(c.Base.Quantile), Value(c.Current.Quantile)
@@ -54,6 +94,10 @@ func Verdict(e window.Explanation) string {
 	n := len(e.Causes)
 	if e.Verdict == window.Everywhere && e.Series == 1 {
 		text = "Only one series is selected; " + e.Current.Metric.Name() + "{*} selects all label sets."
+	} else if e.Verdict == window.Unchanged && len(e.Movers) > 0 {
+		text = "Any change of it is too small to explain, but some series have moved."
+	} else if e.Verdict == window.Everywhere && len(e.Movers) > 0 {
+		text = "No selector accounts for the change alone, but some series have moved further than the others."
 	} else if n == 1 {
 		text = "The evidence points to one selector."
 	} else if n > 1 {
@@ -78,10 +122,15 @@ func Change(c window.Cause) string {
 	case after.Count == 0:
 		text = "These series have ended, and comparable series are now " + string(c.Change) + "."
 	}
-	if len(c.Aliases) > 0 {
-		text += " The same series have " + Conditions(window.Cause{Labels: c.Aliases}) + "."
+	return text + aliasSentence(c.Aliases)
+}
+
+// aliasSentence returns a sentence with a leading space, or nothing without aliases.
+func aliasSentence(aliases []window.Label) string {
+	if len(aliases) == 0 {
+		return ""
 	}
-	return text
+	return " The same series have " + Conditions(window.Cause{Labels: aliases}) + "."
 }
 
 // ExplanationNotes returns sentences on the series that no cause selects, and on the limits of the search.
@@ -96,7 +145,7 @@ func ExplanationNotes(e window.Explanation) (notes []string) {
 		notes = append(notes, "There were too many candidates, so the search was narrowed to the most promising: "+
 			"select fewer series to search all of them.")
 	}
-	if len(e.Causes) > 0 {
+	if len(e.Causes)+len(e.Movers) > 0 {
 		notes = append(notes, "The intervals are certified. The choice and order of the selectors are statistical evidence.")
 	}
 	return notes

@@ -25,6 +25,19 @@ type explanationView struct {
 	Rows                []comparisonRow
 	Causes              []causeView
 	Notes               []string
+
+	// OtherQuantile is the sentence on a quantile that has moved further, and OtherQuantileLink explains that one.
+	OtherQuantile     string
+	OtherQuantileLink pageLink
+
+	Movers   []moverView
+	NoMovers string // the sentence that replaces an empty list
+}
+
+type moverView struct {
+	pageLink // the metric page, filtered by the mover
+	Change   string
+	Detail   string
 }
 
 type causeView struct {
@@ -118,10 +131,13 @@ func (ui *UI) fillExplanation(ctx context.Context, v *metricView, form url.Value
 		v.Units = &pageLink{Text: strings.Join(e.Units, ", "), Link: metricLink(form, "quantile", "", "base_offset", "", "by", "unit")}
 	}
 	x, name := v.Explanation, display.QuantileName(e.Q)
-	x.Verdict = addUnit(display.Verdict(e), e.All, v.Unit)
+	x.Verdict = display.WithUnit(display.Verdict(e), e.All, v.Unit.Format)
 	for _, note := range display.ExplanationNotes(e) {
-		x.Notes = append(x.Notes, addUnit(note, e.Remainder, v.Unit))
+		x.Notes = append(x.Notes, display.WithUnit(note, e.Remainder, v.Unit.Format))
 	}
+	x.setOtherQuantile(form, e, v.Unit)
+	x.setMovers(form, e, v.Unit, ui.Reader.Now().Unix())
+
 	spans := comparisonRow{Name: "Span"}
 	for i, s := range []window.Span{e.Base.Span, e.Current.Span} {
 		spans.Cells[i].Text = "expired"
@@ -148,10 +164,34 @@ func (ui *UI) fillExplanation(ctx context.Context, v *metricView, form url.Value
 	return nil
 }
 
-// addUnit adds the unit to the quantiles of c in a sentence, and leaves its other numbers alone.
-func addUnit(sentence string, c window.Comparison, unit plot.Unit) string {
-	movement := display.Movement(c)
-	return strings.Replace(sentence, movement, unit.Format(movement), 1)
+// setOtherQuantile offers to explain the quantile that has moved furthest, if that is not the one of the page.
+func (x *explanationView) setOtherQuantile(form url.Values, e window.Explanation, unit plot.Unit) {
+	if len(e.OtherQuantiles) == 0 {
+		return
+	}
+	other := e.OtherQuantiles[0]
+
+	x.OtherQuantile = display.WithUnit(display.OtherQuantile(other), other.All, unit.Format)
+	x.OtherQuantileLink = pageLink{
+		Text: "Explain the " + display.QuantileName(other.Q),
+		Link: explainLink(form, "quantile", fmt.Sprint(other.Q)),
+	}
+}
+
+func (x *explanationView) setMovers(form url.Values, e window.Explanation, unit plot.Unit, now int64) {
+	isCompared := e.All.Base.Count > 0 && e.All.Current.Count > 0
+	if isCompared && e.Series > 1 && len(e.Movers)+len(e.Causes) == 0 {
+		x.NoMovers = display.NoMovers
+	}
+
+	for _, m := range e.Movers {
+		selection := window.Cause{Node: m.Node, Metric: m.Metric, Selected: m.Selected}
+		x.Movers = append(x.Movers, moverView{
+			pageLink: pageLink{Text: display.MoverConditions(m), Link: causeLink(form, e, selection, now)},
+			Change:   display.MoverChange(m),
+			Detail:   display.WithUnit(display.MoverDetail(e.Q, m), m.Selected, unit.Format),
+		})
+	}
 }
 
 func newCountRow(c window.Comparison) comparisonRow {

@@ -5855,8 +5855,14 @@ type ExplainResponse struct {
 	Warnings        *structpb.ListValue `protobuf:"bytes,13,opt,name=warnings,proto3" json:"warnings,omitempty"`
 	Units           *structpb.ListValue `protobuf:"bytes,14,opt,name=units,proto3" json:"units,omitempty"`
 	MissingClusters *structpb.ListValue `protobuf:"bytes,53,opt,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The labels and nodes whose own values have moved most, whatever the verdict and q. Strongest first.
+	Movers []*Mover `protobuf:"bytes,15,rep,name=movers,proto3" json:"movers,omitempty"`
+	// Those of the median, p90, p99 and p99.9 that have moved clearly further than q. Furthest first.
+	OtherQuantiles []*QuantileChange `protobuf:"bytes,16,rep,name=other_quantiles,json=otherQuantiles,proto3" json:"other_quantiles,omitempty"`
+	// The unit that the senders state. Absent if they state none, or several.
+	Unit          *string `protobuf:"bytes,17,opt,name=unit,proto3,oneof" json:"unit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ExplainResponse) Reset() {
@@ -5992,6 +5998,27 @@ func (x *ExplainResponse) GetMissingClusters() *structpb.ListValue {
 		return x.MissingClusters
 	}
 	return nil
+}
+
+func (x *ExplainResponse) GetMovers() []*Mover {
+	if x != nil {
+		return x.Movers
+	}
+	return nil
+}
+
+func (x *ExplainResponse) GetOtherQuantiles() []*QuantileChange {
+	if x != nil {
+		return x.OtherQuantiles
+	}
+	return nil
+}
+
+func (x *ExplainResponse) GetUnit() string {
+	if x != nil && x.Unit != nil {
+		return *x.Unit
+	}
+	return ""
 }
 
 // ComparedWindow's fields are as in QueryResponse.
@@ -6186,6 +6213,163 @@ func (x *Cause) GetOthers() *Comparison {
 	return nil
 }
 
+// Mover is a label or a node whose values have moved further than those of the other series. It has one
+// condition. Its fields are as in Cause.
+type Mover struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Labels     map[string]string      `protobuf:"bytes,1,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Node       *string                `protobuf:"bytes,2,opt,name=node,proto3,oneof" json:"node,omitempty"`
+	Aliases    map[string]string      `protobuf:"bytes,3,rep,name=aliases,proto3" json:"aliases,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Metric     string                 `protobuf:"bytes,4,opt,name=metric,proto3" json:"metric,omitempty"`
+	BaseMetric string                 `protobuf:"bytes,5,opt,name=base_metric,json=baseMetric,proto3" json:"base_metric,omitempty"`
+	// "slower" or "faster".
+	Change   string      `protobuf:"bytes,6,opt,name=change,proto3" json:"change,omitempty"`
+	Selected *Comparison `protobuf:"bytes,7,opt,name=selected,proto3" json:"selected,omitempty"`
+	// An estimate of the ratio of a typical value to one in the base. Absent if the metric has negative values.
+	Factor        *float64 `protobuf:"fixed64,8,opt,name=factor,proto3,oneof" json:"factor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Mover) Reset() {
+	*x = Mover{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Mover) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Mover) ProtoMessage() {}
+
+func (x *Mover) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Mover.ProtoReflect.Descriptor instead.
+func (*Mover) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
+}
+
+func (x *Mover) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *Mover) GetNode() string {
+	if x != nil && x.Node != nil {
+		return *x.Node
+	}
+	return ""
+}
+
+func (x *Mover) GetAliases() map[string]string {
+	if x != nil {
+		return x.Aliases
+	}
+	return nil
+}
+
+func (x *Mover) GetMetric() string {
+	if x != nil {
+		return x.Metric
+	}
+	return ""
+}
+
+func (x *Mover) GetBaseMetric() string {
+	if x != nil {
+		return x.BaseMetric
+	}
+	return ""
+}
+
+func (x *Mover) GetChange() string {
+	if x != nil {
+		return x.Change
+	}
+	return ""
+}
+
+func (x *Mover) GetSelected() *Comparison {
+	if x != nil {
+		return x.Selected
+	}
+	return nil
+}
+
+func (x *Mover) GetFactor() float64 {
+	if x != nil && x.Factor != nil {
+		return *x.Factor
+	}
+	return 0
+}
+
+// QuantileChange describes a quantile of all series in both windows.
+type QuantileChange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Q             float64                `protobuf:"fixed64,1,opt,name=q,proto3" json:"q,omitempty"`
+	All           *Comparison            `protobuf:"bytes,2,opt,name=all,proto3" json:"all,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QuantileChange) Reset() {
+	*x = QuantileChange{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QuantileChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QuantileChange) ProtoMessage() {}
+
+func (x *QuantileChange) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QuantileChange.ProtoReflect.Descriptor instead.
+func (*QuantileChange) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
+}
+
+func (x *QuantileChange) GetQ() float64 {
+	if x != nil {
+		return x.Q
+	}
+	return 0
+}
+
+func (x *QuantileChange) GetAll() *Comparison {
+	if x != nil {
+		return x.All
+	}
+	return nil
+}
+
 // Comparison describes some series in both windows.
 type Comparison struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -6197,7 +6381,7 @@ type Comparison struct {
 
 func (x *Comparison) Reset() {
 	*x = Comparison{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6209,7 +6393,7 @@ func (x *Comparison) String() string {
 func (*Comparison) ProtoMessage() {}
 
 func (x *Comparison) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6222,7 +6406,7 @@ func (x *Comparison) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Comparison.ProtoReflect.Descriptor instead.
 func (*Comparison) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Comparison) GetBase() *Portion {
@@ -6252,7 +6436,7 @@ type Portion struct {
 
 func (x *Portion) Reset() {
 	*x = Portion{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6264,7 +6448,7 @@ func (x *Portion) String() string {
 func (*Portion) ProtoMessage() {}
 
 func (x *Portion) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6277,7 +6461,7 @@ func (x *Portion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Portion.ProtoReflect.Descriptor instead.
 func (*Portion) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Portion) GetCount() uint64 {
@@ -6312,7 +6496,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6324,7 +6508,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6337,7 +6521,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *StatusRequest) GetClusters() string {
@@ -6413,7 +6597,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6425,7 +6609,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6438,7 +6622,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -6661,7 +6845,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6673,7 +6857,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6686,7 +6870,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *GatewayStatus) GetClusters() []*ClusterStatus {
@@ -6716,7 +6900,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6728,7 +6912,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6741,7 +6925,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ClusterStatus) GetName() string {
@@ -6794,7 +6978,7 @@ type SharedSeriesRequest struct {
 
 func (x *SharedSeriesRequest) Reset() {
 	*x = SharedSeriesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6806,7 +6990,7 @@ func (x *SharedSeriesRequest) String() string {
 func (*SharedSeriesRequest) ProtoMessage() {}
 
 func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6819,7 +7003,7 @@ func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesRequest.ProtoReflect.Descriptor instead.
 func (*SharedSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
 }
 
 type SharedSeriesResponse struct {
@@ -6836,7 +7020,7 @@ type SharedSeriesResponse struct {
 
 func (x *SharedSeriesResponse) Reset() {
 	*x = SharedSeriesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6848,7 +7032,7 @@ func (x *SharedSeriesResponse) String() string {
 func (*SharedSeriesResponse) ProtoMessage() {}
 
 func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6861,7 +7045,7 @@ func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesResponse.ProtoReflect.Descriptor instead.
 func (*SharedSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *SharedSeriesResponse) GetSeries() []*SharedSeries {
@@ -6897,7 +7081,7 @@ type SharedSeries struct {
 
 func (x *SharedSeries) Reset() {
 	*x = SharedSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6909,7 +7093,7 @@ func (x *SharedSeries) String() string {
 func (*SharedSeries) ProtoMessage() {}
 
 func (x *SharedSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6922,7 +7106,7 @@ func (x *SharedSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeries.ProtoReflect.Descriptor instead.
 func (*SharedSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *SharedSeries) GetMetric() string {
@@ -6959,7 +7143,7 @@ type LogHold struct {
 
 func (x *LogHold) Reset() {
 	*x = LogHold{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6971,7 +7155,7 @@ func (x *LogHold) String() string {
 func (*LogHold) ProtoMessage() {}
 
 func (x *LogHold) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6984,7 +7168,7 @@ func (x *LogHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogHold.ProtoReflect.Descriptor instead.
 func (*LogHold) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *LogHold) GetMember() string {
@@ -7019,7 +7203,7 @@ type AlarmDetail struct {
 
 func (x *AlarmDetail) Reset() {
 	*x = AlarmDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7031,7 +7215,7 @@ func (x *AlarmDetail) String() string {
 func (*AlarmDetail) ProtoMessage() {}
 
 func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7044,7 +7228,7 @@ func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlarmDetail.ProtoReflect.Descriptor instead.
 func (*AlarmDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *AlarmDetail) GetAlarm() string {
@@ -7073,7 +7257,7 @@ type HeldBack struct {
 
 func (x *HeldBack) Reset() {
 	*x = HeldBack{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7085,7 +7269,7 @@ func (x *HeldBack) String() string {
 func (*HeldBack) ProtoMessage() {}
 
 func (x *HeldBack) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7098,7 +7282,7 @@ func (x *HeldBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldBack.ProtoReflect.Descriptor instead.
 func (*HeldBack) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *HeldBack) GetEntry() string {
@@ -7128,7 +7312,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7140,7 +7324,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7153,7 +7337,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *Limit) GetName() string {
@@ -7189,7 +7373,7 @@ type Tier struct {
 
 func (x *Tier) Reset() {
 	*x = Tier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7201,7 +7385,7 @@ func (x *Tier) String() string {
 func (*Tier) ProtoMessage() {}
 
 func (x *Tier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7214,7 +7398,7 @@ func (x *Tier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tier.ProtoReflect.Descriptor instead.
 func (*Tier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *Tier) GetWidth() string {
@@ -7259,7 +7443,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7271,7 +7455,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7284,7 +7468,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *Member) GetId() string {
@@ -7379,7 +7563,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7391,7 +7575,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7404,7 +7588,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *JoinRequest) GetId() string {
@@ -7476,7 +7660,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7488,7 +7672,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7501,7 +7685,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -7541,7 +7725,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7553,7 +7737,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7566,7 +7750,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *RemoveRequest) GetId() string {
@@ -7584,7 +7768,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7596,7 +7780,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7609,7 +7793,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
 }
 
 type TransferRequest struct {
@@ -7622,7 +7806,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7634,7 +7818,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7647,7 +7831,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *TransferRequest) GetId() string {
@@ -7666,7 +7850,7 @@ type TransferResponse struct {
 
 func (x *TransferResponse) Reset() {
 	*x = TransferResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7678,7 +7862,7 @@ func (x *TransferResponse) String() string {
 func (*TransferResponse) ProtoMessage() {}
 
 func (x *TransferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7691,7 +7875,7 @@ func (x *TransferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferResponse.ProtoReflect.Descriptor instead.
 func (*TransferResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *TransferResponse) GetLeaderId() string {
@@ -7709,7 +7893,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7721,7 +7905,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7734,7 +7918,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
 }
 
 type TokensResponse struct {
@@ -7747,7 +7931,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7759,7 +7943,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7772,7 +7956,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *TokensResponse) GetTokens() []*Token {
@@ -7805,7 +7989,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7817,7 +8001,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7830,7 +8014,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *Token) GetName() string {
@@ -7898,7 +8082,7 @@ type SetTokenRequest struct {
 
 func (x *SetTokenRequest) Reset() {
 	*x = SetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7910,7 +8094,7 @@ func (x *SetTokenRequest) String() string {
 func (*SetTokenRequest) ProtoMessage() {}
 
 func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7923,7 +8107,7 @@ func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTokenRequest.ProtoReflect.Descriptor instead.
 func (*SetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *SetTokenRequest) GetToken() *Token {
@@ -7965,7 +8149,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7977,7 +8161,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7990,7 +8174,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *RevokeTokenRequest) GetName() string {
@@ -8015,7 +8199,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8027,7 +8211,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8040,7 +8224,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
 }
 
 type PeerExportRequest struct {
@@ -8063,7 +8247,7 @@ type PeerExportRequest struct {
 
 func (x *PeerExportRequest) Reset() {
 	*x = PeerExportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8075,7 +8259,7 @@ func (x *PeerExportRequest) String() string {
 func (*PeerExportRequest) ProtoMessage() {}
 
 func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8088,7 +8272,7 @@ func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportRequest.ProtoReflect.Descriptor instead.
 func (*PeerExportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *PeerExportRequest) GetBody() []byte {
@@ -8146,7 +8330,7 @@ type PeerExportResponse struct {
 
 func (x *PeerExportResponse) Reset() {
 	*x = PeerExportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8158,7 +8342,7 @@ func (x *PeerExportResponse) String() string {
 func (*PeerExportResponse) ProtoMessage() {}
 
 func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8171,7 +8355,7 @@ func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportResponse.ProtoReflect.Descriptor instead.
 func (*PeerExportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *PeerExportResponse) GetBody() []byte {
@@ -8202,7 +8386,7 @@ type PeerRefusal struct {
 
 func (x *PeerRefusal) Reset() {
 	*x = PeerRefusal{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8214,7 +8398,7 @@ func (x *PeerRefusal) String() string {
 func (*PeerRefusal) ProtoMessage() {}
 
 func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8227,7 +8411,7 @@ func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerRefusal.ProtoReflect.Descriptor instead.
 func (*PeerRefusal) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *PeerRefusal) GetReason() string {
@@ -8268,7 +8452,7 @@ type PeerResetTokenRequest struct {
 
 func (x *PeerResetTokenRequest) Reset() {
 	*x = PeerResetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8280,7 +8464,7 @@ func (x *PeerResetTokenRequest) String() string {
 func (*PeerResetTokenRequest) ProtoMessage() {}
 
 func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8293,7 +8477,7 @@ func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenRequest.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *PeerResetTokenRequest) GetName() string {
@@ -8318,7 +8502,7 @@ type PeerResetTokenResponse struct {
 
 func (x *PeerResetTokenResponse) Reset() {
 	*x = PeerResetTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8330,7 +8514,7 @@ func (x *PeerResetTokenResponse) String() string {
 func (*PeerResetTokenResponse) ProtoMessage() {}
 
 func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8343,7 +8527,7 @@ func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenResponse.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
 }
 
 type RetentionRequest struct {
@@ -8357,7 +8541,7 @@ type RetentionRequest struct {
 
 func (x *RetentionRequest) Reset() {
 	*x = RetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8369,7 +8553,7 @@ func (x *RetentionRequest) String() string {
 func (*RetentionRequest) ProtoMessage() {}
 
 func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8382,7 +8566,7 @@ func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *RetentionRequest) GetRetention() string {
@@ -8402,7 +8586,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8414,7 +8598,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8427,7 +8611,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *SetRetentionRequest) GetRetention() string {
@@ -8447,7 +8631,7 @@ type RetentionResponse struct {
 
 func (x *RetentionResponse) Reset() {
 	*x = RetentionResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8459,7 +8643,7 @@ func (x *RetentionResponse) String() string {
 func (*RetentionResponse) ProtoMessage() {}
 
 func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8472,7 +8656,7 @@ func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionResponse.ProtoReflect.Descriptor instead.
 func (*RetentionResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *RetentionResponse) GetTiers() []*KeptTier {
@@ -8496,7 +8680,7 @@ type RetentionRule struct {
 
 func (x *RetentionRule) Reset() {
 	*x = RetentionRule{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8508,7 +8692,7 @@ func (x *RetentionRule) String() string {
 func (*RetentionRule) ProtoMessage() {}
 
 func (x *RetentionRule) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8521,7 +8705,7 @@ func (x *RetentionRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRule.ProtoReflect.Descriptor instead.
 func (*RetentionRule) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *RetentionRule) GetPattern() string {
@@ -8548,7 +8732,7 @@ type RetentionRulesRequest struct {
 
 func (x *RetentionRulesRequest) Reset() {
 	*x = RetentionRulesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8560,7 +8744,7 @@ func (x *RetentionRulesRequest) String() string {
 func (*RetentionRulesRequest) ProtoMessage() {}
 
 func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8573,7 +8757,7 @@ func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRulesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *RetentionRulesRequest) GetPreview() *RetentionRule {
@@ -8592,7 +8776,7 @@ type SetRetentionRuleRequest struct {
 
 func (x *SetRetentionRuleRequest) Reset() {
 	*x = SetRetentionRuleRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8604,7 +8788,7 @@ func (x *SetRetentionRuleRequest) String() string {
 func (*SetRetentionRuleRequest) ProtoMessage() {}
 
 func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8617,7 +8801,7 @@ func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRuleRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRuleRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *SetRetentionRuleRequest) GetRule() *RetentionRule {
@@ -8641,7 +8825,7 @@ type RetentionRulesResponse struct {
 
 func (x *RetentionRulesResponse) Reset() {
 	*x = RetentionRulesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8653,7 +8837,7 @@ func (x *RetentionRulesResponse) String() string {
 func (*RetentionRulesResponse) ProtoMessage() {}
 
 func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8666,7 +8850,7 @@ func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesResponse.ProtoReflect.Descriptor instead.
 func (*RetentionRulesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *RetentionRulesResponse) GetRules() []*RetentionRule {
@@ -8707,7 +8891,7 @@ type NameRetention struct {
 
 func (x *NameRetention) Reset() {
 	*x = NameRetention{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8719,7 +8903,7 @@ func (x *NameRetention) String() string {
 func (*NameRetention) ProtoMessage() {}
 
 func (x *NameRetention) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8732,7 +8916,7 @@ func (x *NameRetention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameRetention.ProtoReflect.Descriptor instead.
 func (*NameRetention) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *NameRetention) GetName() string {
@@ -8791,7 +8975,7 @@ type KeptTier struct {
 
 func (x *KeptTier) Reset() {
 	*x = KeptTier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8803,7 +8987,7 @@ func (x *KeptTier) String() string {
 func (*KeptTier) ProtoMessage() {}
 
 func (x *KeptTier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8816,7 +9000,7 @@ func (x *KeptTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptTier.ProtoReflect.Descriptor instead.
 func (*KeptTier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *KeptTier) GetWidth() string {
@@ -8890,7 +9074,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8902,7 +9086,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8915,7 +9099,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
 }
 
 type ClockResponse struct {
@@ -8937,7 +9121,7 @@ type ClockResponse struct {
 
 func (x *ClockResponse) Reset() {
 	*x = ClockResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8949,7 +9133,7 @@ func (x *ClockResponse) String() string {
 func (*ClockResponse) ProtoMessage() {}
 
 func (x *ClockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8962,7 +9146,7 @@ func (x *ClockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockResponse.ProtoReflect.Descriptor instead.
 func (*ClockResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *ClockResponse) GetClock() *timestamppb.Timestamp {
@@ -9008,7 +9192,7 @@ type AcceptClockRequest struct {
 
 func (x *AcceptClockRequest) Reset() {
 	*x = AcceptClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9020,7 +9204,7 @@ func (x *AcceptClockRequest) String() string {
 func (*AcceptClockRequest) ProtoMessage() {}
 
 func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9033,7 +9217,7 @@ func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
 }
 
 type SetClockRequest struct {
@@ -9046,7 +9230,7 @@ type SetClockRequest struct {
 
 func (x *SetClockRequest) Reset() {
 	*x = SetClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9058,7 +9242,7 @@ func (x *SetClockRequest) String() string {
 func (*SetClockRequest) ProtoMessage() {}
 
 func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9071,7 +9255,7 @@ func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClockRequest.ProtoReflect.Descriptor instead.
 func (*SetClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *SetClockRequest) GetTime() string {
@@ -9089,7 +9273,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9101,7 +9285,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9114,7 +9298,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
 }
 
 type VerifyResponse struct {
@@ -9129,7 +9313,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9141,7 +9325,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9154,7 +9338,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *VerifyResponse) GetId() string {
@@ -9180,7 +9364,7 @@ type VerificationRequest struct {
 
 func (x *VerificationRequest) Reset() {
 	*x = VerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9192,7 +9376,7 @@ func (x *VerificationRequest) String() string {
 func (*VerificationRequest) ProtoMessage() {}
 
 func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9205,7 +9389,7 @@ func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationRequest.ProtoReflect.Descriptor instead.
 func (*VerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *VerificationRequest) GetId() string {
@@ -9230,7 +9414,7 @@ type VerificationResponse struct {
 
 func (x *VerificationResponse) Reset() {
 	*x = VerificationResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9242,7 +9426,7 @@ func (x *VerificationResponse) String() string {
 func (*VerificationResponse) ProtoMessage() {}
 
 func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9255,7 +9439,7 @@ func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationResponse.ProtoReflect.Descriptor instead.
 func (*VerificationResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *VerificationResponse) GetId() string {
@@ -9318,7 +9502,7 @@ type MemberVerification struct {
 
 func (x *MemberVerification) Reset() {
 	*x = MemberVerification{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9330,7 +9514,7 @@ func (x *MemberVerification) String() string {
 func (*MemberVerification) ProtoMessage() {}
 
 func (x *MemberVerification) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9343,7 +9527,7 @@ func (x *MemberVerification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberVerification.ProtoReflect.Descriptor instead.
 func (*MemberVerification) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *MemberVerification) GetId() string {
@@ -9456,7 +9640,7 @@ type DamagedRecord struct {
 
 func (x *DamagedRecord) Reset() {
 	*x = DamagedRecord{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9468,7 +9652,7 @@ func (x *DamagedRecord) String() string {
 func (*DamagedRecord) ProtoMessage() {}
 
 func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9481,7 +9665,7 @@ func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRecord.ProtoReflect.Descriptor instead.
 func (*DamagedRecord) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *DamagedRecord) GetTable() string {
@@ -9516,7 +9700,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9528,7 +9712,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9541,7 +9725,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *CompactRequest) GetRun() uint64 {
@@ -9574,7 +9758,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9586,7 +9770,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9599,7 +9783,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *CompactResponse) GetId() string {
@@ -9668,7 +9852,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9680,7 +9864,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9693,7 +9877,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *BackupRequest) GetRead() string {
@@ -9716,7 +9900,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9728,7 +9912,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9741,7 +9925,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *BackupResponse) GetHead() *BackupHead {
@@ -9782,7 +9966,7 @@ type BackupHead struct {
 
 func (x *BackupHead) Reset() {
 	*x = BackupHead{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9794,7 +9978,7 @@ func (x *BackupHead) String() string {
 func (*BackupHead) ProtoMessage() {}
 
 func (x *BackupHead) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9807,7 +9991,7 @@ func (x *BackupHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHead.ProtoReflect.Descriptor instead.
 func (*BackupHead) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *BackupHead) GetId() string {
@@ -9855,7 +10039,7 @@ type BackupEnd struct {
 
 func (x *BackupEnd) Reset() {
 	*x = BackupEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9867,7 +10051,7 @@ func (x *BackupEnd) String() string {
 func (*BackupEnd) ProtoMessage() {}
 
 func (x *BackupEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9880,7 +10064,7 @@ func (x *BackupEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupEnd.ProtoReflect.Descriptor instead.
 func (*BackupEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *BackupEnd) GetSha256() []byte {
@@ -9902,7 +10086,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9914,7 +10098,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9927,7 +10111,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *UsageRequest) GetPattern() string {
@@ -9960,7 +10144,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9972,7 +10156,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9985,7 +10169,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *UsageResponse) GetId() string {
@@ -10039,7 +10223,7 @@ type NameUsage struct {
 
 func (x *NameUsage) Reset() {
 	*x = NameUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10051,7 +10235,7 @@ func (x *NameUsage) String() string {
 func (*NameUsage) ProtoMessage() {}
 
 func (x *NameUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10064,7 +10248,7 @@ func (x *NameUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameUsage.ProtoReflect.Descriptor instead.
 func (*NameUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *NameUsage) GetName() string {
@@ -10156,7 +10340,7 @@ type MemberUsage struct {
 
 func (x *MemberUsage) Reset() {
 	*x = MemberUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10168,7 +10352,7 @@ func (x *MemberUsage) String() string {
 func (*MemberUsage) ProtoMessage() {}
 
 func (x *MemberUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10181,7 +10365,7 @@ func (x *MemberUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberUsage.ProtoReflect.Descriptor instead.
 func (*MemberUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *MemberUsage) GetFileBytes() int64 {
@@ -10269,7 +10453,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10281,7 +10465,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10294,7 +10478,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -10400,7 +10584,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10412,7 +10596,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10425,7 +10609,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -10548,7 +10732,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10560,7 +10744,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10573,7 +10757,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -10621,7 +10805,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10633,7 +10817,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10646,7 +10830,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -10690,7 +10874,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10702,7 +10886,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10715,7 +10899,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -10838,7 +11022,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10850,7 +11034,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10863,7 +11047,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -10977,7 +11161,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10989,7 +11173,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11002,7 +11186,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -11041,7 +11225,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11053,7 +11237,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11066,7 +11250,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -11127,7 +11311,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11139,7 +11323,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11152,7 +11336,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -11262,7 +11446,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11274,7 +11458,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11287,7 +11471,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -11311,7 +11495,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11323,7 +11507,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11336,7 +11520,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -11393,7 +11577,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11405,7 +11589,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11418,7 +11602,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -11468,7 +11652,7 @@ type SendersRequest struct {
 
 func (x *SendersRequest) Reset() {
 	*x = SendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11480,7 +11664,7 @@ func (x *SendersRequest) String() string {
 func (*SendersRequest) ProtoMessage() {}
 
 func (x *SendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11493,7 +11677,7 @@ func (x *SendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersRequest.ProtoReflect.Descriptor instead.
 func (*SendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *SendersRequest) GetName() string {
@@ -11524,7 +11708,7 @@ type SendersResponse struct {
 
 func (x *SendersResponse) Reset() {
 	*x = SendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11536,7 +11720,7 @@ func (x *SendersResponse) String() string {
 func (*SendersResponse) ProtoMessage() {}
 
 func (x *SendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11549,7 +11733,7 @@ func (x *SendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersResponse.ProtoReflect.Descriptor instead.
 func (*SendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
@@ -11608,7 +11792,7 @@ type SenderOutcome struct {
 
 func (x *SenderOutcome) Reset() {
 	*x = SenderOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11620,7 +11804,7 @@ func (x *SenderOutcome) String() string {
 func (*SenderOutcome) ProtoMessage() {}
 
 func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11633,7 +11817,7 @@ func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SenderOutcome.ProtoReflect.Descriptor instead.
 func (*SenderOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *SenderOutcome) GetName() string {
@@ -11748,7 +11932,7 @@ type SendersMember struct {
 
 func (x *SendersMember) Reset() {
 	*x = SendersMember{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11760,7 +11944,7 @@ func (x *SendersMember) String() string {
 func (*SendersMember) ProtoMessage() {}
 
 func (x *SendersMember) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11773,7 +11957,7 @@ func (x *SendersMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersMember.ProtoReflect.Descriptor instead.
 func (*SendersMember) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *SendersMember) GetId() string {
@@ -11810,7 +11994,7 @@ type PeerSendersRequest struct {
 
 func (x *PeerSendersRequest) Reset() {
 	*x = PeerSendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11822,7 +12006,7 @@ func (x *PeerSendersRequest) String() string {
 func (*PeerSendersRequest) ProtoMessage() {}
 
 func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11835,7 +12019,7 @@ func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersRequest.ProtoReflect.Descriptor instead.
 func (*PeerSendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *PeerSendersRequest) GetClusterId() string {
@@ -11869,7 +12053,7 @@ type PeerSendersResponse struct {
 
 func (x *PeerSendersResponse) Reset() {
 	*x = PeerSendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11881,7 +12065,7 @@ func (x *PeerSendersResponse) String() string {
 func (*PeerSendersResponse) ProtoMessage() {}
 
 func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11894,7 +12078,7 @@ func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersResponse.ProtoReflect.Descriptor instead.
 func (*PeerSendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *PeerSendersResponse) GetOutcomes() []*SenderOutcome {
@@ -12468,7 +12652,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\t_quantileB\x0e\n" +
 	"\f_node_syntaxB\n" +
 	"\n" +
-	"\b_partial\"\xed\x04\n" +
+	"\b_partial\"\xf7\x05\n" +
 	"\x0fExplainResponse\x12\x18\n" +
 	"\averdict\x18\x01 \x01(\tR\averdict\x12\x19\n" +
 	"\x05doubt\x18\x02 \x01(\tH\x00R\x05doubt\x88\x01\x01\x12%\n" +
@@ -12487,8 +12671,12 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\bnarrowed\x18\f \x01(\bR\bnarrowed\x126\n" +
 	"\bwarnings\x18\r \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\x120\n" +
 	"\x05units\x18\x0e \x01(\v2\x1a.google.protobuf.ListValueR\x05units\x12E\n" +
-	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClustersB\b\n" +
-	"\x06_doubt\"\xa9\x02\n" +
+	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\x12%\n" +
+	"\x06movers\x18\x0f \x03(\v2\r.dmt.v1.MoverR\x06movers\x12?\n" +
+	"\x0fother_quantiles\x18\x10 \x03(\v2\x16.dmt.v1.QuantileChangeR\x0eotherQuantiles\x12\x17\n" +
+	"\x04unit\x18\x11 \x01(\tH\x01R\x04unit\x88\x01\x01B\b\n" +
+	"\x06_doubtB\a\n" +
+	"\x05_unit\"\xa9\x02\n" +
 	"\x0eComparedWindow\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -12513,7 +12701,28 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fAliasesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\a\n" +
-	"\x05_node\"\\\n" +
+	"\x05_node\"\xb2\x03\n" +
+	"\x05Mover\x121\n" +
+	"\x06labels\x18\x01 \x03(\v2\x19.dmt.v1.Mover.LabelsEntryR\x06labels\x12\x17\n" +
+	"\x04node\x18\x02 \x01(\tH\x00R\x04node\x88\x01\x01\x124\n" +
+	"\aaliases\x18\x03 \x03(\v2\x1a.dmt.v1.Mover.AliasesEntryR\aaliases\x12\x16\n" +
+	"\x06metric\x18\x04 \x01(\tR\x06metric\x12\x1f\n" +
+	"\vbase_metric\x18\x05 \x01(\tR\n" +
+	"baseMetric\x12\x16\n" +
+	"\x06change\x18\x06 \x01(\tR\x06change\x12.\n" +
+	"\bselected\x18\a \x01(\v2\x12.dmt.v1.ComparisonR\bselected\x12\x1b\n" +
+	"\x06factor\x18\b \x01(\x01H\x01R\x06factor\x88\x01\x01\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a:\n" +
+	"\fAliasesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\a\n" +
+	"\x05_nodeB\t\n" +
+	"\a_factor\"D\n" +
+	"\x0eQuantileChange\x12\f\n" +
+	"\x01q\x18\x01 \x01(\x01R\x01q\x12$\n" +
+	"\x03all\x18\x02 \x01(\v2\x12.dmt.v1.ComparisonR\x03all\"\\\n" +
 	"\n" +
 	"Comparison\x12#\n" +
 	"\x04base\x18\x01 \x01(\v2\x0f.dmt.v1.PortionR\x04base\x12)\n" +
@@ -13050,7 +13259,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 151)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 155)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -13121,99 +13330,103 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*ExplainResponse)(nil),         // 66: dmt.v1.ExplainResponse
 	(*ComparedWindow)(nil),          // 67: dmt.v1.ComparedWindow
 	(*Cause)(nil),                   // 68: dmt.v1.Cause
-	(*Comparison)(nil),              // 69: dmt.v1.Comparison
-	(*Portion)(nil),                 // 70: dmt.v1.Portion
-	(*StatusRequest)(nil),           // 71: dmt.v1.StatusRequest
-	(*StatusResponse)(nil),          // 72: dmt.v1.StatusResponse
-	(*GatewayStatus)(nil),           // 73: dmt.v1.GatewayStatus
-	(*ClusterStatus)(nil),           // 74: dmt.v1.ClusterStatus
-	(*SharedSeriesRequest)(nil),     // 75: dmt.v1.SharedSeriesRequest
-	(*SharedSeriesResponse)(nil),    // 76: dmt.v1.SharedSeriesResponse
-	(*SharedSeries)(nil),            // 77: dmt.v1.SharedSeries
-	(*LogHold)(nil),                 // 78: dmt.v1.LogHold
-	(*AlarmDetail)(nil),             // 79: dmt.v1.AlarmDetail
-	(*HeldBack)(nil),                // 80: dmt.v1.HeldBack
-	(*Limit)(nil),                   // 81: dmt.v1.Limit
-	(*Tier)(nil),                    // 82: dmt.v1.Tier
-	(*Member)(nil),                  // 83: dmt.v1.Member
-	(*JoinRequest)(nil),             // 84: dmt.v1.JoinRequest
-	(*JoinResponse)(nil),            // 85: dmt.v1.JoinResponse
-	(*RemoveRequest)(nil),           // 86: dmt.v1.RemoveRequest
-	(*RemoveResponse)(nil),          // 87: dmt.v1.RemoveResponse
-	(*TransferRequest)(nil),         // 88: dmt.v1.TransferRequest
-	(*TransferResponse)(nil),        // 89: dmt.v1.TransferResponse
-	(*TokensRequest)(nil),           // 90: dmt.v1.TokensRequest
-	(*TokensResponse)(nil),          // 91: dmt.v1.TokensResponse
-	(*Token)(nil),                   // 92: dmt.v1.Token
-	(*SetTokenRequest)(nil),         // 93: dmt.v1.SetTokenRequest
-	(*RevokeTokenRequest)(nil),      // 94: dmt.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),     // 95: dmt.v1.RevokeTokenResponse
-	(*PeerExportRequest)(nil),       // 96: dmt.v1.PeerExportRequest
-	(*PeerExportResponse)(nil),      // 97: dmt.v1.PeerExportResponse
-	(*PeerRefusal)(nil),             // 98: dmt.v1.PeerRefusal
-	(*PeerResetTokenRequest)(nil),   // 99: dmt.v1.PeerResetTokenRequest
-	(*PeerResetTokenResponse)(nil),  // 100: dmt.v1.PeerResetTokenResponse
-	(*RetentionRequest)(nil),        // 101: dmt.v1.RetentionRequest
-	(*SetRetentionRequest)(nil),     // 102: dmt.v1.SetRetentionRequest
-	(*RetentionResponse)(nil),       // 103: dmt.v1.RetentionResponse
-	(*RetentionRule)(nil),           // 104: dmt.v1.RetentionRule
-	(*RetentionRulesRequest)(nil),   // 105: dmt.v1.RetentionRulesRequest
-	(*SetRetentionRuleRequest)(nil), // 106: dmt.v1.SetRetentionRuleRequest
-	(*RetentionRulesResponse)(nil),  // 107: dmt.v1.RetentionRulesResponse
-	(*NameRetention)(nil),           // 108: dmt.v1.NameRetention
-	(*KeptTier)(nil),                // 109: dmt.v1.KeptTier
-	(*ClockRequest)(nil),            // 110: dmt.v1.ClockRequest
-	(*ClockResponse)(nil),           // 111: dmt.v1.ClockResponse
-	(*AcceptClockRequest)(nil),      // 112: dmt.v1.AcceptClockRequest
-	(*SetClockRequest)(nil),         // 113: dmt.v1.SetClockRequest
-	(*VerifyRequest)(nil),           // 114: dmt.v1.VerifyRequest
-	(*VerifyResponse)(nil),          // 115: dmt.v1.VerifyResponse
-	(*VerificationRequest)(nil),     // 116: dmt.v1.VerificationRequest
-	(*VerificationResponse)(nil),    // 117: dmt.v1.VerificationResponse
-	(*MemberVerification)(nil),      // 118: dmt.v1.MemberVerification
-	(*DamagedRecord)(nil),           // 119: dmt.v1.DamagedRecord
-	(*CompactRequest)(nil),          // 120: dmt.v1.CompactRequest
-	(*CompactResponse)(nil),         // 121: dmt.v1.CompactResponse
-	(*BackupRequest)(nil),           // 122: dmt.v1.BackupRequest
-	(*BackupResponse)(nil),          // 123: dmt.v1.BackupResponse
-	(*BackupHead)(nil),              // 124: dmt.v1.BackupHead
-	(*BackupEnd)(nil),               // 125: dmt.v1.BackupEnd
-	(*UsageRequest)(nil),            // 126: dmt.v1.UsageRequest
-	(*UsageResponse)(nil),           // 127: dmt.v1.UsageResponse
-	(*NameUsage)(nil),               // 128: dmt.v1.NameUsage
-	(*MemberUsage)(nil),             // 129: dmt.v1.MemberUsage
-	(*StoredFile)(nil),              // 130: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 131: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 132: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 133: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 134: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 135: dmt.v1.HelloResponse
-	(*EntryMark)(nil),               // 136: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 137: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 138: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 139: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 140: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 141: dmt.v1.ErrorDetail
-	(*SendersRequest)(nil),          // 142: dmt.v1.SendersRequest
-	(*SendersResponse)(nil),         // 143: dmt.v1.SendersResponse
-	(*SenderOutcome)(nil),           // 144: dmt.v1.SenderOutcome
-	(*SendersMember)(nil),           // 145: dmt.v1.SendersMember
-	(*PeerSendersRequest)(nil),      // 146: dmt.v1.PeerSendersRequest
-	(*PeerSendersResponse)(nil),     // 147: dmt.v1.PeerSendersResponse
-	nil,                             // 148: dmt.v1.Cause.LabelsEntry
-	nil,                             // 149: dmt.v1.Cause.AliasesEntry
-	nil,                             // 150: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 151: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	(*timestamppb.Timestamp)(nil),   // 152: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 153: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 154: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 155: google.protobuf.Struct
+	(*Mover)(nil),                   // 69: dmt.v1.Mover
+	(*QuantileChange)(nil),          // 70: dmt.v1.QuantileChange
+	(*Comparison)(nil),              // 71: dmt.v1.Comparison
+	(*Portion)(nil),                 // 72: dmt.v1.Portion
+	(*StatusRequest)(nil),           // 73: dmt.v1.StatusRequest
+	(*StatusResponse)(nil),          // 74: dmt.v1.StatusResponse
+	(*GatewayStatus)(nil),           // 75: dmt.v1.GatewayStatus
+	(*ClusterStatus)(nil),           // 76: dmt.v1.ClusterStatus
+	(*SharedSeriesRequest)(nil),     // 77: dmt.v1.SharedSeriesRequest
+	(*SharedSeriesResponse)(nil),    // 78: dmt.v1.SharedSeriesResponse
+	(*SharedSeries)(nil),            // 79: dmt.v1.SharedSeries
+	(*LogHold)(nil),                 // 80: dmt.v1.LogHold
+	(*AlarmDetail)(nil),             // 81: dmt.v1.AlarmDetail
+	(*HeldBack)(nil),                // 82: dmt.v1.HeldBack
+	(*Limit)(nil),                   // 83: dmt.v1.Limit
+	(*Tier)(nil),                    // 84: dmt.v1.Tier
+	(*Member)(nil),                  // 85: dmt.v1.Member
+	(*JoinRequest)(nil),             // 86: dmt.v1.JoinRequest
+	(*JoinResponse)(nil),            // 87: dmt.v1.JoinResponse
+	(*RemoveRequest)(nil),           // 88: dmt.v1.RemoveRequest
+	(*RemoveResponse)(nil),          // 89: dmt.v1.RemoveResponse
+	(*TransferRequest)(nil),         // 90: dmt.v1.TransferRequest
+	(*TransferResponse)(nil),        // 91: dmt.v1.TransferResponse
+	(*TokensRequest)(nil),           // 92: dmt.v1.TokensRequest
+	(*TokensResponse)(nil),          // 93: dmt.v1.TokensResponse
+	(*Token)(nil),                   // 94: dmt.v1.Token
+	(*SetTokenRequest)(nil),         // 95: dmt.v1.SetTokenRequest
+	(*RevokeTokenRequest)(nil),      // 96: dmt.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),     // 97: dmt.v1.RevokeTokenResponse
+	(*PeerExportRequest)(nil),       // 98: dmt.v1.PeerExportRequest
+	(*PeerExportResponse)(nil),      // 99: dmt.v1.PeerExportResponse
+	(*PeerRefusal)(nil),             // 100: dmt.v1.PeerRefusal
+	(*PeerResetTokenRequest)(nil),   // 101: dmt.v1.PeerResetTokenRequest
+	(*PeerResetTokenResponse)(nil),  // 102: dmt.v1.PeerResetTokenResponse
+	(*RetentionRequest)(nil),        // 103: dmt.v1.RetentionRequest
+	(*SetRetentionRequest)(nil),     // 104: dmt.v1.SetRetentionRequest
+	(*RetentionResponse)(nil),       // 105: dmt.v1.RetentionResponse
+	(*RetentionRule)(nil),           // 106: dmt.v1.RetentionRule
+	(*RetentionRulesRequest)(nil),   // 107: dmt.v1.RetentionRulesRequest
+	(*SetRetentionRuleRequest)(nil), // 108: dmt.v1.SetRetentionRuleRequest
+	(*RetentionRulesResponse)(nil),  // 109: dmt.v1.RetentionRulesResponse
+	(*NameRetention)(nil),           // 110: dmt.v1.NameRetention
+	(*KeptTier)(nil),                // 111: dmt.v1.KeptTier
+	(*ClockRequest)(nil),            // 112: dmt.v1.ClockRequest
+	(*ClockResponse)(nil),           // 113: dmt.v1.ClockResponse
+	(*AcceptClockRequest)(nil),      // 114: dmt.v1.AcceptClockRequest
+	(*SetClockRequest)(nil),         // 115: dmt.v1.SetClockRequest
+	(*VerifyRequest)(nil),           // 116: dmt.v1.VerifyRequest
+	(*VerifyResponse)(nil),          // 117: dmt.v1.VerifyResponse
+	(*VerificationRequest)(nil),     // 118: dmt.v1.VerificationRequest
+	(*VerificationResponse)(nil),    // 119: dmt.v1.VerificationResponse
+	(*MemberVerification)(nil),      // 120: dmt.v1.MemberVerification
+	(*DamagedRecord)(nil),           // 121: dmt.v1.DamagedRecord
+	(*CompactRequest)(nil),          // 122: dmt.v1.CompactRequest
+	(*CompactResponse)(nil),         // 123: dmt.v1.CompactResponse
+	(*BackupRequest)(nil),           // 124: dmt.v1.BackupRequest
+	(*BackupResponse)(nil),          // 125: dmt.v1.BackupResponse
+	(*BackupHead)(nil),              // 126: dmt.v1.BackupHead
+	(*BackupEnd)(nil),               // 127: dmt.v1.BackupEnd
+	(*UsageRequest)(nil),            // 128: dmt.v1.UsageRequest
+	(*UsageResponse)(nil),           // 129: dmt.v1.UsageResponse
+	(*NameUsage)(nil),               // 130: dmt.v1.NameUsage
+	(*MemberUsage)(nil),             // 131: dmt.v1.MemberUsage
+	(*StoredFile)(nil),              // 132: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 133: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 134: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 135: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 136: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 137: dmt.v1.HelloResponse
+	(*EntryMark)(nil),               // 138: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 139: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 140: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 141: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 142: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 143: dmt.v1.ErrorDetail
+	(*SendersRequest)(nil),          // 144: dmt.v1.SendersRequest
+	(*SendersResponse)(nil),         // 145: dmt.v1.SendersResponse
+	(*SenderOutcome)(nil),           // 146: dmt.v1.SenderOutcome
+	(*SendersMember)(nil),           // 147: dmt.v1.SendersMember
+	(*PeerSendersRequest)(nil),      // 148: dmt.v1.PeerSendersRequest
+	(*PeerSendersResponse)(nil),     // 149: dmt.v1.PeerSendersResponse
+	nil,                             // 150: dmt.v1.Cause.LabelsEntry
+	nil,                             // 151: dmt.v1.Cause.AliasesEntry
+	nil,                             // 152: dmt.v1.Mover.LabelsEntry
+	nil,                             // 153: dmt.v1.Mover.AliasesEntry
+	nil,                             // 154: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 155: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	(*timestamppb.Timestamp)(nil),   // 156: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 157: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 158: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 159: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	5,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
 	1,   // 1: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	4,   // 2: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	141, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	143, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	9,   // 4: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	8,   // 5: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	7,   // 6: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -13226,35 +13439,35 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	8,   // 13: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
 	18,  // 14: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
 	11,  // 15: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
-	152, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	152, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	152, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	152, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	156, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	156, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	156, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	156, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
 	31,  // 20: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
 	29,  // 21: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
-	152, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	153, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	156, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	157, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
 	23,  // 24: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	153, // 25: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	153, // 26: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	157, // 25: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	157, // 26: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
 	24,  // 27: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
 	23,  // 28: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
 	22,  // 29: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
 	31,  // 30: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
 	28,  // 31: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	152, // 32: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	152, // 33: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	156, // 32: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	156, // 33: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
 	30,  // 34: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	154, // 35: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	154, // 36: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	154, // 37: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	152, // 38: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	152, // 39: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	152, // 40: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	154, // 41: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	154, // 42: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	158, // 35: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	158, // 36: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	158, // 37: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	156, // 38: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	156, // 39: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	156, // 40: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	158, // 41: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	158, // 42: dmt.v1.Result.max:type_name -> google.protobuf.Value
 	41,  // 43: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	155, // 44: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	159, // 44: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
 	36,  // 45: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
 	35,  // 46: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
 	32,  // 47: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
@@ -13266,250 +13479,256 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	37,  // 53: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
 	38,  // 54: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
 	39,  // 55: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	154, // 56: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	154, // 57: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	154, // 58: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	154, // 59: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	154, // 60: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	158, // 56: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	158, // 57: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	158, // 58: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	158, // 59: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	158, // 60: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
 	40,  // 61: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
 	40,  // 62: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	154, // 63: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	154, // 64: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	154, // 65: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	154, // 66: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	158, // 63: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	158, // 64: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	158, // 65: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	158, // 66: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
 	21,  // 67: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
 	22,  // 68: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
 	46,  // 69: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	153, // 70: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	152, // 71: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	152, // 72: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	157, // 70: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	156, // 71: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	156, // 72: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
 	49,  // 73: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	153, // 74: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	152, // 75: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	152, // 76: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	157, // 74: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	156, // 75: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	156, // 76: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
 	52,  // 77: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
 	23,  // 78: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	153, // 79: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	152, // 80: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	152, // 81: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	157, // 79: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	156, // 80: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	156, // 81: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
 	55,  // 82: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
 	23,  // 83: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	152, // 84: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	152, // 85: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	152, // 86: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	152, // 87: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	156, // 84: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	156, // 85: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	156, // 86: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	156, // 87: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
 	55,  // 88: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
 	23,  // 89: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
 	60,  // 90: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	153, // 91: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	152, // 92: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	152, // 93: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	152, // 94: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	152, // 95: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	152, // 96: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	152, // 97: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	152, // 98: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	152, // 99: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	157, // 91: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	156, // 92: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	156, // 93: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	156, // 94: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	156, // 95: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	156, // 96: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	156, // 97: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	156, // 98: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	156, // 99: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
 	41,  // 100: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
 	64,  // 101: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
 	64,  // 102: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
 	63,  // 103: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
 	33,  // 104: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
 	23,  // 105: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	153, // 106: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	153, // 107: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	153, // 108: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	157, // 106: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	157, // 107: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	157, // 108: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
 	41,  // 109: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
 	41,  // 110: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
 	64,  // 111: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	154, // 112: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	154, // 113: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	154, // 114: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	154, // 115: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	158, // 112: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	158, // 113: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	158, // 114: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	158, // 115: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
 	68,  // 116: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
 	67,  // 117: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
 	67,  // 118: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
-	69,  // 119: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
-	69,  // 120: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	153, // 121: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	153, // 122: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
-	153, // 123: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	152, // 124: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	152, // 125: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	152, // 126: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	152, // 127: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
-	23,  // 128: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	148, // 129: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	149, // 130: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
-	69,  // 131: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
-	69,  // 132: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	70,  // 133: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
-	70,  // 134: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
-	41,  // 135: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	152, // 136: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	82,  // 137: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	83,  // 138: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	80,  // 139: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	81,  // 140: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	79,  // 141: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	152, // 142: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	78,  // 143: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	73,  // 144: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	74,  // 145: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	72,  // 146: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	77,  // 147: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	152, // 148: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	150, // 149: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	83,  // 150: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	92,  // 151: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	152, // 152: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	152, // 153: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	152, // 154: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	92,  // 155: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	98,  // 156: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	109, // 157: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	104, // 158: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	104, // 159: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	104, // 160: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	108, // 161: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	152, // 162: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	152, // 163: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	152, // 164: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	152, // 165: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	152, // 166: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	152, // 167: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	152, // 168: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	152, // 169: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	83,  // 170: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	118, // 171: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	119, // 172: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	124, // 173: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	125, // 174: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	152, // 175: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	128, // 176: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	129, // 177: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	152, // 178: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	82,  // 179: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	46,  // 180: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	152, // 181: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	152, // 182: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	154, // 183: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	154, // 184: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	132, // 185: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	32,  // 186: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	33,  // 187: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	154, // 188: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	154, // 189: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	136, // 190: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	136, // 191: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	151, // 192: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	136, // 193: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	79,  // 194: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	136, // 195: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	144, // 196: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	145, // 197: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	153, // 198: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	152, // 199: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	152, // 200: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	144, // 201: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	152, // 202: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	1,   // 203: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 204: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 205: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 206: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	42,  // 207: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	44,  // 208: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	47,  // 209: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	47,  // 210: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	50,  // 211: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	53,  // 212: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	56,  // 213: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	25,  // 214: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	58,  // 215: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	142, // 216: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	12,  // 217: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 218: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	61,  // 219: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	65,  // 220: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	71,  // 221: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	84,  // 222: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	86,  // 223: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	88,  // 224: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	101, // 225: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	102, // 226: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	105, // 227: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	106, // 228: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	110, // 229: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	112, // 230: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	113, // 231: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	90,  // 232: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	93,  // 233: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	94,  // 234: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	114, // 235: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	116, // 236: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	75,  // 237: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	126, // 238: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	120, // 239: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	122, // 240: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	134, // 241: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	137, // 242: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	139, // 243: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 244: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	133, // 245: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	96,  // 246: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	99,  // 247: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	146, // 248: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	9,   // 249: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 250: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 251: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	27,  // 252: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	43,  // 253: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	45,  // 254: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	48,  // 255: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	48,  // 256: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	51,  // 257: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	54,  // 258: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	57,  // 259: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	26,  // 260: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	59,  // 261: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	143, // 262: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	13,  // 263: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 264: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	62,  // 265: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	66,  // 266: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	72,  // 267: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	85,  // 268: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	87,  // 269: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	89,  // 270: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	103, // 271: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	103, // 272: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	107, // 273: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	107, // 274: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	111, // 275: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	111, // 276: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	111, // 277: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	91,  // 278: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	92,  // 279: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	95,  // 280: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	115, // 281: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	117, // 282: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	76,  // 283: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	127, // 284: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	121, // 285: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	123, // 286: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	135, // 287: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	138, // 288: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	140, // 289: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 290: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	118, // 291: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	97,  // 292: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	100, // 293: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	147, // 294: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	249, // [249:295] is the sub-list for method output_type
-	203, // [203:249] is the sub-list for method input_type
-	203, // [203:203] is the sub-list for extension type_name
-	203, // [203:203] is the sub-list for extension extendee
-	0,   // [0:203] is the sub-list for field type_name
+	71,  // 119: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	71,  // 120: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	157, // 121: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	157, // 122: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
+	157, // 123: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	69,  // 124: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
+	70,  // 125: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
+	156, // 126: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	156, // 127: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	156, // 128: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	156, // 129: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	23,  // 130: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	150, // 131: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	151, // 132: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	71,  // 133: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	71,  // 134: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	152, // 135: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	153, // 136: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	71,  // 137: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
+	71,  // 138: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
+	72,  // 139: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	72,  // 140: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	41,  // 141: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	156, // 142: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	84,  // 143: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	85,  // 144: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	82,  // 145: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	83,  // 146: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	81,  // 147: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	156, // 148: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	80,  // 149: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	75,  // 150: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	76,  // 151: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	74,  // 152: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	79,  // 153: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	156, // 154: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	154, // 155: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	85,  // 156: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	94,  // 157: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	156, // 158: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	156, // 159: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	156, // 160: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	94,  // 161: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	100, // 162: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	111, // 163: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	106, // 164: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	106, // 165: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	106, // 166: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	110, // 167: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	156, // 168: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	156, // 169: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	156, // 170: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	156, // 171: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	156, // 172: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	156, // 173: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	156, // 174: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	156, // 175: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	85,  // 176: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	120, // 177: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	121, // 178: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	126, // 179: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	127, // 180: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	156, // 181: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	130, // 182: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	131, // 183: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	156, // 184: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	84,  // 185: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	46,  // 186: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	156, // 187: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	156, // 188: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	158, // 189: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	158, // 190: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	134, // 191: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	32,  // 192: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	33,  // 193: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	158, // 194: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	158, // 195: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	138, // 196: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	138, // 197: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	155, // 198: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	138, // 199: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	81,  // 200: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	138, // 201: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	146, // 202: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	147, // 203: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	157, // 204: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	156, // 205: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	156, // 206: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	146, // 207: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	156, // 208: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	1,   // 209: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 210: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 211: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 212: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	42,  // 213: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	44,  // 214: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	47,  // 215: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	47,  // 216: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	50,  // 217: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	53,  // 218: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	56,  // 219: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	25,  // 220: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	58,  // 221: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	144, // 222: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	12,  // 223: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 224: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	61,  // 225: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	65,  // 226: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	73,  // 227: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	86,  // 228: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	88,  // 229: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	90,  // 230: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	103, // 231: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	104, // 232: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	107, // 233: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	108, // 234: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	112, // 235: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	114, // 236: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	115, // 237: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	92,  // 238: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	95,  // 239: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	96,  // 240: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	116, // 241: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	118, // 242: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	77,  // 243: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	128, // 244: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	122, // 245: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	124, // 246: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	136, // 247: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	139, // 248: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	141, // 249: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 250: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	135, // 251: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	98,  // 252: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	101, // 253: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	148, // 254: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	9,   // 255: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 256: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 257: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	27,  // 258: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	43,  // 259: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	45,  // 260: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	48,  // 261: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	48,  // 262: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	51,  // 263: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	54,  // 264: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	57,  // 265: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	26,  // 266: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	59,  // 267: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	145, // 268: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	13,  // 269: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 270: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	62,  // 271: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	66,  // 272: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	74,  // 273: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	87,  // 274: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	89,  // 275: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	91,  // 276: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	105, // 277: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	105, // 278: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	109, // 279: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	109, // 280: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	113, // 281: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	113, // 282: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	113, // 283: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	93,  // 284: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	94,  // 285: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	97,  // 286: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	117, // 287: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	119, // 288: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	78,  // 289: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	129, // 290: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	123, // 291: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	125, // 292: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	137, // 293: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	140, // 294: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	142, // 295: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 296: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	120, // 297: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	99,  // 298: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	102, // 299: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	149, // 300: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	255, // [255:301] is the sub-list for method output_type
+	209, // [209:255] is the sub-list for method input_type
+	209, // [209:209] is the sub-list for extension type_name
+	209, // [209:209] is the sub-list for extension extendee
+	0,   // [0:209] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -13541,24 +13760,25 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[64].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[65].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[67].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[70].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[71].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[117].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[120].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[127].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[128].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[68].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[72].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[73].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[119].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[122].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[129].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[130].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[131].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[136].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[141].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[132].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[133].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[138].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[143].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[145].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   151,
+			NumMessages:   155,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
