@@ -189,6 +189,7 @@ func isWide(c window.Comparison) bool {
 
 // findCauses sets aside one cause after another. It sets the verdicts of e, and its description of the search.
 func (t *table) findCauses(ctx context.Context, e *window.Explanation) (causes []candidate, _ error) {
+	t.assignStrata(t.isReplaced)
 	first := t.examine(e, current, base)
 	hasRisen := first.to > first.from
 

@@ -20,10 +20,6 @@ const (
 	// twice as many movers, and they would rank above a new incident. At 0 no recovery would be listed.
 	fallWeight = 0.5
 
-	// minNewShare is the share of the current values that a new label value needs to count as a replacement, such as a
-	// version. A lower one would compare rare routes with unrelated ones, and a higher one would miss a canary.
-	minNewShare = 0.01
-
 	// maxMovers is the length of the list. Later entries are mostly the callers of earlier ones.
 	maxMovers = 5
 )
@@ -161,6 +157,7 @@ func (t *table) compareMovers(a, b candidate) int {
 // measureShifts compares each series with its past, or else with its predecessors. A series that has neither, or that
 // has ended, gets no weight.
 func (t *table) measureShifts() []shift {
+	t.assignStrata(t.namesInstances)
 	pairs, _ := t.pairSeries(current, func(s *summary) profile {
 		return profile{
 			count:    s.count,
@@ -203,58 +200,6 @@ func (t *table) measureShifts() []shift {
 		}
 	}
 	return shifts
-}
-
-// measureSpreads returns, for each stratum, the variance among the levels of its series in the base.
-func (t *table) measureSpreads() map[int32]float64 {
-	type moments struct{ count, sum, squares float64 }
-	byStratum := make(map[int32]moments)
-	for _, s := range t.series {
-		if in := &s.in[base]; in.count > 0 {
-			m := byStratum[s.stratum]
-			m.count++
-			m.sum += in.geometric.level
-			m.squares += in.geometric.level * in.geometric.level
-			byStratum[s.stratum] = m
-		}
-	}
-
-	spreads := make(map[int32]float64, len(byStratum))
-	for stratum, m := range byStratum {
-		mean := m.sum / m.count
-		spreads[stratum] = max(0, m.squares/m.count-mean*mean)
-	}
-	return spreads
-}
-
-// findReplacements returns the conditions that only the current window meets, unless the base could lack them by chance.
-func (t *table) findReplacements() map[condition]bool {
-	replacements := make(map[condition]bool)
-	for column, c := range t.columns {
-		counts := make([][2]float64, len(c.values))
-		for _, s := range t.series {
-			for w := range s.in {
-				counts[s.values[column]][w] += s.in[w].count
-			}
-		}
-
-		for value, count := range counts {
-			isCommon := count[current] >= minNewShare*t.counts[current]
-			if count[base] == 0 && (isCommon || column == nodeColumn) {
-				replacements[condition{column, int32(value)}] = true
-			}
-		}
-	}
-	return replacements
-}
-
-func (s *series) meetsAny(conditions map[condition]bool) bool {
-	for column, value := range s.values {
-		if conditions[condition{column, value}] {
-			return true
-		}
-	}
-	return false
 }
 
 // describeMovers adds the figures of each mover. The metrics are the selectors of the query.

@@ -49,15 +49,23 @@ func TestMovers_Scenarios(t *testing.T) {
 			s.labels["version"] = "v2"
 		}
 	}
-	rareRoute := in(labels{"node": "n2", "route": "/pay"}, func(s *source) {
+	newRoute := in(labels{"node": "n2", "route": "/pay"}, func(s *source) {
 		s.labels["route"] = "/report"
-		s.count = 30
 		s.median = 5000
 	})
-	newRoute := in(labels{"node": "n2", "route": "/"}, func(s *source) {
-		s.labels["route"] = "/new"
-		s.median = 50
-	})
+	podsWithoutNodes := func(s *source) {
+		s.labels["pod"] = s.labels["node"]
+		without("node", "version")(s)
+	}
+	addedN5 := before(in(n5, traffic(0)))
+	unequalNodes := func(s *source) {
+		if s.labels["zone"] == "c" {
+			s.median *= 4
+		}
+		delete(s.labels, "zone")
+	}
+	payOfN5 := labels{"node": "n5", "route": "/pay"}
+	firstPayOfN5 := all(in(payOfN5, times(1e4)), before(in(payOfN5, traffic(0))))
 
 	for _, c := range []struct {
 		name   string
@@ -93,8 +101,14 @@ func TestMovers_Scenarios(t *testing.T) {
 		{"a slow version", all(someRollOut, in(labels{"version": "v2"}, times(2))), "[version:v2] slower"},
 		{"a slow version on old nodes", all(upgradeInPlace, in(labels{"version": "v2"}, times(8))), "[version:v2] slower"},
 		{"a route during a roll-out", all(rollOut(), in(pay, times(2))), "[route:/pay] slower"},
-		{"a rare route that the base lacks", rareRoute, ""},
-		{"a new route like the others", newRoute, ""},
+		{"a slow new pod in a label", all(someRollOut, in(labels{"node": "n5-new"}, times(3)), podsWithoutNodes), "[pod:n5-new] slower"},
+		{"a slow new pod beside a slower zone", all(always(zoneB, times(30)), someRollOut, in(labels{"node": "n5-new"}, times(3))),
+			"[node:n5-new] slower"},
+		{"a slow added node", all(in(n5, times(3)), addedN5), "[node:n5] slower"},
+		{"an added node like some others", all(unequalNodes, addedN5), ""},
+		{"a rare node that the base lacks", all(in(n5, all(traffic(0.02), times(100))), addedN5), ""},
+		{"a route that the base lacks", newRoute, ""},
+		{"a combination that the base lacks", firstPayOfN5, ""},
 	} {
 		if got := moversOf(explainRaw(t, 0.5, service(1, c.change), nil)); got != c.want {
 			t.Errorf("%s: movers = %s, want %s", c.name, got, c.want)
@@ -128,6 +142,15 @@ func TestMovers_AreTheSameForEveryVerdictAndAlone(t *testing.T) {
 		if err != nil || !reflect.DeepEqual(alone, e.Movers) {
 			t.Errorf("quantile %v: Movers = %+v, %v, want %+v", q, alone, err, e.Movers)
 		}
+	}
+}
+
+func TestShift_IgnoresOthersThatAreARoundingError(t *testing.T) {
+	s := shift{weight: 1000, sum: 2000}
+	whole := shift{weight: math.Nextafter(1000, 2000), sum: 2000}
+
+	if got := s.leastSize(whole); got != 0 {
+		t.Errorf("leastSize of all series = %v, want 0", got)
 	}
 }
 

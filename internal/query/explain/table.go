@@ -191,11 +191,16 @@ func (t *table) isReplaced(column int) bool {
 	return mostOfValues > mostOfSeries/3
 }
 
-// assignStrata groups the series that may replace each other. They may differ in the node and the cluster.
-func (t *table) assignStrata() {
+// assignStrata groups the series that may replace each other. They may differ in the node, the cluster, and the columns
+// for which mayDiffer holds.
+func (t *table) assignStrata(mayDiffer func(column int) bool) {
+	for _, s := range t.series {
+		s.stratum = 0
+	}
+
 	clusterColumn := len(t.columns) - 1
 	for column := nodeColumn + 1; column < clusterColumn; column++ {
-		if t.isReplaced(column) {
+		if mayDiffer(column) {
 			continue
 		}
 
@@ -250,7 +255,6 @@ func (t *table) summarise(ctx context.Context, pooled [2]*sketch.Sketch) error {
 	}
 
 	t.weighNodes()
-	t.assignStrata()
 	return nil
 }
 
