@@ -81,6 +81,23 @@ func Each(t *testing.T, f func(*testing.T, *Set)) {
 	}
 }
 
+// Real returns the real measurements of the named set, and skips the benchmark without them.
+func Real(b *testing.B, name string) *Set {
+	b.Helper()
+	sets, err := loadOnce()
+	if err != nil {
+		b.Fatalf("load data sets: %v", err)
+	}
+
+	for _, s := range sets {
+		if s.Name == name && s.path != "" {
+			return s
+		}
+	}
+	b.Skipf("needs the data set %s", name)
+	return nil
+}
+
 var loadOnce = sync.OnceValues(func() ([]*Set, error) {
 	root, err := moduleRoot()
 	if err != nil {

@@ -1,0 +1,340 @@
+package changes
+
+import (
+	"math"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// The tests search the hour that starts at Unix time 0, in steps of a minute. Negative minutes are the history.
+const (
+	windowMinutes  = 60
+	historyMinutes = 240
+	leadMinutes    = 8
+)
+
+func minuteSpan(from, to int) window.Span {
+	return window.Span{From: int64(60 * from), To: int64(60 * to)}
+}
+
+// stepOf describes values, and sorts them.
+func stepOf(values []float64) Step {
+	slices.Sort(values)
+	sum := 0.0
+	for _, v := range values {
+		sum += v
+	}
+
+	n := len(values)
+	return Step{Count: float64(n), Median: values[n/2], P99: values[n*99/100], Mean: sum / float64(n)}
+}
+
+// sampleSteps returns independent steps of log-normal values with the median 1.
+func sampleSteps(rng *rand.Rand, steps, valuesPerStep int, sigma float64) []Step {
+	pool := make([]Step, steps)
+	values := make([]float64, valuesPerStep)
+	for i := range pool {
+		for j := range values {
+			values[j] = math.Exp(sigma * rng.NormFloat64())
+		}
+		pool[i] = stepOf(values)
+	}
+	return pool
+}
+
+func (s Step) times(factor float64) Step {
+	s.Median *= factor
+	s.P99 *= factor
+	s.Mean *= factor
+	return s
+}
+
+// stepsFrom returns the steps from a minute to the end of the window. It leaves out those without values.
+func stepsFrom(first int, at func(minute int) Step) (steps []Step) {
+	for minute := first; minute < windowMinutes; minute++ {
+		if s := at(minute); s.Count > 0 {
+			s.Span = minuteSpan(minute, minute+1)
+			steps = append(steps, s)
+		}
+	}
+	return steps
+}
+
+// detectAsRead calls Detect only if the steps that are read first need their history.
+func detectAsRead(steps []Step) []Shift {
+	lead := slices.IndexFunc(steps, func(s Step) bool { return s.Span.From >= -60*leadMinutes })
+	if !NeedsHistory(steps[lead:], 0) {
+		return nil
+	}
+	return Detect(steps, 0)
+}
+
+// during returns factor for the minutes in [from, to), and 1 for all others.
+func during(minute, from, to int, factor float64) float64 {
+	if minute >= from && minute < to {
+		return factor
+	}
+	return 1
+}
+
+func TestDetect_Shapes(t *testing.T) {
+	type want struct {
+		statistic window.Statistic
+		kind      Kind
+		from, to  int
+	}
+	const median, p99, mean = window.StatisticMedian, window.StatisticP99, window.StatisticMean
+	scaled := func(factor func(m int) float64) func(int, Step) Step {
+		return func(m int, s Step) Step { return s.times(factor(m)) }
+	}
+
+	for _, c := range []struct {
+		name  string
+		first int // minute
+		shape func(minute int, usual Step) Step
+		want  want // zero for no shift
+	}{
+		{"steady", -240, scaled(func(int) float64 { return 1 }), want{}},
+		{"doubling", -240, scaled(func(m int) float64 { return during(m, 25, 60, 2) }), want{median, LastingRise, 25, 60}},
+		{"in the first step", -240, scaled(func(m int) float64 { return during(m, 0, 60, 2) }), want{median, LastingRise, 0, 60}},
+		{"in the last two steps", -240, scaled(func(m int) float64 { return during(m, 58, 60, 2) }), want{median, LastingRise, 58, 60}},
+		{"in the last step", -240, scaled(func(m int) float64 { return during(m, 59, 60, 50) }), want{}},
+		{"a third", -240, scaled(func(m int) float64 { return during(m, 25, 60, 1.33) }), want{median, LastingRise, 25, 60}},
+		{"a sixth", -240, scaled(func(m int) float64 { return during(m, 25, 60, 1.16) }), want{}},
+		{"halving", -240, scaled(func(m int) float64 { return during(m, 25, 60, 0.5) }), want{median, LastingFall, 25, 60}},
+		{"recovered", -240, scaled(func(m int) float64 { return during(m, 10, 20, 3) }), want{median, EndedRise, 10, 20}},
+		{"just recovered", -240, scaled(func(m int) float64 { return during(m, 5, 57, 3) }), want{median, EndedRise, 5, 57}},
+		{"one spike", -240, scaled(func(m int) float64 { return during(m, 30, 31, 100) }), want{}},
+		{"before the window", -240, scaled(func(m int) float64 { return during(m, -6, 60, 3) }), want{}},
+		{
+			"after a larger one before the window", -240,
+			scaled(func(m int) float64 { return during(m, -6, 60, 50) * during(m, 30, 60, 2) }), want{median, LastingRise, 30, 60},
+		},
+		{
+			"after an earlier incident", -240,
+			scaled(func(m int) float64 { return during(m, -150, -130, 10) * during(m, 30, 60, 2) }), want{median, LastingRise, 30, 60},
+		},
+		{"hourly job", -240, scaled(func(m int) float64 { return during((m+240)%60, 20, 30, 3) }), want{}},
+		{"running hourly job", -240, scaled(func(m int) float64 { return during((m+240)%60, 50, 60, 3) }), want{}},
+		{"slow cycle", -240, scaled(func(m int) float64 { return math.Exp(math.Sin(float64(m) / 40)) }), want{}},
+		{
+			"on a slow cycle", -240,
+			scaled(func(m int) float64 { return math.Exp(math.Sin(float64(m)/40)) * during(m, 35, 60, 2) }), want{median, LastingRise, 35, 60},
+		},
+		{"young metric", 50, scaled(func(m int) float64 { return during(m, 55, 60, 2) }), want{median, LastingRise, 55, 60}},
+		{"warm-up of a new metric", 30, scaled(func(m int) float64 { return during(m, 30, 33, 5) }), want{}},
+		{"tail", -240, func(m int, s Step) Step {
+			s.P99 *= during(m, 40, 60, 5)
+			return s
+		}, want{p99, LastingRise, 40, 60}},
+		{"maximum of few values", -240, func(m int, s Step) Step {
+			s.Count = during(m, 40, 60, 20) * 4
+			s.P99 *= during(m, 40, 60, 5)
+			return s
+		}, want{}},
+		{"within a bucket", -240, func(m int, s Step) Step {
+			return Step{Count: s.Count, Median: 2.5, P99: 4.95, Mean: s.Mean * during(m, 40, 60, 2)}
+		}, want{mean, LastingRise, 40, 60}},
+		{"without quantiles", -240, func(m int, s Step) Step {
+			return Step{Count: s.Count, Median: math.NaN(), P99: math.Inf(1), Mean: s.Mean * during(m, 40, 60, 2)}
+		}, want{mean, LastingRise, 40, 60}},
+		{"every ten minutes", -240, func(m int, s Step) Step {
+			if m%10 != 0 {
+				return Step{}
+			}
+			return s.times(during(m, 25, 60, 2))
+		}, want{median, LastingRise, 30, 51}},
+		{"zeros", -240, scaled(func(int) float64 { return 0 }), want{}},
+		{"from zero", -240, scaled(func(m int) float64 { return during(m, -240, 20, 0) }), want{median, LastingRise, 20, 60}},
+		{"negative", -240, scaled(func(m int) float64 { return -during(m, 20, 60, 3) }), want{median, LastingFall, 20, 60}},
+		{"huge", -240, scaled(func(m int) float64 { return 1e-300 * during(m, 20, 60, 1e300) }), want{median, LastingRise, 20, 60}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			rng := rand.New(rand.NewPCG(1, 2))
+			pool := sampleSteps(rng, 300, 200, 0.2)
+			steps := stepsFrom(c.first, func(m int) Step { return c.shape(m, pool[m+historyMinutes]) })
+
+			var got want
+			if shifts := detectAsRead(steps); len(shifts) > 0 {
+				s := shifts[0]
+				got = want{s.Statistic, s.Kind, int(s.After.From / 60), int(s.After.To / 60)}
+				if s.Before.Empty() || s.Before.To >= s.After.From {
+					t.Errorf("Before = %v, want a span that ends a step before %v", s.Before, s.After)
+				}
+			}
+			if got != c.want {
+				t.Errorf("first shift = %+v, want %+v", got, c.want)
+			}
+		})
+	}
+}
+
+func TestDetect_ListsFewStationaryMetrics(t *testing.T) {
+	rng := rand.New(rand.NewPCG(3, 4))
+	listed, examined, withHistory := 0, 0, 0
+
+	for _, valuesPerStep := range []int{1, 5, 30, 120} {
+		for _, sigma := range []float64{0.3, 1, 2} {
+			pool := sampleSteps(rng, 2000, valuesPerStep, sigma)
+			for range 100 {
+				steps := stepsFrom(-historyMinutes, func(int) Step { return pool[rng.IntN(len(pool))] })
+				examined++
+				listed += min(1, len(detectAsRead(steps)))
+				if NeedsHistory(steps[historyMinutes-leadMinutes:], 0) {
+					withHistory++
+				}
+			}
+		}
+	}
+
+	if listed > examined/400 {
+		t.Errorf("%d of %d stationary metrics are listed, want at most 0.25 %%", listed, examined)
+	}
+	if withHistory > examined/7 {
+		t.Errorf("%d of %d stationary metrics need their history, want at most one in seven", withHistory, examined)
+	}
+}
+
+func TestCompare_RanksByUrgency(t *testing.T) {
+	rng := rand.New(rand.NewPCG(5, 6))
+	steady, noisy := sampleSteps(rng, 300, 200, 0.2), sampleSteps(rng, 300, 8, 0.5)
+	rise := func(pool []Step, from, to int, factor float64) func(int) Step {
+		return func(m int) Step { return pool[m+historyMinutes].times(during(m, from, to, factor)) }
+	}
+
+	ranking := []struct {
+		name string
+		at   func(minute int) Step
+	}{
+		{"tenfold", rise(steady, 30, 60, 10)},
+		{"threefold", rise(steady, 30, 60, 3)},
+		{"threefold for three steps", rise(steady, 57, 60, 3)},
+		{"fourfold tail", func(m int) Step {
+			s := steady[m+historyMinutes]
+			s.P99 *= during(m, 30, 60, 4)
+			return s
+		}},
+		{"twofold in noise", rise(noisy, 30, 60, 2)},
+		{"hundredfold, ended", rise(steady, 30, 40, 100)},
+		{"a thousandth", rise(steady, 30, 60, 0.001)},
+	}
+
+	var previous Shift
+	for i, c := range ranking {
+		shifts := Detect(stepsFrom(-historyMinutes, c.at), 0)
+		if len(shifts) == 0 {
+			t.Fatalf("%s: no shift", c.name)
+		}
+		if i > 0 && Compare(previous, shifts[0]) >= 0 {
+			t.Errorf("%s (%+v) does not rank above %s (%+v)", ranking[i-1].name, previous, c.name, shifts[0])
+		}
+		previous = shifts[0]
+	}
+}
+
+// TestDetect_AcceptsAnyValues also covers every short length, for the bounds of the indexes.
+func TestDetect_AcceptsAnyValues(t *testing.T) {
+	rng := rand.New(rand.NewPCG(7, 8))
+	values := []float64{0, 1, 2, 100, -1, math.MaxFloat64, -math.MaxFloat64, math.SmallestNonzeroFloat64, math.NaN(), math.Inf(1)}
+
+	for range 3000 {
+		var current Step
+		first := windowMinutes - rng.IntN(25)
+		steps := stepsFrom(first, func(int) Step {
+			if current.Count == 0 || rng.IntN(4) == 0 {
+				v := values[rng.IntN(len(values))]
+				current = Step{Count: 100, Median: v, P99: v, Mean: v}
+			}
+			return current
+		})
+		from := int64(60 * (first + rng.IntN(25)))
+
+		NeedsHistory(steps, from)
+		for _, s := range Detect(steps, from) {
+			isFinite := !math.IsNaN(s.Score+s.Factor) && !math.IsInf(s.Score, 0) && !math.IsInf(s.Factor, 0)
+			if !isFinite || s.After.From < from || s.Before.Empty() || !CanJudge(steps, from) {
+				t.Fatalf("Detect(%v, %d) returned %+v", steps, from, s)
+			}
+		}
+	}
+}
+
+func periodBetween(t *testing.T, lower, upper float64) window.Period {
+	t.Helper()
+	number := func(v float64) sketch.Number {
+		n, err := sketch.Float(v)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return n
+	}
+
+	e := sketch.Estimate{Value: number((lower + upper) / 2), Lower: number(lower), Upper: number(upper)}
+	return window.Period{Count: 1000, Median: e, P99: e}
+}
+
+func TestShift_IsConfirmed(t *testing.T) {
+	low, next, far := periodBetween(t, 1, 2), periodBetween(t, 2, 5), periodBetween(t, 5, 10)
+	open := low
+	open.Median.OpenAbove = true
+	tail := low
+	tail.P99 = next.P99
+
+	median := Shift{Statistic: window.StatisticMedian, After: minuteSpan(30, 60)}
+	p99 := Shift{Statistic: window.StatisticP99, After: median.After}
+	mean := Shift{Statistic: window.StatisticMean, After: median.After}
+	fall := Shift{Statistic: window.StatisticMedian, Kind: LastingFall, After: median.After}
+	earlierMean := Shift{Statistic: window.StatisticMean, After: minuteSpan(10, 20)}
+
+	for _, c := range []struct {
+		name          string
+		shifts        []Shift
+		before, after window.Period
+		want          bool
+	}{
+		{"distant buckets", []Shift{median}, low, far, true},
+		{"adjacent buckets", []Shift{median}, low, next, false},
+		{"adjacent buckets, with the mean", []Shift{median, mean}, low, next, true},
+		{"with the mean at another time", []Shift{median, earlierMean}, low, next, false},
+		{"with the mean in the other direction", []Shift{fall, mean}, next, low, false},
+		{"from an open bucket", []Shift{median}, open, far, false},
+		{"fall", []Shift{fall}, far, low, true},
+		{"tail in adjacent buckets", []Shift{p99}, low, tail, true},
+		{"all values in adjacent buckets", []Shift{p99}, low, next, false},
+		{"all values in distant buckets", []Shift{p99}, low, far, true},
+		{"tail in other bucket edges", []Shift{p99}, periodBetween(t, 1, 10), far, false},
+		{"mean within a bucket", []Shift{mean}, low, low, true},
+	} {
+		if got := c.shifts[0].IsConfirmed(c.before, c.after, c.shifts); got != c.want {
+			t.Errorf("%s: IsConfirmed = %v, want %v", c.name, got, c.want)
+		}
+	}
+}
+
+func TestShift_QuantileToExplain(t *testing.T) {
+	before, all := periodBetween(t, 1, 2), periodBetween(t, 5, 10)
+	tail := before
+	tail.P99 = all.P99
+	thinTail := tail
+	thinTail.Count = 100
+
+	for _, c := range []struct {
+		statistic window.Statistic
+		after     window.Period
+		want      float64
+	}{
+		{window.StatisticMedian, tail, 0.5},
+		{window.StatisticP99, all, 0.99},
+		{window.StatisticMean, all, 0.5},
+		{window.StatisticMean, tail, 0.99},
+		{window.StatisticMean, thinTail, 0.5},
+	} {
+		if got := (Shift{Statistic: c.statistic}).QuantileToExplain(before, c.after); got != c.want {
+			t.Errorf("QuantileToExplain of the %s with %+v = %v, want %v", c.statistic, c.after, got, c.want)
+		}
+	}
+}

@@ -1,0 +1,120 @@
+package changes
+
+import "math"
+
+const (
+	// A jump is unusual if it exceeds the usual one by the factor minContrast, and then by margin. Lower values list
+	// more of the drift of real metrics, and higher ones miss a doubling of noisy metrics. A rise that has ended
+	// needs minEndedContrast, because the search has tried many more such segments.
+	minContrast      = 1.4
+	minEndedContrast = 2.1
+	margin           = 0.15
+
+	// usualErrors is the number of standard errors that counts as usual, whatever the history shows.
+	usualErrors = 2.5
+
+	// baseVariation is added to the usual jump in the score. With less, small changes of very steady metrics would
+	// rank first, and with more, the bursts of noisy ones.
+	baseVariation = 0.25
+
+	// halfLength is the number of steps at which a shift has half of its full score. A higher number would rank
+	// fresh incidents lower, and a lower one would rank bursts higher.
+	halfLength = 2
+)
+
+// widths are the numbers of steps that a jump compares on each side. The narrow one finds an abrupt change on top of
+// a slow cycle, and the wide ones find gradual changes and those in noise.
+var widths = []int{3, 8, 20}
+
+// score compares a segment with the history of the track. It returns 0 if the segment is not unusual.
+func (t *track) score(s segment, kind Kind, size float64) float64 {
+	direction := kind.direction()
+	contrast := minContrast
+	if kind == EndedRise {
+		contrast = minEndedContrast
+	}
+
+	noise := t.noise(s)
+	length := float64(s.to - s.from)
+	best := 0.0
+
+	for i, width := range widths {
+		if i > 0 && s.from < 3*width {
+			break // the history is too short to tell what is usual at this width
+		}
+
+		j := jump{before: min(width, s.from-1), after: min(width, s.to-s.from)}
+		usual := max(t.usualJump(j, s.from), usualErrors*j.standardError(noise))
+
+		// The change may have begun within the first step of the segment.
+		height := direction * j.height(t, s.from)
+		if s.from+j.after < s.to {
+			height = max(height, direction*j.height(t, s.from+1))
+		}
+		height = min(height, size)
+
+		if height > contrast*usual+margin {
+			best = max(best, height/(usual+baseVariation))
+		}
+	}
+	return best * length / (length + halfLength)
+}
+
+// exceedsNoise reports whether the size of a segment could be unusual, as far as the noise of its steps tells.
+func (t *track) exceedsNoise(s segment, size float64) bool {
+	whole := jump{before: s.from - s.base, after: s.to - s.from}
+	return size > minContrast*usualErrors*whole.standardError(t.noise(s))
+}
+
+// noise estimates the standard deviation of single steps around a segment, from the differences of neighbours.
+func (t *track) noise(s segment) float64 {
+	differences := make([]float64, 0, s.to-s.base)
+	for i := s.base + 1; i < s.to; i++ {
+		if i != s.from {
+			differences = append(differences, math.Abs(t.levels[i]-t.levels[i-1]))
+		}
+	}
+
+	// For normal noise, three quarters of the differences are below this many standard deviations.
+	const upperQuartile = 1.63
+	return quantile(differences, 0.75) / upperQuartile
+}
+
+// jump compares some steps with some earlier ones. One step between them belongs to neither.
+type jump struct{ before, after int }
+
+// standardError returns the noise of the height, given that of single steps. It counts one step less, because
+// the search chose the steps for being extreme.
+func (j jump) standardError(noise float64) float64 {
+	return noise * math.Sqrt(1/float64(j.before)+1/float64(j.after-1))
+}
+
+// height returns the change of level at a step.
+func (j jump) height(t *track, step int) float64 {
+	return t.mean(step, step+j.after) - t.mean(step-1-j.before, step-1)
+}
+
+// usualJump divides the history before a step into windows, and finds the largest jump in each. It returns their
+// median, so a job that runs every hour is usual, and one earlier incident is not.
+func (t *track) usualJump(j jump, step int) float64 {
+	earliest := j.before + 1
+	var largest []float64
+
+	for end := step - j.after; end > earliest; end -= t.length() {
+		start := max(earliest, end-t.length())
+		if len(largest) > 0 && end-start < t.length()/2 {
+			break
+		}
+
+		most := 0.0
+		for i := start; i < end; i++ {
+			most = max(most, math.Abs(j.height(t, i)))
+		}
+		largest = append(largest, most)
+	}
+
+	if len(largest) == 0 {
+		return 0
+	}
+	return median(largest)
+}
