@@ -54,7 +54,8 @@
 //     [MedianTracker.EstimateMedian].
 //   - Recording: [Recorder], [Handle], [Local], and [Load] for repeatable imports.
 //   - Querying: [Client.Query], [Client.QueryStream] for thousands of nodes,
-//     [Client.Watch], [Client.Explain], [Client.Outliers] and [Client.Sketches].
+//     [Client.Watch], [Client.Changes], [Client.Explain], [Client.Outliers] and
+//     [Client.Sketches].
 //   - Listing: [Client.Metrics], [Client.MetricsOf] and [Client.Nodes].
 //   - Correcting data: [Client.Delete], [Client.Quarantine] and [Client.Release].
 //   - Administration: [Client.Status], [Client.Backup], [Client.Verify],

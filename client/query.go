@@ -276,6 +276,31 @@ func (c *Client) Outliers(ctx context.Context, q window.OutliersQuery) (window.O
 	return o, nil
 }
 
+// Changes ranks the metric names whose distribution has changed, and finds the time of each change. The list is
+// empty for a quiet system. Retries and errors are as for Query. If no name has enough values to be judged, it
+// returns the response and ErrNoData.
+func (c *Client) Changes(ctx context.Context, q window.ChangesQuery) (window.Changes, error) {
+	if _, err := q.Check(time.Now()); err != nil {
+		return window.Changes{}, newRefusedError(err, "")
+	}
+
+	request := api.ChangesQueryToProto(q)
+	request.Partial = c.allowPartial()
+	res, err := callUnary(ctx, c, (*member).Changes, request)
+	if err != nil {
+		return window.Changes{}, err
+	}
+
+	changes, err := api.ChangesFromProto(res)
+	if err != nil {
+		return window.Changes{}, fmt.Errorf("decode response: %w", err)
+	}
+	if changes.Examined == 0 {
+		return changes, ErrNoData
+	}
+	return changes, nil
+}
+
 // Explain names the labels that account for the change of a quantile between a base and a window.
 // Retries and errors are as for Query. If either side has no data, it returns ErrNoData with an
 // explanation that describes the other.

@@ -63,7 +63,7 @@ Exit codes:
 		root.AddCommand(cli.SetKind(kind, commands...)...)
 	}
 	add("Query", cli.ReadOnly, newQueryCmd(s), newWatchCmd(s), newPlotCmd(s), newHistogramCmd(s), newHeatmapCmd(s),
-		newDiffCmd(s), newExplainCmd(s), newOutliersCmd(s), newSLOCmd(s),
+		newChangesCmd(s), newDiffCmd(s), newExplainCmd(s), newOutliersCmd(s), newSLOCmd(s),
 		newMetricsCmd(s), newNodesCmd(s), newSendersCmd(s), newExportCmd(s))
 	add("Ingest", cli.Runs, newAddCmd(s), newLoadCmd(s), agent.New(s))
 	add("Operate", cli.Runs, newServeCmd(s), newGatewayCmd(s), newCertCmd(s))

@@ -84,6 +84,16 @@ func (visit openEndVisitor) visitMessage(m proto.Message) {
 		for _, c := range list {
 			visit.visitEstimates(c.GetBase().GetQuantile(), c.GetCurrent().GetQuantile())
 		}
+	case *dmtv1.ChangesResponse:
+		for _, c := range m.GetChanges() {
+			for _, p := range []*dmtv1.Period{c.GetBefore(), c.GetAfter()} {
+				visit.visitEstimates(p.GetMedian(), p.GetP99())
+			}
+			for _, mover := range c.GetMovers() {
+				selected := mover.GetSelected()
+				visit.visitEstimates(selected.GetBase().GetQuantile(), selected.GetCurrent().GetQuantile())
+			}
+		}
 	case *dmtv1.StoredSketch:
 		visit.visitExtremes(&m.Min, &m.Max, m.GetExtremes())
 		for _, b := range m.GetBins() {

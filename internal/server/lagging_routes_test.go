@@ -71,6 +71,7 @@ var readProbes = map[string][]readProbe{
 	dmtv1connect.TrackerSketchesProcedure:       {{freshOrError, latSelection, "fresh-node"}},
 	dmtv1connect.TrackerOutliersProcedure:       {{freshOrError, latSelection, "fresh-node"}},
 	dmtv1connect.TrackerExplainProcedure:        {{freshOrError, `{"metric": "lat{*}", "last": "10m", "read": "$READ"}`, `"count": *"?2\b`}},
+	dmtv1connect.TrackerChangesProcedure:        {{freshOrError, `{"read": "$READ"}`, `"names": *2\b`}},
 	dmtv1connect.TrackerQuarantinesProcedure:    {{freshOrError, `{"read": "$READ"}`, "fresh-reason"}},
 	dmtv1connect.TrackerBackupProcedure:         {{freshOrError, `{"read": "$READ"}`, freshIndex}},
 	dmtv1connect.TrackerMatchNodesProcedure:     {{freshOrError, `{"metric": "lat{*}", "nodes": ["*"]}`, "fresh-node"}},

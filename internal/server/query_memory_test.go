@@ -32,6 +32,7 @@ func TestQueryMemory_EveryReadRouteWaitsAndWritesDoNot(t *testing.T) {
 			{rpc + "Sketches", metric, "web-7"},
 			{rpc + "Outliers", metric, `"nodes":1`},
 			{rpc + "Explain", `{"metric":"m{*}","last":"1h"}`, `"series":1`},
+			{rpc + "Changes", `{"names":["m"]}`, `"names":1`},
 			{rpc + "Nodes", metric, "web-7"},
 			{rpc + "NodesStream", metric, "web-7"},
 			{rpc + "Metrics", "{}", `"m"`},

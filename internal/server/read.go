@@ -114,6 +114,25 @@ func (s *readService) Explain(
 	})
 }
 
+// Changes ranks the metric names whose distribution has changed.
+func (s *readService) Changes(
+	ctx context.Context, req *connect.Request[dmtv1.ChangesRequest],
+) (*connect.Response[dmtv1.ChangesResponse], error) {
+	now := s.sources.Now()
+	q, err := api.ChangesQueryFromProto(req.Msg, now)
+	if err != nil {
+		return nil, s.errors.Map(err)
+	}
+
+	return runRead(ctx, s, requestOf(req.Msg), func(ctx context.Context, source query.Source) (*dmtv1.ChangesResponse, error) {
+		res, err := query.Changes(ctx, source, q, now)
+		if err != nil {
+			return nil, err
+		}
+		return api.ChangesToProto(res), nil
+	})
+}
+
 // QueryStream evaluates a query, and streams the result while it is computed. A final message marks
 // success, so the client can detect an incomplete result.
 func (s *readService) QueryStream(ctx context.Context, req *connect.Request[dmtv1.QueryRequest], stream *connect.ServerStream[dmtv1.QueryStreamResponse]) error {

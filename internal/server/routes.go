@@ -81,6 +81,7 @@ func trackerRoutes(handler dmtv1connect.TrackerHandler, options connect.HandlerO
 		rpc(dmtv1connect.TrackerSketchesProcedure, route.Read, route.ServerStream),
 		rpc(dmtv1connect.TrackerOutliersProcedure, route.Read, route.Unary),
 		rpc(dmtv1connect.TrackerExplainProcedure, route.Read, route.Unary),
+		rpc(dmtv1connect.TrackerChangesProcedure, route.Read, route.Unary),
 		rpc(dmtv1connect.TrackerQuarantinesProcedure, route.Read, route.Unary),
 		rpc(dmtv1connect.TrackerSendersProcedure, route.Read, route.Unary),
 		rpc(dmtv1connect.TrackerUsageProcedure, route.Read, route.Unary),

@@ -107,6 +107,11 @@ func (s *session) CatchUp(ctx context.Context, level string, zone *time.Location
 	return strings.Join(notices, "; "), err
 }
 
+// Await implements query.Source.
+func (s *session) Await(ctx context.Context, f query.Freshness) error {
+	return s.beginOnce(ctx, nil, f)
+}
+
 // beginOnce begins the session for a read with its own consistency level, unless it has begun.
 func (s *session) beginOnce(ctx context.Context, conditions []storage.LabelCondition, f query.Freshness) error {
 	if s.hasBegun {

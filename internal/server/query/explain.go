@@ -25,44 +25,15 @@ func Explain(ctx context.Context, source Source, q window.ExplainQuery, now time
 	if err != nil {
 		return window.Explanation{}, err
 	}
-	memory, sizeBytes := querymem.From(ctx), 0
-	read := func(q window.Query) (w explain.Window, a window.Answer, err error) {
-		q.Vote, q.MaxShare = window.PerValue, 0
-		a, err = source.EachSeries(ctx, q, now, func(s explain.Series) error {
-			if sizeBytes += explain.SeriesBytes + len(s.Sketch); sizeBytes > maxExplainedBytes {
-				return &window.InputError{
-					Field: "metric", Reason: window.ReasonTooMany, Limit: fmt.Sprint(maxExplainedBytes),
-					Message: fmt.Sprintf("the series of both windows take more than %d MiB: narrow the selector or the nodes", maxExplainedBytes>>20),
-				}
-			}
-			w.Series = append(w.Series, s)
-			return memory.Need(querymem.Points, 1, sizeBytes)
-		})
-		w.ComparedWindow = window.ComparedWindow{Metric: a.Metric, Asked: a.Asked, Span: a.Span, Unmatched: a.Unmatched}
-		return w, a, err
-	}
-	current, currentAnswer, err := read(q.Query)
+	base, current, warnings, err := readComparedWindows(ctx, source, q, now)
 	if err != nil {
 		return window.Explanation{}, err
 	}
-	covered := current.Span
-	if covered.Empty() { // it has expired
-		covered = q.Span
-	}
-	base, baseAnswer, err := read(q.Base(covered))
-	if in, ok := errors.AsType[*window.InputError](err); ok && in.Reason == window.ReasonBadGlob {
-		err = window.InField(err, "base_"+in.Field)
-	}
-	if err != nil {
-		return window.Explanation{}, err
-	}
+
 	e, err := explain.Explain(ctx, q.Query, base, current)
 	e.MissingClusters = source.Notices().MissingClusters
-	for _, text := range slices.Concat(currentAnswer.Warnings, baseAnswer.Warnings) {
-		if !slices.Contains(e.Warnings, text) {
-			e.Warnings = append(e.Warnings, text)
-		}
-	}
+	e.Warnings = append(e.Warnings, warnings...)
+
 	if shared := base.Span.Intersect(current.Span); !shared.Empty() && q.BaseMetric == "" && len(q.BaseNodes) == 0 {
 		e.Warnings = append(e.Warnings, fmt.Sprintf("both windows contain %v, which makes any change look smaller", shared))
 	}
@@ -73,6 +44,51 @@ func Explain(ctx context.Context, source Source, q window.ExplainQuery, now time
 		}
 	}
 	return e, err
+}
+
+// readComparedWindows reads the series of both windows of a valid query, and their distinct warnings.
+func readComparedWindows(
+	ctx context.Context, source Source, q window.ExplainQuery, now time.Time,
+) (base, current explain.Window, warnings []string, err error) {
+	sizeBytes := 0
+	read := func(q window.Query) (w explain.Window, err error) {
+		q.Vote = window.PerValue
+		q.MaxShare = 0
+
+		a, err := source.EachSeries(ctx, q, now, func(s explain.Series) error {
+			sizeBytes += explain.SeriesBytes + len(s.Sketch)
+			if sizeBytes > maxExplainedBytes {
+				return &window.InputError{
+					Field: "metric", Reason: window.ReasonTooMany, Limit: fmt.Sprint(maxExplainedBytes),
+					Message: fmt.Sprintf("the series of both windows take more than %d MiB: narrow the selector or the nodes", maxExplainedBytes>>20),
+				}
+			}
+			w.Series = append(w.Series, s)
+			return querymem.From(ctx).Need(querymem.Points, 1, sizeBytes)
+		})
+
+		w.ComparedWindow = window.ComparedWindow{Metric: a.Metric, Asked: a.Asked, Span: a.Span, Unmatched: a.Unmatched}
+		for _, text := range a.Warnings {
+			if !slices.Contains(warnings, text) {
+				warnings = append(warnings, text)
+			}
+		}
+		return w, err
+	}
+
+	if current, err = read(q.Query); err != nil {
+		return base, current, nil, err
+	}
+	covered := current.Span
+	if covered.Empty() { // it has expired
+		covered = q.Span
+	}
+
+	base, err = read(q.Base(covered))
+	if in, ok := errors.AsType[*window.InputError](err); ok && in.Reason == window.ReasonBadGlob {
+		err = window.InField(err, "base_"+in.Field)
+	}
+	return base, current, warnings, err
 }
 
 // EachSeries passes the values of each series that q selects to visit, merged into one sketch. It returns

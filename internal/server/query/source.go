@@ -57,8 +57,8 @@ type MetricInfo struct {
 //
 // Callers describe the series to read only with data: selectors, a Search, and the conditions of
 // packages window and match. They leave the callback Node of storage's filters nil. An implementation
-// can thus pass a request on to another process. They call CatchUp before any method without a
-// consistency level, except SearchMetrics.
+// can thus pass a request on to another process. They call CatchUp or Await before any method
+// without a consistency level, except SearchMetrics.
 type Source interface {
 	promql.Source
 	Outcomes
@@ -66,6 +66,7 @@ type Source interface {
 	Now() time.Time
 	Tiers() (window.Tiers, error)
 	CatchUp(ctx context.Context, level string, zone *time.Location) (notice string, err error)
+	Await(context.Context, Freshness) error
 	MayReadAll(context.Context) bool
 	Notices() Notices
 

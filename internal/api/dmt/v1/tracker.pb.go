@@ -12095,6 +12095,451 @@ func (x *PeerSendersResponse) GetSince() *timestamppb.Timestamp {
 	return nil
 }
 
+// The window of a ChangesRequest is that in which a change must have begun. Its default length is one hour. The
+// other fields are as in QueryRequest.
+type ChangesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Patterns of metric names, such as "http_*". The default is all names.
+	Names []string `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"`
+	Last  string   `protobuf:"bytes,2,opt,name=last,proto3" json:"last,omitempty"`
+	From  string   `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
+	To    string   `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
+	// The most changes to list, from 1 to 1000. The default is 20.
+	Top           *int32 `protobuf:"varint,5,opt,name=top,proto3,oneof" json:"top,omitempty"`
+	Read          string `protobuf:"bytes,6,opt,name=read,proto3" json:"read,omitempty"`
+	MaxStaleness  string `protobuf:"bytes,7,opt,name=max_staleness,json=maxStaleness,proto3" json:"max_staleness,omitempty"`
+	Partial       *bool  `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangesRequest) Reset() {
+	*x = ChangesRequest{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangesRequest) ProtoMessage() {}
+
+func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
+func (*ChangesRequest) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
+}
+
+func (x *ChangesRequest) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+func (x *ChangesRequest) GetLast() string {
+	if x != nil {
+		return x.Last
+	}
+	return ""
+}
+
+func (x *ChangesRequest) GetFrom() string {
+	if x != nil {
+		return x.From
+	}
+	return ""
+}
+
+func (x *ChangesRequest) GetTo() string {
+	if x != nil {
+		return x.To
+	}
+	return ""
+}
+
+func (x *ChangesRequest) GetTop() int32 {
+	if x != nil && x.Top != nil {
+		return *x.Top
+	}
+	return 0
+}
+
+func (x *ChangesRequest) GetRead() string {
+	if x != nil {
+		return x.Read
+	}
+	return ""
+}
+
+func (x *ChangesRequest) GetMaxStaleness() string {
+	if x != nil {
+		return x.MaxStaleness
+	}
+	return ""
+}
+
+func (x *ChangesRequest) GetPartial() bool {
+	if x != nil && x.Partial != nil {
+		return *x.Partial
+	}
+	return false
+}
+
+// The counts of a ChangesResponse are exact and its intervals certified. The choice, the order and the times of
+// the changes are statistical evidence.
+type ChangesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Lasting rises come first, then those that have ended, then falls. Within each kind, the clearest is first.
+	Changes []*MetricChange `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
+	// The window that was searched, and the length of its steps.
+	From  *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
+	To    *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
+	StepS int64                  `protobuf:"varint,4,opt,name=step_s,json=stepS,proto3" json:"step_s,omitempty"`
+	// The number of matching names with data in the window, and of those with values in enough steps to be judged.
+	Names    uint32 `protobuf:"varint,5,opt,name=names,proto3" json:"names,omitempty"`
+	Examined uint32 `protobuf:"varint,6,opt,name=examined,proto3" json:"examined,omitempty"`
+	// The number of changes beyond top.
+	Omitted         uint32              `protobuf:"varint,7,opt,name=omitted,proto3" json:"omitted,omitempty"`
+	Warnings        *structpb.ListValue `protobuf:"bytes,8,opt,name=warnings,proto3" json:"warnings,omitempty"`
+	MissingClusters *structpb.ListValue `protobuf:"bytes,53,opt,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *ChangesResponse) Reset() {
+	*x = ChangesResponse{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangesResponse) ProtoMessage() {}
+
+func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
+func (*ChangesResponse) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
+}
+
+func (x *ChangesResponse) GetChanges() []*MetricChange {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+func (x *ChangesResponse) GetFrom() *timestamppb.Timestamp {
+	if x != nil {
+		return x.From
+	}
+	return nil
+}
+
+func (x *ChangesResponse) GetTo() *timestamppb.Timestamp {
+	if x != nil {
+		return x.To
+	}
+	return nil
+}
+
+func (x *ChangesResponse) GetStepS() int64 {
+	if x != nil {
+		return x.StepS
+	}
+	return 0
+}
+
+func (x *ChangesResponse) GetNames() uint32 {
+	if x != nil {
+		return x.Names
+	}
+	return 0
+}
+
+func (x *ChangesResponse) GetExamined() uint32 {
+	if x != nil {
+		return x.Examined
+	}
+	return 0
+}
+
+func (x *ChangesResponse) GetOmitted() uint32 {
+	if x != nil {
+		return x.Omitted
+	}
+	return 0
+}
+
+func (x *ChangesResponse) GetWarnings() *structpb.ListValue {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+func (x *ChangesResponse) GetMissingClusters() *structpb.ListValue {
+	if x != nil {
+		return x.MissingClusters
+	}
+	return nil
+}
+
+// MetricChange describes the change of one metric name.
+type MetricChange struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The start of the step in which the change began.
+	Since *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=since,proto3" json:"since,omitempty"`
+	// The values have returned to their earlier range, at the end of after.
+	Ended bool `protobuf:"varint,3,opt,name=ended,proto3" json:"ended,omitempty"`
+	// "slower" or "faster".
+	Change string `protobuf:"bytes,4,opt,name=change,proto3" json:"change,omitempty"`
+	// The statistic with the clearest change: "median", "p99" or "mean".
+	Statistic string `protobuf:"bytes,5,opt,name=statistic,proto3" json:"statistic,omitempty"`
+	// Estimates its ratio in a typical step after the change to that before. Absent unless both are positive.
+	Factor *float64 `protobuf:"fixed64,6,opt,name=factor,proto3,oneof" json:"factor,omitempty"`
+	// The selector that was examined, and the unit that its senders state.
+	Metric string  `protobuf:"bytes,7,opt,name=metric,proto3" json:"metric,omitempty"`
+	Unit   *string `protobuf:"bytes,8,opt,name=unit,proto3,oneof" json:"unit,omitempty"`
+	// Before ends at least a step before after, so that it has none of the changed values.
+	Before *Period `protobuf:"bytes,9,opt,name=before,proto3" json:"before,omitempty"`
+	After  *Period `protobuf:"bytes,10,opt,name=after,proto3" json:"after,omitempty"`
+	// The quantile to explain, and the movers of that explanation. Only the first changes have movers.
+	Q      float64  `protobuf:"fixed64,11,opt,name=q,proto3" json:"q,omitempty"`
+	Movers []*Mover `protobuf:"bytes,12,rep,name=movers,proto3" json:"movers,omitempty"`
+	// The command that explains the change, quoted for a POSIX shell.
+	Explain       string `protobuf:"bytes,13,opt,name=explain,proto3" json:"explain,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetricChange) Reset() {
+	*x = MetricChange{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetricChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetricChange) ProtoMessage() {}
+
+func (x *MetricChange) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetricChange.ProtoReflect.Descriptor instead.
+func (*MetricChange) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
+}
+
+func (x *MetricChange) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *MetricChange) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+func (x *MetricChange) GetEnded() bool {
+	if x != nil {
+		return x.Ended
+	}
+	return false
+}
+
+func (x *MetricChange) GetChange() string {
+	if x != nil {
+		return x.Change
+	}
+	return ""
+}
+
+func (x *MetricChange) GetStatistic() string {
+	if x != nil {
+		return x.Statistic
+	}
+	return ""
+}
+
+func (x *MetricChange) GetFactor() float64 {
+	if x != nil && x.Factor != nil {
+		return *x.Factor
+	}
+	return 0
+}
+
+func (x *MetricChange) GetMetric() string {
+	if x != nil {
+		return x.Metric
+	}
+	return ""
+}
+
+func (x *MetricChange) GetUnit() string {
+	if x != nil && x.Unit != nil {
+		return *x.Unit
+	}
+	return ""
+}
+
+func (x *MetricChange) GetBefore() *Period {
+	if x != nil {
+		return x.Before
+	}
+	return nil
+}
+
+func (x *MetricChange) GetAfter() *Period {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *MetricChange) GetQ() float64 {
+	if x != nil {
+		return x.Q
+	}
+	return 0
+}
+
+func (x *MetricChange) GetMovers() []*Mover {
+	if x != nil {
+		return x.Movers
+	}
+	return nil
+}
+
+func (x *MetricChange) GetExplain() string {
+	if x != nil {
+		return x.Explain
+	}
+	return ""
+}
+
+// Period describes the values of a metric in a span.
+type Period struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	From          *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"`
+	To            *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`
+	Count         uint64                 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
+	Median        *QuantileEstimate      `protobuf:"bytes,4,opt,name=median,proto3" json:"median,omitempty"`
+	P99           *QuantileEstimate      `protobuf:"bytes,5,opt,name=p99,proto3" json:"p99,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Period) Reset() {
+	*x = Period{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Period) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Period) ProtoMessage() {}
+
+func (x *Period) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Period.ProtoReflect.Descriptor instead.
+func (*Period) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
+}
+
+func (x *Period) GetFrom() *timestamppb.Timestamp {
+	if x != nil {
+		return x.From
+	}
+	return nil
+}
+
+func (x *Period) GetTo() *timestamppb.Timestamp {
+	if x != nil {
+		return x.To
+	}
+	return nil
+}
+
+func (x *Period) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *Period) GetMedian() *QuantileEstimate {
+	if x != nil {
+		return x.Median
+	}
+	return nil
+}
+
+func (x *Period) GetP99() *QuantileEstimate {
+	if x != nil {
+		return x.P99
+	}
+	return nil
+}
+
 var File_dmt_v1_tracker_proto protoreflect.FileDescriptor
 
 const file_dmt_v1_tracker_proto_rawDesc = "" +
@@ -13193,7 +13638,52 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fnotable_only\x18\x03 \x01(\bR\vnotableOnly\"z\n" +
 	"\x13PeerSendersResponse\x121\n" +
 	"\boutcomes\x18\x01 \x03(\v2\x15.dmt.v1.SenderOutcomeR\boutcomes\x120\n" +
-	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since2\xda\x13\n" +
+	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xe1\x01\n" +
+	"\x0eChangesRequest\x12\x14\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\x12\x12\n" +
+	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
+	"\x04from\x18\x03 \x01(\tR\x04from\x12\x0e\n" +
+	"\x02to\x18\x04 \x01(\tR\x02to\x12\x15\n" +
+	"\x03top\x18\x05 \x01(\x05H\x00R\x03top\x88\x01\x01\x12\x12\n" +
+	"\x04read\x18\x06 \x01(\tR\x04read\x12#\n" +
+	"\rmax_staleness\x18\a \x01(\tR\fmaxStaleness\x12\x1d\n" +
+	"\apartial\x18' \x01(\bH\x01R\apartial\x88\x01\x01B\x06\n" +
+	"\x04_topB\n" +
+	"\n" +
+	"\b_partial\"\xff\x02\n" +
+	"\x0fChangesResponse\x12.\n" +
+	"\achanges\x18\x01 \x03(\v2\x14.dmt.v1.MetricChangeR\achanges\x12.\n" +
+	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
+	"\x02to\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x02to\x12\x15\n" +
+	"\x06step_s\x18\x04 \x01(\x03R\x05stepS\x12\x14\n" +
+	"\x05names\x18\x05 \x01(\rR\x05names\x12\x1a\n" +
+	"\bexamined\x18\x06 \x01(\rR\bexamined\x12\x18\n" +
+	"\aomitted\x18\a \x01(\rR\aomitted\x126\n" +
+	"\bwarnings\x18\b \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\x12E\n" +
+	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\"\x9f\x03\n" +
+	"\fMetricChange\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x120\n" +
+	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x14\n" +
+	"\x05ended\x18\x03 \x01(\bR\x05ended\x12\x16\n" +
+	"\x06change\x18\x04 \x01(\tR\x06change\x12\x1c\n" +
+	"\tstatistic\x18\x05 \x01(\tR\tstatistic\x12\x1b\n" +
+	"\x06factor\x18\x06 \x01(\x01H\x00R\x06factor\x88\x01\x01\x12\x16\n" +
+	"\x06metric\x18\a \x01(\tR\x06metric\x12\x17\n" +
+	"\x04unit\x18\b \x01(\tH\x01R\x04unit\x88\x01\x01\x12&\n" +
+	"\x06before\x18\t \x01(\v2\x0e.dmt.v1.PeriodR\x06before\x12$\n" +
+	"\x05after\x18\n" +
+	" \x01(\v2\x0e.dmt.v1.PeriodR\x05after\x12\f\n" +
+	"\x01q\x18\v \x01(\x01R\x01q\x12%\n" +
+	"\x06movers\x18\f \x03(\v2\r.dmt.v1.MoverR\x06movers\x12\x18\n" +
+	"\aexplain\x18\r \x01(\tR\aexplainB\t\n" +
+	"\a_factorB\a\n" +
+	"\x05_unit\"\xd8\x01\n" +
+	"\x06Period\x12.\n" +
+	"\x04from\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
+	"\x02to\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02to\x12\x14\n" +
+	"\x05count\x18\x03 \x01(\x04R\x05count\x120\n" +
+	"\x06median\x18\x04 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x06median\x12*\n" +
+	"\x03p99\x18\x05 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x03p992\x9b\x14\n" +
 	"\aTracker\x127\n" +
 	"\x06Ingest\x12\x15.dmt.v1.IngestRequest\x1a\x16.dmt.v1.IngestResponse\x12@\n" +
 	"\tAddValues\x12\x18.dmt.v1.AddValuesRequest\x1a\x19.dmt.v1.AddValuesResponse\x129\n" +
@@ -13214,7 +13704,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\aSettled\x12\x16.dmt.v1.SettledRequest\x1a\x17.dmt.v1.SettledResponse\"\x03\x90\x02\x01\x12L\n" +
 	"\rHandInStreams\x12\x1c.dmt.v1.HandInStreamsRequest\x1a\x1d.dmt.v1.HandInStreamsResponse\x12B\n" +
 	"\bOutliers\x12\x17.dmt.v1.OutliersRequest\x1a\x18.dmt.v1.OutliersResponse\"\x03\x90\x02\x01\x12?\n" +
-	"\aExplain\x12\x16.dmt.v1.ExplainRequest\x1a\x17.dmt.v1.ExplainResponse\"\x03\x90\x02\x01\x12<\n" +
+	"\aExplain\x12\x16.dmt.v1.ExplainRequest\x1a\x17.dmt.v1.ExplainResponse\"\x03\x90\x02\x01\x12?\n" +
+	"\aChanges\x12\x16.dmt.v1.ChangesRequest\x1a\x17.dmt.v1.ChangesResponse\"\x03\x90\x02\x01\x12<\n" +
 	"\x06Status\x12\x15.dmt.v1.StatusRequest\x1a\x16.dmt.v1.StatusResponse\"\x03\x90\x02\x01\x121\n" +
 	"\x04Join\x12\x13.dmt.v1.JoinRequest\x1a\x14.dmt.v1.JoinResponse\x127\n" +
 	"\x06Remove\x12\x15.dmt.v1.RemoveRequest\x1a\x16.dmt.v1.RemoveResponse\x12=\n" +
@@ -13259,7 +13750,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 155)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 159)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -13411,16 +13902,20 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*SendersMember)(nil),           // 147: dmt.v1.SendersMember
 	(*PeerSendersRequest)(nil),      // 148: dmt.v1.PeerSendersRequest
 	(*PeerSendersResponse)(nil),     // 149: dmt.v1.PeerSendersResponse
-	nil,                             // 150: dmt.v1.Cause.LabelsEntry
-	nil,                             // 151: dmt.v1.Cause.AliasesEntry
-	nil,                             // 152: dmt.v1.Mover.LabelsEntry
-	nil,                             // 153: dmt.v1.Mover.AliasesEntry
-	nil,                             // 154: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 155: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	(*timestamppb.Timestamp)(nil),   // 156: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 157: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 158: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 159: google.protobuf.Struct
+	(*ChangesRequest)(nil),          // 150: dmt.v1.ChangesRequest
+	(*ChangesResponse)(nil),         // 151: dmt.v1.ChangesResponse
+	(*MetricChange)(nil),            // 152: dmt.v1.MetricChange
+	(*Period)(nil),                  // 153: dmt.v1.Period
+	nil,                             // 154: dmt.v1.Cause.LabelsEntry
+	nil,                             // 155: dmt.v1.Cause.AliasesEntry
+	nil,                             // 156: dmt.v1.Mover.LabelsEntry
+	nil,                             // 157: dmt.v1.Mover.AliasesEntry
+	nil,                             // 158: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 159: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	(*timestamppb.Timestamp)(nil),   // 160: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 161: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 162: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 163: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	5,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
@@ -13439,35 +13934,35 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	8,   // 13: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
 	18,  // 14: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
 	11,  // 15: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
-	156, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	156, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	156, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	156, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	160, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	160, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	160, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	160, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
 	31,  // 20: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
 	29,  // 21: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
-	156, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	157, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	160, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	161, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
 	23,  // 24: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	157, // 25: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	157, // 26: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	161, // 25: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	161, // 26: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
 	24,  // 27: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
 	23,  // 28: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
 	22,  // 29: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
 	31,  // 30: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
 	28,  // 31: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	156, // 32: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	156, // 33: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	160, // 32: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	160, // 33: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
 	30,  // 34: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	158, // 35: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	158, // 36: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	158, // 37: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	156, // 38: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	156, // 39: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	156, // 40: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	158, // 41: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	158, // 42: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	162, // 35: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	162, // 36: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	162, // 37: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	160, // 38: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	160, // 39: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	160, // 40: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	162, // 41: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	162, // 42: dmt.v1.Result.max:type_name -> google.protobuf.Value
 	41,  // 43: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	159, // 44: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	163, // 44: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
 	36,  // 45: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
 	35,  // 46: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
 	32,  // 47: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
@@ -13479,111 +13974,111 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	37,  // 53: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
 	38,  // 54: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
 	39,  // 55: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	158, // 56: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	158, // 57: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	158, // 58: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	158, // 59: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	158, // 60: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	162, // 56: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	162, // 57: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	162, // 58: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	162, // 59: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	162, // 60: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
 	40,  // 61: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
 	40,  // 62: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	158, // 63: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	158, // 64: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	158, // 65: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	158, // 66: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	162, // 63: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	162, // 64: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	162, // 65: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	162, // 66: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
 	21,  // 67: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
 	22,  // 68: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
 	46,  // 69: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	157, // 70: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	156, // 71: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	156, // 72: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	161, // 70: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	160, // 71: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	160, // 72: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
 	49,  // 73: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	157, // 74: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	156, // 75: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	156, // 76: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	161, // 74: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	160, // 75: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	160, // 76: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
 	52,  // 77: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
 	23,  // 78: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	157, // 79: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	156, // 80: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	156, // 81: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	161, // 79: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	160, // 80: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	160, // 81: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
 	55,  // 82: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
 	23,  // 83: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	156, // 84: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	156, // 85: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	156, // 86: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	156, // 87: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	160, // 84: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	160, // 85: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	160, // 86: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	160, // 87: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
 	55,  // 88: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
 	23,  // 89: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
 	60,  // 90: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	157, // 91: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	156, // 92: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	156, // 93: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	156, // 94: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	156, // 95: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	156, // 96: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	156, // 97: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	156, // 98: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	156, // 99: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	161, // 91: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	160, // 92: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	160, // 93: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	160, // 94: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	160, // 95: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	160, // 96: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	160, // 97: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	160, // 98: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	160, // 99: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
 	41,  // 100: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
 	64,  // 101: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
 	64,  // 102: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
 	63,  // 103: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
 	33,  // 104: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
 	23,  // 105: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	157, // 106: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	157, // 107: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	157, // 108: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	161, // 106: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	161, // 107: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	161, // 108: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
 	41,  // 109: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
 	41,  // 110: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
 	64,  // 111: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	158, // 112: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	158, // 113: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	158, // 114: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	158, // 115: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	162, // 112: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	162, // 113: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	162, // 114: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	162, // 115: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
 	68,  // 116: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
 	67,  // 117: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
 	67,  // 118: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
 	71,  // 119: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
 	71,  // 120: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	157, // 121: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	157, // 122: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
-	157, // 123: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	161, // 121: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	161, // 122: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
+	161, // 123: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
 	69,  // 124: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
 	70,  // 125: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	156, // 126: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	156, // 127: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	156, // 128: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	156, // 129: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	160, // 126: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	160, // 127: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	160, // 128: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	160, // 129: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
 	23,  // 130: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	150, // 131: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	151, // 132: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	154, // 131: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	155, // 132: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
 	71,  // 133: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
 	71,  // 134: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	152, // 135: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	153, // 136: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	156, // 135: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	157, // 136: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
 	71,  // 137: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
 	71,  // 138: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
 	72,  // 139: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
 	72,  // 140: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
 	41,  // 141: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	156, // 142: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	160, // 142: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
 	84,  // 143: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
 	85,  // 144: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
 	82,  // 145: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
 	83,  // 146: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
 	81,  // 147: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	156, // 148: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	160, // 148: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
 	80,  // 149: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
 	75,  // 150: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
 	76,  // 151: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
 	74,  // 152: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
 	79,  // 153: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	156, // 154: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	154, // 155: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	160, // 154: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	158, // 155: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
 	85,  // 156: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
 	94,  // 157: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	156, // 158: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	156, // 159: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	156, // 160: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	160, // 158: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	160, // 159: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	160, // 160: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
 	94,  // 161: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
 	100, // 162: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
 	111, // 163: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
@@ -13591,144 +14086,159 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	106, // 165: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
 	106, // 166: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
 	110, // 167: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	156, // 168: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	156, // 169: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	156, // 170: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	156, // 171: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	156, // 172: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	156, // 173: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	156, // 174: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	156, // 175: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	160, // 168: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	160, // 169: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	160, // 170: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	160, // 171: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	160, // 172: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	160, // 173: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	160, // 174: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	160, // 175: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
 	85,  // 176: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
 	120, // 177: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
 	121, // 178: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
 	126, // 179: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
 	127, // 180: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	156, // 181: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	160, // 181: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
 	130, // 182: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
 	131, // 183: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	156, // 184: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	160, // 184: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
 	84,  // 185: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
 	46,  // 186: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	156, // 187: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	156, // 188: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	158, // 189: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	158, // 190: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	160, // 187: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	160, // 188: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	162, // 189: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	162, // 190: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
 	134, // 191: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
 	32,  // 192: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
 	33,  // 193: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	158, // 194: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	158, // 195: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	162, // 194: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	162, // 195: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
 	138, // 196: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
 	138, // 197: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	155, // 198: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	159, // 198: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
 	138, // 199: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
 	81,  // 200: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
 	138, // 201: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
 	146, // 202: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
 	147, // 203: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	157, // 204: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	156, // 205: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	156, // 206: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	161, // 204: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	160, // 205: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	160, // 206: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
 	146, // 207: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	156, // 208: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	1,   // 209: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 210: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 211: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 212: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	42,  // 213: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	44,  // 214: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	47,  // 215: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	47,  // 216: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	50,  // 217: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	53,  // 218: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	56,  // 219: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	25,  // 220: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	58,  // 221: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	144, // 222: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	12,  // 223: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 224: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	61,  // 225: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	65,  // 226: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	73,  // 227: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	86,  // 228: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	88,  // 229: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	90,  // 230: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	103, // 231: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	104, // 232: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	107, // 233: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	108, // 234: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	112, // 235: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	114, // 236: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	115, // 237: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	92,  // 238: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	95,  // 239: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	96,  // 240: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	116, // 241: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	118, // 242: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	77,  // 243: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	128, // 244: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	122, // 245: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	124, // 246: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	136, // 247: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	139, // 248: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	141, // 249: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 250: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	135, // 251: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	98,  // 252: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	101, // 253: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	148, // 254: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	9,   // 255: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 256: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 257: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	27,  // 258: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	43,  // 259: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	45,  // 260: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	48,  // 261: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	48,  // 262: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	51,  // 263: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	54,  // 264: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	57,  // 265: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	26,  // 266: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	59,  // 267: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	145, // 268: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	13,  // 269: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 270: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	62,  // 271: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	66,  // 272: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	74,  // 273: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	87,  // 274: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	89,  // 275: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	91,  // 276: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	105, // 277: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	105, // 278: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	109, // 279: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	109, // 280: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	113, // 281: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	113, // 282: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	113, // 283: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	93,  // 284: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	94,  // 285: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	97,  // 286: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	117, // 287: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	119, // 288: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	78,  // 289: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	129, // 290: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	123, // 291: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	125, // 292: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	137, // 293: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	140, // 294: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	142, // 295: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 296: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	120, // 297: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	99,  // 298: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	102, // 299: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	149, // 300: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	255, // [255:301] is the sub-list for method output_type
-	209, // [209:255] is the sub-list for method input_type
-	209, // [209:209] is the sub-list for extension type_name
-	209, // [209:209] is the sub-list for extension extendee
-	0,   // [0:209] is the sub-list for field type_name
+	160, // 208: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	152, // 209: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	160, // 210: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	160, // 211: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	161, // 212: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	161, // 213: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	160, // 214: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	153, // 215: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	153, // 216: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	69,  // 217: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	160, // 218: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	160, // 219: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	41,  // 220: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	41,  // 221: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 222: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 223: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 224: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 225: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	42,  // 226: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	44,  // 227: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	47,  // 228: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	47,  // 229: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	50,  // 230: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	53,  // 231: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	56,  // 232: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	25,  // 233: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	58,  // 234: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	144, // 235: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	12,  // 236: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 237: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	61,  // 238: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	65,  // 239: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	150, // 240: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	73,  // 241: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	86,  // 242: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	88,  // 243: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	90,  // 244: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	103, // 245: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	104, // 246: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	107, // 247: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	108, // 248: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	112, // 249: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	114, // 250: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	115, // 251: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	92,  // 252: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	95,  // 253: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	96,  // 254: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	116, // 255: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	118, // 256: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	77,  // 257: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	128, // 258: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	122, // 259: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	124, // 260: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	136, // 261: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	139, // 262: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	141, // 263: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 264: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	135, // 265: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	98,  // 266: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	101, // 267: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	148, // 268: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	9,   // 269: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 270: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 271: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	27,  // 272: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	43,  // 273: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	45,  // 274: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	48,  // 275: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	48,  // 276: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	51,  // 277: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	54,  // 278: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	57,  // 279: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	26,  // 280: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	59,  // 281: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	145, // 282: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	13,  // 283: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 284: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	62,  // 285: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	66,  // 286: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	151, // 287: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	74,  // 288: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	87,  // 289: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	89,  // 290: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	91,  // 291: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	105, // 292: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	105, // 293: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	109, // 294: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	109, // 295: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	113, // 296: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	113, // 297: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	113, // 298: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	93,  // 299: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	94,  // 300: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	97,  // 301: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	117, // 302: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	119, // 303: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	78,  // 304: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	129, // 305: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	123, // 306: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	125, // 307: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	137, // 308: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	140, // 309: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	142, // 310: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 311: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	120, // 312: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	99,  // 313: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	102, // 314: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	149, // 315: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	269, // [269:316] is the sub-list for method output_type
+	222, // [222:269] is the sub-list for method input_type
+	222, // [222:222] is the sub-list for extension type_name
+	222, // [222:222] is the sub-list for extension extendee
+	0,   // [0:222] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -13772,13 +14282,15 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[138].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[143].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[145].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[149].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[151].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   155,
+			NumMessages:   159,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

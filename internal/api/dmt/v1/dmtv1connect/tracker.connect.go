@@ -79,6 +79,8 @@ const (
 	TrackerOutliersProcedure = "/dmt.v1.Tracker/Outliers"
 	// TrackerExplainProcedure is the fully-qualified name of the Tracker's Explain RPC.
 	TrackerExplainProcedure = "/dmt.v1.Tracker/Explain"
+	// TrackerChangesProcedure is the fully-qualified name of the Tracker's Changes RPC.
+	TrackerChangesProcedure = "/dmt.v1.Tracker/Changes"
 	// TrackerStatusProcedure is the fully-qualified name of the Tracker's Status RPC.
 	TrackerStatusProcedure = "/dmt.v1.Tracker/Status"
 	// TrackerJoinProcedure is the fully-qualified name of the Tracker's Join RPC.
@@ -184,6 +186,8 @@ type TrackerClient interface {
 	Outliers(context.Context, *connect.Request[v1.OutliersRequest]) (*connect.Response[v1.OutliersResponse], error)
 	// Explain names the labels that account for the change of a quantile between two windows.
 	Explain(context.Context, *connect.Request[v1.ExplainRequest]) (*connect.Response[v1.ExplainResponse], error)
+	// Changes ranks the metric names whose distribution has changed, and finds the time of each change.
+	Changes(context.Context, *connect.Request[v1.ChangesRequest]) (*connect.Response[v1.ChangesResponse], error)
 	// Status returns the responding member's view of the cluster.
 	Status(context.Context, *connect.Request[v1.StatusRequest]) (*connect.Response[v1.StatusResponse], error)
 	// Join adds a server to the cluster.
@@ -364,6 +368,13 @@ func NewTrackerClient(httpClient connect.HTTPClient, baseURL string, opts ...con
 			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 			connect.WithClientOptions(opts...),
 		),
+		changes: connect.NewClient[v1.ChangesRequest, v1.ChangesResponse](
+			httpClient,
+			baseURL+TrackerChangesProcedure,
+			connect.WithSchema(trackerMethods.ByName("Changes")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
 		status: connect.NewClient[v1.StatusRequest, v1.StatusResponse](
 			httpClient,
 			baseURL+TrackerStatusProcedure,
@@ -516,6 +527,7 @@ type trackerClient struct {
 	handInStreams    *connect.Client[v1.HandInStreamsRequest, v1.HandInStreamsResponse]
 	outliers         *connect.Client[v1.OutliersRequest, v1.OutliersResponse]
 	explain          *connect.Client[v1.ExplainRequest, v1.ExplainResponse]
+	changes          *connect.Client[v1.ChangesRequest, v1.ChangesResponse]
 	status           *connect.Client[v1.StatusRequest, v1.StatusResponse]
 	join             *connect.Client[v1.JoinRequest, v1.JoinResponse]
 	remove           *connect.Client[v1.RemoveRequest, v1.RemoveResponse]
@@ -626,6 +638,11 @@ func (c *trackerClient) Outliers(ctx context.Context, req *connect.Request[v1.Ou
 // Explain calls dmt.v1.Tracker.Explain.
 func (c *trackerClient) Explain(ctx context.Context, req *connect.Request[v1.ExplainRequest]) (*connect.Response[v1.ExplainResponse], error) {
 	return c.explain.CallUnary(ctx, req)
+}
+
+// Changes calls dmt.v1.Tracker.Changes.
+func (c *trackerClient) Changes(ctx context.Context, req *connect.Request[v1.ChangesRequest]) (*connect.Response[v1.ChangesResponse], error) {
+	return c.changes.CallUnary(ctx, req)
 }
 
 // Status calls dmt.v1.Tracker.Status.
@@ -774,6 +791,8 @@ type TrackerHandler interface {
 	Outliers(context.Context, *connect.Request[v1.OutliersRequest]) (*connect.Response[v1.OutliersResponse], error)
 	// Explain names the labels that account for the change of a quantile between two windows.
 	Explain(context.Context, *connect.Request[v1.ExplainRequest]) (*connect.Response[v1.ExplainResponse], error)
+	// Changes ranks the metric names whose distribution has changed, and finds the time of each change.
+	Changes(context.Context, *connect.Request[v1.ChangesRequest]) (*connect.Response[v1.ChangesResponse], error)
 	// Status returns the responding member's view of the cluster.
 	Status(context.Context, *connect.Request[v1.StatusRequest]) (*connect.Response[v1.StatusResponse], error)
 	// Join adds a server to the cluster.
@@ -950,6 +969,13 @@ func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (strin
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
+	trackerChangesHandler := connect.NewUnaryHandler(
+		TrackerChangesProcedure,
+		svc.Changes,
+		connect.WithSchema(trackerMethods.ByName("Changes")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
 	trackerStatusHandler := connect.NewUnaryHandler(
 		TrackerStatusProcedure,
 		svc.Status,
@@ -1117,6 +1143,8 @@ func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (strin
 			trackerOutliersHandler.ServeHTTP(w, r)
 		case TrackerExplainProcedure:
 			trackerExplainHandler.ServeHTTP(w, r)
+		case TrackerChangesProcedure:
+			trackerChangesHandler.ServeHTTP(w, r)
 		case TrackerStatusProcedure:
 			trackerStatusHandler.ServeHTTP(w, r)
 		case TrackerJoinProcedure:
@@ -1236,6 +1264,10 @@ func (UnimplementedTrackerHandler) Outliers(context.Context, *connect.Request[v1
 
 func (UnimplementedTrackerHandler) Explain(context.Context, *connect.Request[v1.ExplainRequest]) (*connect.Response[v1.ExplainResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Explain is not implemented"))
+}
+
+func (UnimplementedTrackerHandler) Changes(context.Context, *connect.Request[v1.ChangesRequest]) (*connect.Response[v1.ChangesResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Changes is not implemented"))
 }
 
 func (UnimplementedTrackerHandler) Status(context.Context, *connect.Request[v1.StatusRequest]) (*connect.Response[v1.StatusResponse], error) {

@@ -1,0 +1,164 @@
+package api
+
+import (
+	"cmp"
+	"fmt"
+	"strconv"
+	"time"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// ChangesQueryFromProto converts a request for changes to a query, and validates it. Errors are *window.InputErrors.
+func ChangesQueryFromProto(r *dmtv1.ChangesRequest, now time.Time) (q window.ChangesQuery, err error) {
+	q.Names = r.GetNames()
+	q.Top = int(r.GetTop())
+	if r.Top != nil && q.Top == 0 { // Check would replace it with the default
+		return q, &window.InputError{
+			Field:   "top",
+			Reason:  window.ReasonRange,
+			Limit:   fmt.Sprintf("1 to %d", window.MaxChanges),
+			Message: fmt.Sprintf("0 is not between 1 and %d", window.MaxChanges),
+		}
+	}
+
+	if q.Span, err = parseSpan(r.GetLast(), r.GetFrom(), r.GetTo(), now, time.UTC); err != nil {
+		return q, err
+	}
+	if r.GetFrom() == "" && r.GetTo() != "" {
+		q.Span.From = q.Span.To - int64(window.DefaultChangesWindow/time.Second)
+	}
+
+	if q.Read, q.MaxStaleness, err = ReadFromProto(r.GetRead(), r.GetMaxStaleness()); err != nil {
+		return q, err
+	}
+
+	_, err = q.Check(now)
+	return q, err
+}
+
+// ChangesQueryToProto converts a query that passes Check to its request.
+func ChangesQueryToProto(q window.ChangesQuery) *dmtv1.ChangesRequest {
+	shared := QueryToProto(window.Query{Span: q.Span, Read: q.Read, MaxStaleness: q.MaxStaleness})
+	r := &dmtv1.ChangesRequest{
+		Names:        q.Names,
+		Last:         shared.GetLast(),
+		From:         shared.GetFrom(),
+		To:           shared.GetTo(),
+		Read:         shared.GetRead(),
+		MaxStaleness: shared.GetMaxStaleness(),
+	}
+	if q.Top != 0 {
+		r.Top = new(int32(q.Top))
+	}
+	return r
+}
+
+// ChangesToProto converts changes to their response.
+func ChangesToProto(c window.Changes) *dmtv1.ChangesResponse {
+	r := &dmtv1.ChangesResponse{
+		Changes:         lists.Map(c.Changes, metricChangeToProto),
+		StepS:           int64(c.Step / time.Second),
+		Names:           uint32(c.Names),
+		Examined:        uint32(c.Examined),
+		Omitted:         uint32(c.Omitted),
+		Warnings:        StringsToProto(c.Warnings),
+		MissingClusters: StringsToProto(c.MissingClusters),
+	}
+	r.From, r.To = SpanToProto(c.Span)
+	return r
+}
+
+func metricChangeToProto(c window.MetricChange) *dmtv1.MetricChange {
+	m := &dmtv1.MetricChange{
+		Name:      c.Name,
+		Since:     TimeToProto(c.Since()),
+		Ended:     c.HasEnded,
+		Change:    string(c.Change),
+		Statistic: string(c.Statistic),
+		Metric:    string(c.Metric),
+		Unit:      textOrNil(c.Unit),
+		Before:    periodToProto(c.Before),
+		After:     periodToProto(c.After),
+		Q:         c.Q,
+		Explain:   shell.Join(ExplainCommand(c)...),
+	}
+	if c.Factor != 0 {
+		m.Factor = &c.Factor
+	}
+	for _, mover := range c.Movers {
+		m.Movers = append(m.Movers, MoverToProto(c.Q, mover))
+	}
+	return m
+}
+
+// ExplainCommand returns the words of the command that explains a change.
+func ExplainCommand(c window.MetricChange) []string {
+	return []string{
+		"dmt", "explain", string(c.Metric),
+		"-q", strconv.FormatFloat(c.Q, 'g', -1, 64),
+		"--from", window.FormatTime(c.After.Span.From),
+		"--to", window.FormatTime(c.After.Span.To),
+		"--base-from", window.FormatTime(c.Before.Span.From),
+		"--base-to", window.FormatTime(c.Before.Span.To),
+	}
+}
+
+func periodToProto(p window.Period) *dmtv1.Period {
+	m := &dmtv1.Period{
+		Count:  p.Count,
+		Median: estimateToProto(window.QuantileEstimate{Q: 0.5, Estimate: p.Median}),
+		P99:    estimateToProto(window.QuantileEstimate{Q: 0.99, Estimate: p.P99}),
+	}
+	m.From, m.To = SpanToProto(p.Span)
+	return m
+}
+
+// ChangesFromProto is the inverse of ChangesToProto. Errors are *window.InputErrors.
+func ChangesFromProto(r *dmtv1.ChangesResponse) (window.Changes, error) {
+	span, spanErr := SpanFromProto(r.GetFrom(), r.GetTo())
+	list, listErr := listFromProto("changes", r.GetChanges(), metricChangeFromProto)
+
+	return window.Changes{
+		Span:            span,
+		Step:            time.Duration(r.GetStepS()) * time.Second,
+		Changes:         list,
+		Names:           int(r.GetNames()),
+		Examined:        int(r.GetExamined()),
+		Omitted:         int(r.GetOmitted()),
+		Warnings:        StringsFromProto(r.GetWarnings()),
+		MissingClusters: StringsFromProto(r.GetMissingClusters()),
+	}, cmp.Or(spanErr, listErr)
+}
+
+func metricChangeFromProto(m *dmtv1.MetricChange) (window.MetricChange, error) {
+	before, beforeErr := periodFromProto("before.", m.GetBefore())
+	after, afterErr := periodFromProto("after.", m.GetAfter())
+	movers, moversErr := listFromProto("movers", m.GetMovers(), MoverFromProto)
+
+	return window.MetricChange{
+		Name:      m.GetName(),
+		Metric:    window.Metric(m.GetMetric()),
+		Unit:      m.GetUnit(),
+		Change:    window.Change(m.GetChange()),
+		Statistic: window.Statistic(m.GetStatistic()),
+		Factor:    m.GetFactor(),
+		Before:    before,
+		After:     after,
+		HasEnded:  m.GetEnded(),
+		Q:         m.GetQ(),
+		Movers:    movers,
+	}, cmp.Or(beforeErr, afterErr, moversErr)
+}
+
+func periodFromProto(prefix string, m *dmtv1.Period) (window.Period, error) {
+	span, spanErr := SpanFromProto(m.GetFrom(), m.GetTo())
+	median, medianErr := optionalEstimateFromProto("median.", m.GetMedian())
+	p99, p99Err := optionalEstimateFromProto("p99.", m.GetP99())
+
+	p := window.Period{Span: span, Count: m.GetCount(), Median: median, P99: p99}
+	return p, prefixField(prefix, cmp.Or(spanErr, medianErr, p99Err))
+}

@@ -1,0 +1,42 @@
+package display
+
+import (
+	"fmt"
+	"strconv"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// MetricChange describes the size of a change, such as "median 2.1 times slower".
+func MetricChange(c window.MetricChange) string {
+	if c.Factor == 0 {
+		return fmt.Sprintf("%s %s", c.Statistic, c.Change)
+	}
+	factor := max(c.Factor, 1/c.Factor)
+
+	twoDigits, _ := strconv.ParseFloat(strconv.FormatFloat(factor, 'g', 2, 64), 64) // cannot fail: it is a formatted number
+	return fmt.Sprintf("%s %.6g times %s", c.Statistic, twoDigits, c.Change)
+}
+
+// ChangesSummary states in sentences how many names have changed, and how many could not be judged.
+func ChangesSummary(c window.Changes) string {
+	examined := fmt.Sprintf("%d metric names", c.Examined)
+	if c.Examined == 1 {
+		examined = "1 metric name"
+	}
+
+	text := "Found no unusual change in " + examined + "."
+	switch changed := len(c.Changes) + c.Omitted; {
+	case c.Examined == 0:
+		return "No metric has values in enough steps to find a change."
+	case changed == 1:
+		text = "Found 1 change in " + examined + "."
+	case changed > 1:
+		text = fmt.Sprintf("Found %d changes in %s.", changed, examined)
+	}
+
+	if c.Names > c.Examined {
+		text += fmt.Sprintf(" Too few values to judge: %d more.", c.Names-c.Examined)
+	}
+	return text
+}

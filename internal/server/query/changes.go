@@ -1,0 +1,208 @@
+package query
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/query/changes"
+	"github.com/distributed-median-tracker/dmt/internal/query/explain"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/render/plot"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+const (
+	// maxChangeSteps limits the steps of the searched window. It gives an hour steps of a minute. More steps would
+	// date a change more exactly, at the cost of more rows and more noise in each.
+	maxChangeSteps = 100
+
+	// changesWithMovers is the number of changes whose series are read. Each costs as much as an explanation.
+	changesWithMovers = 3
+
+	// remoteConcurrency is the number of names that a gateway reads at once, to hide the distance of its clusters.
+	// A member reads one at a time, which leaves its other cores to ingestion.
+	remoteConcurrency = 16
+
+	// examinationBytes estimates the memory of an examination after its steps have been dropped.
+	examinationBytes = 600
+)
+
+// Changes ranks the metric names whose distribution has changed.
+func Changes(ctx context.Context, source Source, q window.ChangesQuery, now time.Time) (window.Changes, error) {
+	q, err := q.Check(now)
+	if err != nil {
+		return window.Changes{}, err
+	}
+	if err := source.Await(ctx, Freshness{Level: q.Read, MaxStaleness: q.MaxStaleness}); err != nil {
+		return window.Changes{}, err
+	}
+
+	tiers, err := source.Tiers()
+	if err != nil {
+		return window.Changes{}, err
+	}
+	searched := q.Span.Outward(tiers.Base())
+	step := plot.Step(searched, tiers.Base(), maxChangeSteps)
+	searched.From = step.Floor(searched.From)
+
+	list, err := listExaminations(ctx, source, q)
+	if err != nil {
+		return window.Changes{}, err
+	}
+	e := examiner{source: source, searched: searched, step: step}
+	if err := e.examineAll(ctx, list); err != nil {
+		return window.Changes{}, err
+	}
+
+	result := rankChanges(list, q.Top)
+	result.Span = searched
+	result.Step = step.Duration()
+
+	for i := range min(len(result.Changes), changesWithMovers) {
+		c := &result.Changes[i]
+		c.Movers, err = findMovers(ctx, source, c.ExplainQuery(), now)
+		if isAboutOneMetric(err) {
+			result.Warnings = append(result.Warnings, fmt.Sprintf("the labels of %s were not searched: %v", c.Name, err))
+		} else if err != nil {
+			return window.Changes{}, err
+		}
+	}
+
+	result.MissingClusters = source.Notices().MissingClusters
+	return result, nil
+}
+
+// isAboutOneMetric reports whether an error of a read leaves the other metrics readable: the metric exceeds a limit
+// of queries, or it has just been deleted.
+func isAboutOneMetric(err error) bool {
+	_, isInput := errors.AsType[*window.InputError](err)
+	return isInput || errors.Is(err, window.ErrUnknownMetric)
+}
+
+// examination is the search for a change in one name, or in one unit of a name that has several.
+type examination struct {
+	selector window.Selector
+	unit     string
+
+	isJudged bool
+	skipped  error
+	shift    changes.Shift
+	change   *window.MetricChange // nil if there is none
+}
+
+// listExaminations returns the examinations of the names that q selects, sorted by name.
+func listExaminations(ctx context.Context, source Source, q window.ChangesQuery) ([]examination, error) {
+	matcher, err := q.Matcher()
+	if err != nil {
+		return nil, err
+	}
+	unitsByName, err := source.Names(ctx, storage.Filter{Span: q.Span})
+	if err != nil {
+		return nil, err
+	}
+
+	var list []examination
+	for _, name := range slices.Sorted(maps.Keys(unitsByName)) {
+		if !matcher.Match(name) {
+			continue
+		}
+
+		units := unitsByName[name]
+		if len(units) == 0 {
+			units = []string{""}
+		}
+		for _, unit := range units {
+			text := name + "{*}"
+			if len(units) > 1 { // together, a shift of traffic between the units would look like a change
+				text = name + "{" + window.UnitLabel + "=" + strconv.Quote(unit) + ",*}"
+			}
+
+			selector, err := window.ParseSelector(text)
+			if err != nil {
+				return nil, fmt.Errorf("select %s: %w", name, err)
+			}
+			list = append(list, examination{selector: selector, unit: unit})
+		}
+	}
+	return list, querymem.From(ctx).Need(querymem.List, len(list), examinationBytes)
+}
+
+// examineAll completes the examinations. It stops at the first error that is not about one metric.
+func (e examiner) examineAll(ctx context.Context, list []examination) error {
+	concurrency := remoteConcurrency
+	if _, isMember := e.source.(*Reader); isMember {
+		concurrency = 1
+	}
+
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+
+	var next atomic.Int64
+	var workers sync.WaitGroup
+	for range min(concurrency, len(list)) {
+		workers.Go(func() {
+			for i := int(next.Add(1)) - 1; i < len(list) && ctx.Err() == nil; i = int(next.Add(1)) - 1 {
+				err := e.examine(ctx, &list[i])
+				if isAboutOneMetric(err) {
+					list[i].skipped = err
+				} else if err != nil {
+					cancel(err)
+				}
+			}
+		})
+	}
+	workers.Wait()
+	return context.Cause(ctx)
+}
+
+// rankChanges collects the results of examinations that are sorted by name.
+func rankChanges(list []examination, top int) (result window.Changes) {
+	names := make(map[string]bool)
+	judged := make(map[string]bool)
+	var changed []examination
+
+	for _, x := range list {
+		name := x.selector.Name()
+		names[name] = true
+		if x.isJudged {
+			judged[name] = true
+		}
+		if x.change != nil {
+			changed = append(changed, x)
+		}
+		if x.skipped != nil {
+			result.Warnings = append(result.Warnings, fmt.Sprintf("%s was not examined: %v", name, x.skipped))
+		}
+	}
+
+	slices.SortStableFunc(changed, func(a, b examination) int {
+		return changes.Compare(a.shift, b.shift)
+	})
+	for _, x := range changed[:min(len(changed), top)] {
+		result.Changes = append(result.Changes, *x.change)
+	}
+
+	result.Names = len(names)
+	result.Examined = len(judged)
+	result.Omitted = len(changed) - len(result.Changes)
+	return result
+}
+
+// findMovers returns the movers of an explanation, without its search for causes.
+func findMovers(ctx context.Context, source Source, q window.ExplainQuery, now time.Time) ([]window.Mover, error) {
+	q.Read = window.Stale // the source is up to date
+	base, current, _, err := readComparedWindows(ctx, source, q, now)
+	if err != nil {
+		return nil, err
+	}
+	return explain.Movers(ctx, q.Query, base, current)
+}
+

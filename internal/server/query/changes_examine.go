@@ -1,0 +1,144 @@
+package query
+
+import (
+	"context"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/query/changes"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+const (
+	// leadSteps is the number of steps before the window that are read of every name. Each adds to the cost of all
+	// names, and with fewer, more names would need their history.
+	leadSteps = 8
+
+	// historyWindows is the length of the history, in windows. It is read only of names that may have changed. With
+	// fewer, one earlier incident would count as usual.
+	historyWindows = 4
+)
+
+// examiner searches single names for changes. It is safe for concurrent use if its source is.
+type examiner struct {
+	source   Source
+	searched window.Span // starts at a multiple of step
+	step     window.Width
+}
+
+// examine sets the results of x.
+func (e examiner) examine(ctx context.Context, x *examination) error {
+	from := e.searched.From
+	lead := from - leadSteps*int64(e.step)
+	steps, err := e.readSteps(ctx, x.selector, window.Span{From: lead, To: e.searched.To})
+	if err != nil {
+		return err
+	}
+
+	if changes.NeedsHistory(steps, from) {
+		length := max(e.searched.Seconds(), changes.MinLength*int64(e.step))
+		history := window.Span{From: e.step.Floor(from - historyWindows*length), To: lead}
+		if steps[0].Span.From < lead { // the step was widened to a bucket of a coarser tier
+			history.To = steps[0].Span.From
+		}
+
+		earlier, err := e.readSteps(ctx, x.selector, history)
+		if err != nil {
+			return err
+		}
+		steps = append(earlier, steps...)
+
+		if err := e.chooseChange(ctx, x, changes.Detect(steps, from)); err != nil {
+			return err
+		}
+	}
+
+	x.isJudged = changes.CanJudge(steps, from)
+	return nil
+}
+
+func windowsQuery(selector window.Selector, windows []window.Span) storage.WindowsQuery {
+	return storage.WindowsQuery{
+		Name:    selector.Name(),
+		Labels:  lists.Map(selector.Conditions(), func(c window.Condition) storage.LabelCondition { return c }),
+		Windows: windows,
+		Query:   window.Query{Quantiles: []float64{0.5, 0.99}},
+	}
+}
+
+// readSteps returns the steps of a span that have values.
+func (e examiner) readSteps(ctx context.Context, selector window.Selector, span window.Span) (steps []changes.Step, _ error) {
+	var windows []window.Span
+	for start := max(span.From, window.MinTime); start < span.To; start += int64(e.step) {
+		windows = append(windows, window.Span{From: start, To: min(start+int64(e.step), span.To)})
+	}
+	if len(windows) == 0 {
+		return nil, nil
+	}
+
+	q := windowsQuery(selector, windows)
+	q.Query.Stats = []window.Stat{{Kind: window.Mean}}
+
+	collect := func(s evaluate.Series) error {
+		const columns = 4
+		steps = slices.Grow(steps, len(s.Windows))
+		for i, w := range s.Windows {
+			row := s.Values[i*columns:]
+			steps = append(steps, changes.Step{Span: s.Spans[w], Count: row[0], Median: row[1], P99: row[2], Mean: row[3]})
+		}
+		return nil
+	}
+	_, err := e.source.QueryNumbers(ctx, q, evaluate.Numbers{OnSeries: collect})
+	return steps, err
+}
+
+// chooseChange describes the first of the shifts that the merged values confirm.
+func (e examiner) chooseChange(ctx context.Context, x *examination, shifts []changes.Shift) error {
+	for _, shift := range shifts {
+		before, after, err := e.readPeriods(ctx, x.selector, shift)
+		if err != nil {
+			return err
+		}
+		if before.Count == 0 || after.Count == 0 { // they have been deleted meanwhile
+			return nil
+		}
+		if !shift.IsConfirmed(before, after, shifts) {
+			continue
+		}
+
+		x.shift = shift
+		x.change = &window.MetricChange{
+			Name:      x.selector.Name(),
+			Metric:    window.Metric(x.selector.String()),
+			Unit:      x.unit,
+			Change:    shift.Kind.Change(),
+			Statistic: shift.Statistic,
+			Factor:    shift.Factor,
+			Before:    before,
+			After:     after,
+			HasEnded:  shift.Kind == changes.EndedRise,
+			Q:         shift.QuantileToExplain(before, after),
+		}
+		return nil
+	}
+	return nil
+}
+
+// readPeriods merges the values before a shift, and those after it.
+func (e examiner) readPeriods(ctx context.Context, selector window.Selector, shift changes.Shift) (before, after window.Period, _ error) {
+	q := windowsQuery(selector, []window.Span{shift.Before, shift.After})
+	err := e.source.QueryWindows(ctx, q, func(part storage.WindowsPart) error {
+		for _, r := range part.Results {
+			period := window.Period{Span: r.Span, Count: r.Count, Median: r.Estimates[0].Estimate, P99: r.Estimates[1].Estimate}
+			if r.Span.To < shift.After.To {
+				before = period
+			} else {
+				after = period
+			}
+		}
+		return nil
+	})
+	return before, after, err
+}
