@@ -3,6 +3,7 @@ package server_test
 import (
 	"encoding/xml"
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"net/url"
@@ -168,6 +169,7 @@ func TestPage_WithoutALeader(t *testing.T) {
 			}
 		}
 		f("/metric?metric=rtt", http.StatusOK, notice, "1 value of 1 node", "Alarm: no_leader", "p99=off&amp;read=stale")
+		f("/", http.StatusOK, `>rtt</a></td><td class="n">7</td>`, "Alarm: no_leader")
 		f("/cluster", http.StatusOK, "3 members, no leader", "Alarm: no_leader", "not reachable")
 		f(panel, http.StatusOK, notice, `"warnings"`)
 		f("/api/v1/label/node/values", http.StatusOK, notice, `["a"]`)
@@ -234,8 +236,10 @@ func TestPage_LimitedToken(t *testing.T) {
 			return string(body)
 		}
 		for path, hidden := range map[string]string{
-			"/": "billing", "/?sort=sets": "billing", "/?name=billing": "secret",
-			"/metric?metric=billing%7B*%7D": "plan", "/metric?metric=billing": "plan", "/metric?metric=billing%7Bplan=%22x%22%7D&label=plan&find=s": "secret",
+			"/": "billing", "/?sort=sets": "billing", "/?name=billing": "secret", "/?sort=p99": "billing",
+			"/?q=billing_bucket": "Did you mean", "/metric?metric=billing_count": "Did you mean",
+			"/metric?metric=billing%7B*%7D&by=plan": "secret",
+			"/metric?metric=billing%7B*%7D":         "plan", "/metric?metric=billing": "plan", "/metric?metric=billing%7Bplan=%22x%22%7D&label=plan&find=s": "secret",
 		} {
 			if body := get(admin, path); !strings.Contains(body, hidden) {
 				t.Errorf("GET %s as admin: no %q in\n%s", path, hidden, body)
@@ -247,5 +251,26 @@ func TestPage_LimitedToken(t *testing.T) {
 		if body := get(reader, "/metric?metric=lat%7B*%7D"); !strings.Contains(body, ">/a</a>") {
 			t.Errorf("a limited token is not offered its own label values in\n%s", body)
 		}
+	})
+}
+
+func TestPage_ThroughAGateway(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		a, b, at := startCluster(t, 1), startCluster(t, 1), time.Now().Unix()-60
+		addAt(t, a, `lat_ms{route="/a"}`, "web-1", at, 10)
+		addAt(t, b, `lat_ms{route="/b"}`, "web-2", at, 30)
+		for i := range 20 {
+			addAt(t, b, fmt.Sprint("other_", i), "web-2", at, 1)
+		}
+		c := dial(t, startGateway(t, nil, a, b).Addr())
+
+		wantPage(t, c, "/?sort=p99", http.StatusOK, `>lat_ms</a></td><td class="n">20 ms</td>`, "Gateway to 2 clusters")
+		wantPage(t, c, "/?q=lat_ms_bucket%7B%7D", http.StatusOK, ">lat_ms{*}</a>?")
+		wantPage(t, c, "/metric?metric=lat_ms", http.StatusOK, ">lat_ms{*}</a>?")
+		wantPage(t, c, "/metric?metric=lat_ms%7B*%7D&by=dmt_cluster,node", http.StatusOK,
+			"dmt_cluster=&#34;c0&#34;,node=&#34;web-1&#34;: 10 ms", "dmt_cluster=&#34;c1&#34;,node=&#34;web-2&#34;: 30 ms")
+		wantPage(t, c, "/metric?metric=other_1&by=dmt_cluster", http.StatusOK, "dmt_cluster=&#34;c1&#34;: 1")
+		wantPage(t, c, "/cluster", http.StatusOK, "<td>c0/", "<td>c1/")
 	})
 }

@@ -1,6 +1,7 @@
 package webui
 
 import (
+	"cmp"
 	"context"
 	"net/url"
 	"slices"
@@ -9,15 +10,26 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
+	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// maxGroupRows limits the rows of the table of groups.
-const maxGroupRows = 100
+const (
+	// maxGroupRows limits the rows of the table of groups.
+	maxGroupRows = 100
 
-// groupByLinks returns a group-by link for each label of the selected metrics. The link of the
+	// groupSortParam is the URL parameter that sorts that table. The parameter "sort" belongs to the nodes.
+	groupSortParam = "group_sort"
+
+	// nodeLabel stands for the node among the group-by labels.
+	nodeLabel = "node"
+)
+
+// groupByLinks returns a group-by link for each label of the selected metrics, and for the node. The link of the
 // active label removes the grouping.
 func (ui *UI) groupByLinks(ctx context.Context, form url.Values) []pageLink {
 	sel, err := api.SelectorFromProto(form.Get("metric"))
@@ -28,6 +40,8 @@ func (ui *UI) groupByLinks(ctx context.Context, form url.Values) []pageLink {
 	if err != nil {
 		return nil // the page is useful without the links
 	}
+	names = append(names, nodeLabel)
+
 	var links []pageLink
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
 		link := pageLink{name, metricLink(form, "by", name), form.Get("by") == name}
@@ -72,59 +86,196 @@ func (ui *UI) groupableLabels(ctx context.Context, sel window.Selector) (names [
 // groupRow is a row of the table of groups.
 type groupRow struct {
 	pageLink
-	Count, Nodes, Median, Lower, Upper string
+	Cells []string
 }
 
 // groupsView is the template data for the table that has one row per value of the group-by labels.
 type groupsView struct {
 	By      string
-	Lines   []groupRow
+	Unknown []string // group-by labels that no group has
+	Columns []columnHeader
+	Lines   []groupRow // empty if all labels are unknown
+	Total   int
 	Omitted int
 	Widths  display.Widths
+
+	worst []lineSource // the groups with the highest statistic, highest first
 }
 
-// queryGroups evaluates q grouped by the labels in the URL parameter "by". It returns nil if the
-// parameter names no label.
-func (ui *UI) queryGroups(ctx context.Context, form url.Values, q *dmtv1.QueryRequest) (*groupsView, error) {
-	by := strings.FieldsFunc(form.Get("by"), func(r rune) bool { return r == ',' || r == ' ' })
+// groupLabels returns the labels in the URL parameter "by".
+func groupLabels(form url.Values) []string {
+	return strings.FieldsFunc(form.Get("by"), func(r rune) bool { return r == ',' || r == ' ' })
+}
+
+// queryGroups evaluates q grouped by the labels in the URL parameter "by", and ranks all groups by s. It
+// returns nil if the parameter names no label.
+func (ui *UI) queryGroups(
+	ctx context.Context,
+	form url.Values,
+	q *dmtv1.QueryRequest,
+	s statistic,
+	unit plot.Unit,
+) (*groupsView, error) {
+	by := groupLabels(form)
 	if len(by) == 0 {
 		return nil, nil
 	}
-	q.GroupBy = by
-	res, err := ui.runQuery(ctx, q)
-	q.GroupBy = nil
+
+	shown := []statistic{medianStatistic, p99Statistic}
+	if !s.isRate && !slices.Contains(shown, s) {
+		shown = append(shown, s)
+	}
+
+	res, err := ui.runGroupedQuery(ctx, q, by, shown)
 	if err != nil {
 		return nil, err
 	}
-	v := &groupsView{By: strings.Join(by, ", "), Omitted: max(0, len(res.Results)-maxGroupRows)}
-	for _, r := range res.Results[:len(res.Results)-v.Omitted] {
+	groups := res.Results
+
+	v := &groupsView{By: strings.Join(by, ", "), Unknown: unknownLabels(groups), Total: len(groups)}
+	if len(v.Unknown) == len(by) {
+		return v, nil
+	}
+
+	slices.SortStableFunc(groups, s.compareGroups)
+	for _, r := range groups[:min(len(groups), plot.MaxLines)] {
+		if own := groupForm(form, r); own != nil {
+			v.worst = append(v.worst, lineSource{groupName(r), own})
+		}
+	}
+
+	order := cmp.Or(form.Get(groupSortParam), s.String())
+	v.Columns = sortTable(groups, groupColumns(shown, s), order, func(order string) string {
+		return metricLink(form, groupSortParam, order)
+	})
+
+	v.Omitted = max(0, len(groups)-maxGroupRows)
+	for _, r := range groups[:len(groups)-v.Omitted] {
 		v.Widths.Add(r.Resolutions)
-		line := groupRow{pageLink: pageLink{Text: display.Labels(r.Labels), Link: groupLink(form, r.Labels)}, Count: strconv.FormatUint(r.Count, 10), Nodes: formatNodeCount(r.Nodes, r.NodesUpperBound)}
-		if e, ok := r.Quantile(0.5); ok {
-			short := display.WithShortBounds(e)
-			line.Median, line.Lower, line.Upper = display.Value(e), display.Lower(short), display.Upper(short)
+
+		line := groupRow{pageLink{Text: groupName(r)}, groupCells(r, shown, s, unit, res.Span)}
+		if own := groupForm(form, r); own != nil {
+			line.Link = metricLink(own)
 		}
 		v.Lines = append(v.Lines, line)
 	}
 	return v, nil
 }
 
-// groupLink returns the URL of the metric page for one group, or "" if the page's selector cannot
+// runGroupedQuery evaluates some quantiles for each group. In by, nodeLabel stands for the node, unless
+// the metrics have a label of that name.
+func (ui *UI) runGroupedQuery(ctx context.Context, q *dmtv1.QueryRequest, by []string, quantiles []statistic) (window.Answer, error) {
+	now := ui.Reader.Now()
+	parsed, err := api.QueryFromProto(q, now)
+	if err != nil {
+		return window.Answer{}, err
+	}
+	parsed.GroupBy = by
+	parsed.Quantiles = lists.Map(quantiles, func(s statistic) float64 { return s.q })
+
+	if at := slices.Index(by, nodeLabel); at >= 0 {
+		stored, err := ui.Reader.LabelNames(ctx, storage.Filter{Names: []string{parsed.Metric.Name()}})
+		if err != nil {
+			return window.Answer{}, err
+		}
+
+		if !slices.Contains(stored, nodeLabel) && !slices.Contains(stored, window.ResourcePrefix+nodeLabel) {
+			parsed.ByNode = true
+			parsed.GroupBy = slices.Delete(slices.Clone(by), at, at+1)
+		}
+	}
+	return ui.Reader.Query(ctx, parsed, now)
+}
+
+// unknownLabels returns the group-by labels that are empty in every group.
+func unknownLabels(groups []window.Result) (names []string) {
+	if len(groups) == 0 {
+		return nil
+	}
+
+	for i, l := range groups[0].Labels {
+		if !slices.ContainsFunc(groups, func(r window.Result) bool { return r.Labels[i].Value != "" }) {
+			names = append(names, l.Name)
+		}
+	}
+	return names
+}
+
+// compareGroups orders groups by s, the highest first.
+func (s statistic) compareGroups(a, b window.Result) int {
+	if s.isRate {
+		return cmp.Compare(b.Count, a.Count)
+	}
+
+	x, _ := a.Quantile(s.q)
+	y, _ := b.Quantile(s.q)
+	return cmp.Or(y.Value.Cmp(x.Value), trueFirst(x.OpenAbove, y.OpenAbove))
+}
+
+// groupColumns returns the name of a group, and the columns of groupCells.
+func groupColumns(quantiles []statistic, graphed statistic) []columnSpec[window.Result] {
+	compareNames := func(a, b window.Result) int { return strings.Compare(groupName(a), groupName(b)) }
+	columns := []columnSpec[window.Result]{{"name", "Group", false, compareNames}}
+
+	for _, s := range append(slices.Clip(quantiles), rateStatistic) {
+		title := strings.NewReplacer("median", "Median", "rate", "Rate").Replace(s.String())
+		columns = append(columns, columnSpec[window.Result]{s.String(), title, true, s.compareGroups})
+	}
+
+	return append(columns, []columnSpec[window.Result]{
+		{"values", "Values", true, rateStatistic.compareGroups},
+		{"nodes", "Nodes", true, func(a, b window.Result) int { return cmp.Compare(b.Nodes, a.Nodes) }},
+		{title: "Interval of " + graphed.quantileOrMedian().String(), isNumeric: true},
+	}...)
+}
+
+func groupCells(r window.Result, quantiles []statistic, graphed statistic, unit plot.Unit, span window.Span) (cells []string) {
+	for _, s := range quantiles {
+		e, _ := r.Quantile(s.q)
+		cells = append(cells, unit.Format(display.Value(e)))
+	}
+
+	e, _ := r.Quantile(graphed.quantileOrMedian().q)
+	return append(cells,
+		formatRate(float64(r.Count)/float64(span.Seconds())),
+		strconv.FormatUint(r.Count, 10),
+		formatNodeCount(r.Nodes, r.NodesUpperBound),
+		unit.Format(display.Range(e)),
+	)
+}
+
+func groupName(r window.Result) string {
+	if r.Node == window.AllNodes {
+		return display.Labels(r.Labels)
+	}
+	return display.Labels(append(slices.Clip(r.Labels), window.Label{Name: nodeLabel, Value: r.Node}))
+}
+
+// groupForm returns the parameters of the metric page for one group, or nil if the page's selector cannot
 // be extended with the group's labels.
-func groupLink(form url.Values, labels []window.Label) string {
+func groupForm(form url.Values, r window.Result) url.Values {
+	form = withParams(form, "by", "", groupSortParam, "")
+	if r.Node != window.AllNodes {
+		form.Set("node", nodeParameter(r.Node))
+	}
+	if len(r.Labels) == 0 {
+		return form
+	}
+
 	sel, err := api.SelectorFromProto(form.Get("metric"))
 	if err != nil {
-		return ""
+		return nil
 	}
+
 	var selector string
 	if m, isSingleMetric := sel.Metric(); !isSingleMetric {
-		selector = wildcardSelector(sel.Name(), conditionsOf(sel), labels...)
+		selector = wildcardSelector(sel.Name(), conditionsOf(sel), r.Labels...)
 	} else {
 		// The selector names a single metric, so the groups differ only in resource labels. An
 		// empty value means that the group lacks the label. A selector can express that only with
 		// the label's full name, including the prefix __res_.
 		all := m.Labels()
-		for _, l := range labels {
+		for _, l := range r.Labels {
 			if l.Value == "" && !l.IsResource() {
 				l.Name = window.ResourcePrefix + l.Name
 			}
@@ -133,7 +284,8 @@ func groupLink(form url.Values, labels []window.Label) string {
 		selector = m.Name() + "{" + display.Labels(all) + "}"
 	}
 	if _, err := api.SelectorFromProto(selector); err != nil || selector == "" {
-		return ""
+		return nil
 	}
-	return metricLink(form, "metric", selector, "by", "")
+	form.Set("metric", selector)
+	return form
 }

@@ -7,6 +7,7 @@ import (
 	"html/template"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -46,6 +47,13 @@ type metricView struct {
 	Unmatched []window.NodeMatch     // node names and patterns from the URL that match no node
 	Problem   string                 // error shown instead of the data
 	Found     *dataOutsideWindowView // links to the metric's data at other times; set only if the window is empty
+
+	Suggestion *pageLink // the selector that the user probably meant; set only with a Problem
+
+	Graph, GroupSort string // the URL parameters graphParam and groupSortParam
+	statistic        statistic
+	Statistics       []pageLink
+	Lines            *linesView // nil if Picture is the median chart
 
 	Count, NodeCount, From, To, Min, Max string
 	// Bounds is true if the exact minimum or maximum is unknown. The fields Min and Max then show
@@ -108,7 +116,7 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, e
 	v := &metricView{
 		layoutView: ui.newLayout(pageTitleOf(form.Get("metric"))), Metric: form.Get("metric"), Nodes: form.Get("node"), TZ: form.Get("tz"),
 		Last: form.Get("last"), Begin: form.Get("from"), End: form.Get("to"), P99: form.Get("p99"), By: form.Get("by"),
-		Partial: form.Get("partial"),
+		Partial: form.Get("partial"), Graph: form.Get(graphParam), GroupSort: form.Get(groupSortParam),
 	}
 	compare := form.Has(compareAllParam)
 	form.Del(compareAllParam)
@@ -127,6 +135,9 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, e
 		v.PictureLink = "./plot.svg?" + withParams(form, "p99", "").Encode()
 	}
 	err := ui.fillMetricView(ctx, v, form, compare)
+	if v.Lines != nil {
+		v.PictureLink = "./plot.svg?" + withParams(form, graphParam, v.statistic.String()).Encode()
+	}
 	if v.StaleNotice != "" {
 		v.PictureLink += "&read=stale"
 	}
@@ -150,12 +161,18 @@ func (ui *UI) renderMetricView(ctx context.Context, page string, v *metricView, 
 		v.Problem = "No data in this window."
 		if v.Found = ui.findDataOutsideWindow(ctx, form, v.zone); v.Found == nil {
 			v.Problem = "No values have been recorded for this metric yet."
+			if v.Suggestion = ui.suggestPage(ctx, form, form.Get("metric")); v.Suggestion != nil {
+				v.Problem = "No metric has exactly this name and these labels."
+			}
 			if quote := ui.Reader.ExplainUnknown(ctx, v.Name); quote != "" {
 				v.Warnings = []string{quote}
 			}
 		}
 	case code == connect.CodeInvalidArgument:
 		v.Problem, v.Refresh, status = messageOf(ui.Errors.Map(err)), 0, http.StatusBadRequest
+		if _, err := api.SelectorFromProto(form.Get("metric")); err != nil {
+			v.Suggestion = ui.suggestPage(ctx, form, form.Get("metric"))
+		}
 	default:
 		v.Problem, status = messageOf(ui.Errors.Map(err)), api.HTTPStatus(code)
 	}
@@ -193,6 +210,12 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	}
 	v.Name = parsed.Metric.Name()
 	v.Warnings = ui.Reader.Warnings(ctx, v.Name)
+
+	if v.statistic, err = parseStatistic(form); err != nil {
+		return err
+	}
+	v.Statistics = statisticLinks(form, v.statistic)
+
 	span, err := parsed.Span.At(now)
 	if err != nil {
 		return err
@@ -215,8 +238,14 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	if span.IsAll() {
 		v.PanAndZoom = panAndZoomLinks(form, g.series.Span, marked, now.Unix())
 	}
-	v.drawGraphs(g, marked)
-	v.Explain = offerExplanation(form, span, marked)
+	v.Unit = g.series.Unit
+
+	explained := form
+	if v.Graph != "" && !v.statistic.isRate {
+		explained = withParams(form, "quantile", fmt.Sprint(v.statistic.q))
+	}
+	v.Explain = offerExplanation(explained, span, marked)
+
 	tableQuery := queryFromForm(form)
 	if !marked.Empty() {
 		v.Marked = &pageLink{Text: "Back to the whole window", Link: metricLink(form, "at", "")}
@@ -225,30 +254,53 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	if err := ui.fillSummary(ctx, v, form, tableQuery, compare); err != nil {
 		return err
 	}
+
+	lines, err := ui.queryLines(ctx, form, v.statistic, g.series, v.Groups)
+	if err != nil {
+		return err
+	}
+	v.drawGraphs(g, lines, marked)
+
 	v.throttleAutoRefresh(time.Since(began))
 	return nil
 }
 
-// drawGraphs renders the median chart and the heat map with aligned time axes.
-func (v *metricView) drawGraphs(g metricGraphs, marked window.Span) {
-	v.Step, v.Unit = g.series.Step.String(), g.series.Unit
+// drawGraphs renders the first chart and the heat map with aligned time axes. The first chart shows
+// lines, or the median if that is nil.
+func (v *metricView) drawGraphs(g metricGraphs, lines *plot.Lines, marked window.Span) {
+	v.Step = g.series.Step.String()
 	if g.utcDaysUntil != 0 {
 		v.UTCUntil = formatPageTime(g.utcDaysUntil, v.zone)
 	}
+
+	var first interface {
+		LabelWidth(plot.SVGOptions) int
+		SVG(plot.SVGOptions) []byte
+	} = g.series
+	if lines != nil {
+		first = lines
+		v.Lines = newLinesView(lines, v.statistic, v.Groups)
+	}
+
 	o := plot.SVGOptions{Fluid: true, Height: medianChartHeight, Zone: v.zone, Steps: true, Marked: marked, NoTail: v.P99 == ""}
 	if g.heatmap != nil {
-		o.MinLabelWidth = max(g.series.LabelWidth(o), g.heatmap.LabelWidth())
+		o.MinLabelWidth = max(first.LabelWidth(o), g.heatmap.LabelWidth())
 		heat := o
 		heat.Height, heat.ID = heatmapHeight, "heat"
 		v.Heatmap = template.HTML(g.heatmap.SVG(heat)) // safe: package plot escapes all names
 	}
-	v.Picture = template.HTML(g.series.SVG(o))
+	v.Picture = template.HTML(first.SVG(o))
 }
 
 // fillSummary runs tableQuery, and fills in the page's tables of quantiles, groups and nodes. Links
 // in the tables keep the page's URL parameters, which form holds.
 func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, tableQuery *dmtv1.QueryRequest, compare bool) error {
 	tableQuery.Quantiles = []float64{0.5, 0.25, 0.75, 0.9, 0.99}
+	if q := v.statistic.quantileOrMedian().q; !slices.Contains(tableQuery.Quantiles, q) {
+		tableQuery.Quantiles = append(tableQuery.Quantiles, q)
+		slices.Sort(tableQuery.Quantiles[1:])
+	}
+
 	res, err := ui.runQuery(ctx, tableQuery)
 	if err != nil {
 		return err
@@ -273,7 +325,7 @@ func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, t
 		v.Units = &pageLink{Text: strings.Join(res.Units, ", "), Link: metricLink(form, "by", "unit")}
 	}
 	v.Labels = ui.groupByLinks(ctx, form)
-	if v.Groups, err = ui.queryGroups(ctx, form, tableQuery); err != nil {
+	if v.Groups, err = ui.queryGroups(ctx, form, tableQuery, v.statistic, v.Unit); err != nil {
 		return err
 	}
 	var widths display.Widths

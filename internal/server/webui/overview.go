@@ -42,9 +42,19 @@ type overviewView struct {
 	Metrics       []metricTableRow
 	Omitted       int  // number of matching rows that are not listed
 	CountsOmitted bool // the rows have no counts, because there are too many label sets to add up
+
+	Total            int       // number of matching rows
+	Suggestion       *pageLink // the selector that a search without matches probably meant
+	IsRankedByFigure bool
+	WithoutFigures   int    // number of rows whose figures there was no time for
+	AllFiguresLink   string // the same page with more time for figures; empty if it has had that time
 }
 
-type metricTableRow struct{ Name, Link, Sets, SetsLink, Count, Nodes, First, Last string }
+type metricTableRow struct {
+	Name, Link, Sets, SetsLink, Count, Nodes, First, Last string
+
+	Figures *figuresView // nil if there was no time for them
+}
 
 // metricSummary is the data for one row of the table of metrics. A row is either one label set, or
 // all label sets of a name added up. In the second case, Metric is the bare name, and Nodes is the
@@ -52,33 +62,92 @@ type metricTableRow struct{ Name, Link, Sets, SetsLink, Count, Nodes, First, Las
 type metricSummary struct {
 	query.MetricInfo
 	labelSetCount int
+	figures       *figures // nil until they are computed
+}
+
+func (row metricSummary) isWholeName() bool { return row.labelSetCount > 1 || row.Count == 0 }
+
+func (row metricSummary) hasFigures() bool { return row.figures != nil && row.figures.problem == "" }
+
+// selector returns the selector of the row's figures and link.
+func (row metricSummary) selector() string {
+	if row.isWholeName() {
+		return row.Metric.Name() + "{*}"
+	}
+	return string(row.Metric.Short())
 }
 
 // overviewPage lists the alarms and the metrics. It works without a leader, because operators need
 // it most then.
 func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*renderedPage, error) {
 	began := time.Now()
-	status := ui.Status(ctx)
-	data := overviewView{layoutView: ui.newLayout("Distributed Median Tracker"), healthView: ui.newHealthView(status)}
-	data.Search, data.Sort, data.Name = form.Get("q"), form.Get("sort"), form.Get("name")
-	data.AllNames = "./?" + withParams(form, "name", "").Encode()
-	rows, total, err := ui.findMetrics(ctx, data.Search, data.Name, data.Sort)
+	v := &overviewView{layoutView: ui.newLayout("Distributed Median Tracker"), healthView: ui.newHealthView(ui.Status(ctx))}
+	v.Search = form.Get("q")
+	v.Sort = form.Get("sort")
+	v.Name = form.Get("name")
+
+	figuresTime := quickFiguresTime
+	if choice := form.Get(figuresParam); choice == "all" || choice == "" && isFigureColumn(v.Sort) {
+		figuresTime = allFiguresTime
+	}
+	form.Del(figuresParam)
+	v.AllNames = "./?" + withParams(form, "name", "").Encode()
+
+	rows, total, err := ui.findMetrics(ctx, v.Search, v.Name, v.Sort)
 	var input *window.InputError
 	if err != nil && !errors.As(err, &input) && connect.CodeOf(err) != connect.CodeInvalidArgument {
 		return nil, err
 	}
 	if err != nil {
-		data.Problem = messageOf(err)
+		v.Problem = messageOf(err)
 	}
-	data.Notices = ui.Reader.Notices()
-	data.Columns = sortTable(rows, metricColumns, data.Sort, func(by string) string { return "./?" + withParams(form, "sort", by).Encode() })
-	for _, row := range rows[:min(len(rows), maxPageMetrics)] {
-		data.Metrics = append(data.Metrics, newMetricTableRow(row, form))
-		data.CountsOmitted = data.CountsOmitted || row.Count == 0
+	if len(rows) == 0 && v.Search != "" {
+		v.Suggestion = ui.suggestPage(ctx, nil, v.Search)
 	}
-	data.Omitted = total - len(data.Metrics)
-	data.throttleAutoRefresh(time.Since(began))
-	return renderTemplate("overview.html", data)
+
+	if err := ui.fillMetricTable(ctx, v, form, rows, figuresTime); err != nil {
+		return nil, err
+	}
+	v.Total = total
+	v.Omitted = total - len(v.Metrics)
+	if v.WithoutFigures > 0 && figuresTime < allFiguresTime {
+		v.AllFiguresLink = "./?" + withParams(form, figuresParam, "all").Encode()
+	}
+
+	v.Notices = ui.Reader.Notices()
+	v.throttleAutoRefresh(time.Since(began))
+	return renderTemplate("overview.html", v)
+}
+
+// fillMetricTable sorts the rows, and lists the first. It computes the figures of only those, unless the
+// order depends on them.
+func (ui *UI) fillMetricTable(
+	ctx context.Context,
+	v *overviewView,
+	form url.Values,
+	rows []metricSummary,
+	figuresTime time.Duration,
+) (err error) {
+	sort := func() {
+		v.Columns = sortTable(rows, metricColumns, v.Sort, func(by string) string { return "./?" + withParams(form, "sort", by).Encode() })
+	}
+	listed := rows[:min(len(rows), maxPageMetrics)]
+
+	v.IsRankedByFigure = isFigureColumn(v.Sort)
+	if v.IsRankedByFigure {
+		v.WithoutFigures, err = ui.addFigures(ctx, rows, figuresTime)
+		sort()
+		slices.SortStableFunc(rows, func(a, b metricSummary) int { return trueFirst(a.hasFigures(), b.hasFigures()) })
+	} else {
+		sort()
+		v.WithoutFigures, err = ui.addFigures(ctx, listed, figuresTime)
+	}
+
+	for _, row := range listed {
+		v.Metrics = append(v.Metrics, newMetricTableRow(row, form))
+		v.CountsOmitted = v.CountsOmitted || row.Count == 0
+	}
+	return err
 }
 
 // parseSearch parses a search within the label sets of a name, or within all metrics. Text that
@@ -101,7 +170,7 @@ func (ui *UI) findMetrics(ctx context.Context, text, name, order string) (rows [
 	}
 	byName := name == "" && search.Selector == nil
 	limit := maxPageMetrics
-	if order != "" {
+	if order != "" && (!byName || !isFigureColumn(order)) {
 		limit = 0
 	}
 	list, sets, err := ui.Reader.SearchMetrics(ctx, search, limit)
@@ -121,7 +190,7 @@ func (ui *UI) findMetrics(ctx context.Context, text, name, order string) (rows [
 		return sumCountsByMetricName(list, sets), len(sets), nil
 	}
 	for _, m := range list {
-		rows = append(rows, metricSummary{m, 1})
+		rows = append(rows, metricSummary{MetricInfo: m, labelSetCount: 1})
 	}
 	return rows, total, nil
 }
@@ -141,8 +210,8 @@ func sumCountsByMetricName(list []query.MetricInfo, sets map[string]int) []metri
 	}
 	rows := make([]metricSummary, 0, len(sets))
 	for _, name := range slices.Sorted(maps.Keys(sets)) {
-		row := metricSummary{sums[name], sets[name]}
-		if row.labelSetCount > 1 || row.Count == 0 {
+		row := metricSummary{MetricInfo: sums[name], labelSetCount: sets[name]}
+		if row.isWholeName() {
 			row.Metric = window.Metric(name)
 		}
 		rows = append(rows, row)
@@ -152,9 +221,12 @@ func sumCountsByMetricName(list []query.MetricInfo, sets map[string]int) []metri
 
 func newMetricTableRow(row metricSummary, form url.Values) metricTableRow {
 	name := string(row.Metric.Short())
-	line := metricTableRow{Name: name, Link: metricLink(nil, "metric", name), Sets: strconv.Itoa(row.labelSetCount), Count: "-", Nodes: "-", First: "-", Last: "-"}
-	if row.labelSetCount > 1 || row.Count == 0 {
-		line.Link, line.SetsLink = metricLink(nil, "metric", name+"{*}"), "./?"+withParams(form, "name", name).Encode()
+	line := metricTableRow{Name: name, Sets: strconv.Itoa(row.labelSetCount), Count: "-", Nodes: "-", First: "-", Last: "-"}
+	line.Link = metricLink(nil, "metric", row.selector())
+	line.Figures = row.figures.view()
+
+	if row.isWholeName() {
+		line.SetsLink = "./?" + withParams(form, "name", name).Encode()
 	}
 	if row.Count > 0 {
 		line.Count, line.Nodes = strconv.FormatUint(row.Count, 10), formatNodeCount(row.Nodes, row.NodesUpperBound)
@@ -169,11 +241,13 @@ func newMetricTableRow(row metricSummary, form url.Values) metricTableRow {
 	return line
 }
 
-var metricColumns = []columnSpec[metricSummary]{
+var metricColumns = slices.Concat([]columnSpec[metricSummary]{
 	{"", "Metric", false, func(a, b metricSummary) int { return strings.Compare(string(a.Metric), string(b.Metric)) }},
+}, figureColumns, []columnSpec[metricSummary]{
+	{title: "Trend"},
 	{"sets", "Label sets", true, func(a, b metricSummary) int { return cmp.Compare(b.labelSetCount, a.labelSetCount) }},
 	{"values", "Values", true, func(a, b metricSummary) int { return cmp.Compare(b.Count, a.Count) }},
 	{"nodes", "Nodes", true, func(a, b metricSummary) int { return cmp.Compare(b.Nodes, a.Nodes) }},
 	{"first", "First", false, func(a, b metricSummary) int { return cmp.Compare(a.Span.From, b.Span.From) }},
 	{"last", "Last", false, func(a, b metricSummary) int { return cmp.Compare(b.Span.To, a.Span.To) }},
-}
+})

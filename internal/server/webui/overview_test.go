@@ -18,7 +18,7 @@ func TestOverview_ListsNames(t *testing.T) {
 		for _, m := range []string{`lat{route="/a"}`, `lat{route="/a"}`, `lat{route="/ab"}`, `lat{route="/c"}`, `age{of="x"}`} {
 			nodetest.Add(t, node, m, "n", 1)
 		}
-		row := regexp.MustCompile(`class="name"><a [^>]*>([^<]*)</a></td><td class="n">(?:<a [^>]*>)?(\d+)(?:</a>)?</td><td class="n">(\d+)`)
+		row := regexp.MustCompile(`class="name"><a [^>]*>([^<]*)</a></td>.*</svg></td><td class="n">(?:<a [^>]*>)?(\d+)(?:</a>)?</td><td class="n">(\d+)`)
 		f := func(target, want, wantLink string) {
 			t.Helper()
 			_, body := get(target)

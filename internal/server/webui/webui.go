@@ -248,7 +248,7 @@ func (ui *UI) runQuery(ctx context.Context, q *dmtv1.QueryRequest) (window.Answe
 	return ui.Reader.Query(ctx, parsed, now)
 }
 
-// plotPage serves the median chart as an SVG file.
+// plotPage serves the first chart of the metric page as an SVG file.
 func (ui *UI) plotPage(ctx context.Context, form url.Values) (*renderedPage, error) {
 	zone, err := api.LoadZone(form.Get("tz"))
 	if err != nil {
@@ -268,7 +268,17 @@ func (ui *UI) plotPage(ctx context.Context, form url.Values) (*renderedPage, err
 	if missing := ui.Reader.Notices().MissingClusters; len(missing) > 0 {
 		g.series.Metric = "partial, without " + strings.Join(missing, ", ") + ": " + g.series.Metric
 	}
-	return &renderedPage{http.StatusOK, "image/svg+xml", g.series.SVG(plot.SVGOptions{Zone: zone, NoTail: form.Get("p99") == "off"})}, nil
+
+	lines, err := ui.queryChosenLines(ctx, form, g.series)
+	if err != nil {
+		return nil, err
+	}
+
+	o := plot.SVGOptions{Zone: zone, NoTail: form.Get("p99") == "off"}
+	if lines != nil {
+		return &renderedPage{http.StatusOK, "image/svg+xml", lines.SVG(o)}, nil
+	}
+	return &renderedPage{http.StatusOK, "image/svg+xml", g.series.SVG(o)}, nil
 }
 
 // queryFromForm builds a page's query from its URL parameters. The query is a stale read, because

@@ -22,9 +22,12 @@ type noTokens struct{ Authenticator }
 
 func (noTokens) HasTokens() bool { return false }
 
+// pageGetter requests a page.
+type pageGetter func(target string) (status int, body string)
+
 // serveUI starts an empty cluster, and returns it with a function that requests a page of its web
 // UI.
-func serveUI(t *testing.T) (*raftfsm.Node, func(target string) (status int, body string)) {
+func serveUI(t *testing.T, options ...func(*UI)) (*raftfsm.Node, pageGetter) {
 	t.Helper()
 	node, forwarder := nodetest.Open(t)
 	ui := &UI{
@@ -34,6 +37,10 @@ func serveUI(t *testing.T) (*raftfsm.Node, func(target string) (status int, body
 			return &dmtv1.StatusResponse{Alarms: []string{"disk_full"}}
 		},
 	}
+	for _, apply := range options {
+		apply(ui)
+	}
+
 	mux := route.NewMux(ui.Routes(), http.NotFound)
 	return node, func(target string) (int, string) {
 		w := httptest.NewRecorder()

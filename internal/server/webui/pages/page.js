@@ -20,7 +20,7 @@ async function loadPage(address, mode) {
   const request = pendingRequest = new AbortController();
   const timeoutTimer = setTimeout(() => request.abort(), requestTimeoutMs);
   try {
-    const response = await fetch(address, { signal: request.signal });
+    const response = await fetch(withFiguresTime(address, mode), { signal: request.signal });
     const text = await response.text();
     const html = response.headers.get('Content-Type')?.startsWith('text/html');
     if (html && new URL(response.url).pathname !== location.pathname) {
@@ -50,11 +50,20 @@ async function loadPage(address, mode) {
   }
 }
 
+// withFiguresTime tells the first page how long it may compute figures. A keystroke must be quick.
+// A refresh may take longer, because the previous figures remain visible.
+function withFiguresTime(address, mode) {
+  const url = new URL(address, location.href), choice = { replace: 'quick', stay: 'all' }[mode];
+  if (choice && url.pathname.endsWith('/')) url.searchParams.set('figures', choice);
+  return url;
+}
+
 // scheduleRefresh starts the refresh timer. The refresh is postponed while the tab is hidden or
-// the user is dragging.
+// the user is dragging. A table that lacks figures is refreshed after a pause in typing.
 function scheduleRefresh() {
   clearTimeout(refreshTimer);
-  const seconds = Number(main.dataset.refresh);
+  const lacksFigures = main.querySelector('[data-incomplete]') && !notice.textContent;
+  const seconds = lacksFigures ? 0.5 : Number(main.dataset.refresh);
   if (seconds > 0) refreshTimer = setTimeout(() => document.hidden || dragStart ? scheduleRefresh() : loadPage(location.href, 'stay'), seconds * 1000);
 }
 
@@ -163,6 +172,7 @@ main.addEventListener('input', (event) => {
   const form = event.target.form;
   if (!form?.hasAttribute('data-typing')) return;
   clearTimeout(searchTimer);
+  clearTimeout(refreshTimer);
   searchTimer = setTimeout(() => loadPage(urlOf(form), 'replace'), 150);
 });
 

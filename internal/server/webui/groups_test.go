@@ -1,0 +1,86 @@
+package webui
+
+import (
+	"fmt"
+	"net/http"
+	"net/url"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/render/plot"
+	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
+)
+
+func TestGroups_AreRankedBeforeTheyAreCut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t)
+		for i := range maxGroupRows {
+			nodetest.Add(t, node, fmt.Sprintf(`lat_ms{route="/%03d"}`, i), "a", int64(10+i))
+		}
+		for _, value := range []int64{1, 1, 2000} {
+			nodetest.Add(t, node, `lat_ms{route="/tail"}`, "b", value)
+		}
+		time.Sleep(time.Minute) // the rate omits the latest step
+
+		f := func(parameters, wantFirstRow, wantFirstLine string) {
+			t.Helper()
+			body := wantPage(t, get, "/metric?metric=lat_ms{*}&by=route"+parameters, "first 100 of 101 groups", "6 highest of 101 groups")
+			if got := tableRows(body, strings.Count(wantFirstRow, "|")+1)[0]; got != wantFirstRow {
+				t.Errorf("first row with %q = %s, want %s", parameters, got, wantFirstRow)
+			}
+
+			_, legend, _ := strings.Cut(body, `id="legend"`)
+			first, _, _ := strings.Cut(legend, "</li>")
+			if !strings.Contains(first, wantFirstLine) || strings.Count(body, `class="dmt-line`) != 2*plot.MaxLines {
+				t.Errorf("legend with %q begins with %s, want %s and %d lines", parameters, first, wantFirstLine, plot.MaxLines)
+			}
+		}
+		f("", `route="/tail" | 1 ms | 1.96002 s | 0.000831 /s | 3`, "/tail")
+		f("&graph=median", `route="/099" | 109 ms`, "/099")
+		f("&graph=0.25", `route="/099" | 109 ms | 109 ms | 109 ms`, "/099")
+		f("&graph=rate", `route="/tail"`, "/tail")
+		f("&group_sort=-p99", `route="/000"`, "/tail")
+
+		wantPage(t, get, "/plot.svg?metric=lat_ms{*}&by=route&graph=p99&step=1m", "p99 of lat_ms{*} by route", `>route="/tail"</text>`)
+		wantPage(t, get, "/plot.svg?metric=lat_ms{*}&by=route", ">certified interval</text>", "!/tail")
+	})
+}
+
+func TestGroups_ByNodeAndByUnknownLabels(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t)
+		nodetest.Add(t, node, `lat{route="/a"}`, "web*", 7)
+		nodetest.Add(t, node, `lat{route="/a"}`, "web-1", 5)
+		nodetest.Add(t, node, `own{node="label"}`, "web-1", 5)
+
+		const page, unknown = "/metric?metric=lat{*}&by=", "has the label <code>rout</code>. Group by <a"
+		wantPage(t, get, page+"node", `node=web%5C%2A">node="web*"</a>`, `node="web*": 7`, `node="web-1": 5`, "!has the label")
+		wantPage(t, get, page+"node,route", `>route="/a",node="web-1"</a>`)
+		wantPage(t, get, page+"rout", unknown, ">route</a>.", `!id="groups"`)
+		wantPage(t, get, page+"route,rout", unknown, `id="groups"`)
+		wantPage(t, get, "/metric?metric=own{*}&by=node", `>node="label"</a>`, `!node="web-1"`)
+	})
+}
+
+func TestMetricPage_GraphsAnyQuantileAndTheRate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t)
+		nodetest.Add(t, node, "lat_ms", "n", 7)
+
+		const page = "/metric?metric=lat_ms&graph="
+		wantPage(t, get, page+"P99.9", "p99.9: 7 ms", "<td>p99.9</td>", "&quantile=0.999&", `aria-current="true">p99.9<`, "plot.svg?graph=p99.9")
+		wantPage(t, get, page+"0.42", "p42: 7 ms", `aria-current="true">p42<`)
+		wantPage(t, get, page+"rate&from=1999-12-31T23:00Z&to=1999-12-31T23:59:30Z", "Values per second", "!quantile=")
+		wantPage(t, get, page+"median", "Show p99", `!id="caption"`)
+
+		for _, text := range []string{"95", "p101", "-0.1", "NaN", "p", "mean"} {
+			for _, path := range []string{page, "/plot.svg?metric=lat_ms&graph="} {
+				if status, body := get(path + url.QueryEscape(text)); status != http.StatusBadRequest || !strings.Contains(body, "such as p95") {
+					t.Errorf("GET %s%s = %d, want 400 with an example", path, text, status)
+				}
+			}
+		}
+	})
+}

@@ -1,0 +1,38 @@
+package webui
+
+import (
+	"net/url"
+	"testing"
+	"testing/synctest"
+
+	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
+)
+
+func TestSuggestion_LeadsToTheValues(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t)
+		nodetest.Add(t, node, `lat{route="/pay",zone="a"}`, "web-1", 1)
+		nodetest.Add(t, node, `retry_count{a="b"}`, "web-1", 1)
+
+		f := func(text, selector string, parameters ...string) {
+			t.Helper()
+			parameters = append(parameters, ">"+selector+"</a>?", "!No values have been recorded")
+			wantPage(t, get, "/metric?metric="+url.QueryEscape(text), parameters...)
+			if text != "lat" && text != "retry_count" { // the search finds a name itself
+				wantPage(t, get, "/?q="+url.QueryEscape(text), parameters...)
+			}
+		}
+		f("lat", "lat{*}")
+		f(`lat{route="/pay"}`, `lat{route="/pay",*}`)
+		f(`lat{route="/other"}`, "lat{*}")
+		f("lat_bucket", "lat{*}")
+		f("retry_count", "retry_count{*}", "!graph=rate")
+		f(`sum by (instance) (rate(lat_count[5m]))`, "lat{*}", "by=node&graph=rate&")
+		f(`histogram_quantile(0.95, sum by (le, zone) (rate(lat_bucket{route="/pay",instance="web-1"}[5m])))`,
+			`lat{route="/pay",*}`, "by=zone&graph=p95&", "node=web-1")
+
+		wantPage(t, get, "/metric?metric=absent_bucket", "No values have been recorded", "!Did you mean")
+		wantPage(t, get, "/?q=absent_bucket", "No metric matches this search", "!Did you mean")
+		wantPage(t, get, "/metric?metric=lat{*}&last=soon", "!Did you mean")
+	})
+}
