@@ -199,7 +199,7 @@ func TestPage_InABrowser(t *testing.T) {
 	if !eval[bool](b, "document.activeElement.name === 'q' && document.activeElement.value === 'PAGE'") {
 		t.Error("a search takes the focus away")
 	}
-	b.do(chromedp.Click(".name a"))
+	b.do(chromedp.Click("td.name a"))
 	b.await("document.querySelector('#picture[tabindex]')")
 
 	// Hover over each chart, and zoom by dragging.
@@ -346,7 +346,7 @@ func TestRefresh_KeepsFocusAndInput(t *testing.T) {
 	b.awaitRefresh(alarm)
 	check("a new alarm", "q=page")
 
-	b.do(chromedp.Focus(".name a"))
+	b.do(chromedp.Focus("td.name a"))
 	cluster.Restart(follower)
 	b.awaitRefresh("!" + alarm)
 	check("the end of an alarm", "./metric?metric=page_us")
@@ -380,7 +380,7 @@ func TestFilters_InABrowser(t *testing.T) {
 	if got, want := eval[string](b, "document.forms.query.metric.value"), `lat{route="z \"<b>&ü",*}`; got != want {
 		t.Errorf("selector after a click = %s, want %s", got, want)
 	}
-	b.do(chromedp.Click("#filter-route summary"), chromedp.Click("h1"))
+	b.do(chromedp.Click("#filter-route summary"), chromedp.Click("#heading > h1"))
 	b.await("!document.querySelector('details[open]')")
 	b.checkConsoleClean()
 }
