@@ -106,12 +106,12 @@ func TestStack_PanelsAgreeWithPrometheus(t *testing.T) {
 	}
 }
 
-// withoutFirstInterval removes the NaN quantiles just before a time. In dmt a series is live from its first
-// scrape on, whereas a rate of Prometheus begins with the second.
+// withoutFirstInterval removes the NaN quantiles within one scrape interval before a time. In dmt a series is live
+// from its first scrape on, whereas a rate of Prometheus begins with the second.
 func withoutFirstInterval(points []model.SamplePair, start model.Time) []model.SamplePair {
 	return slices.DeleteFunc(points, func(p model.SamplePair) bool {
 		before := start.Sub(p.Timestamp)
-		return 0 < before && before <= scrapeInterval+10*time.Second && math.IsNaN(float64(p.Value))
+		return 0 < before && before <= scrapeInterval && math.IsNaN(float64(p.Value))
 	})
 }
 
@@ -126,7 +126,10 @@ func compareGraphs(got, want model.Matrix, tolerance float64) error {
 		return fmt.Errorf("%d series, want %d and at least one", len(got), len(want))
 	}
 	for _, series := range want {
-		points := withoutFirstInterval(pointsBySeries[series.Metric.String()], series.Values[0].Timestamp)
+		points := pointsBySeries[series.Metric.String()]
+		if tolerance == seriesOnly { // only etcd starts within the graph
+			points = withoutFirstInterval(points, series.Values[0].Timestamp)
+		}
 		if len(points) != len(series.Values) {
 			return fmt.Errorf("%v has the points %v, want %v", series.Metric, points, series.Values)
 		}
