@@ -8,13 +8,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// This file chooses where the windows near the present end. All queries of an expression share that
-// choice, so that a ratio of two rates stays correct.
+// This file chooses where the windows near the present end.
 //
-// By default, a window ends with the last whole bucket before its evaluation time. The counts of periodic
-// senders end deliveryDelaySeconds earlier, so that a rate does not sag while a scrape is in flight.
-// Windows then move on over the buckets for which all imported series have delivered, up to and
-// including the bucket of the present.
+// By default, a window ends with the last whole bucket before its evaluation time. If an expression has a
+// short count of periodic senders, all its windows end deliveryDelaySeconds earlier, so that a rate does not
+// sag while a scrape is in flight.
+//
+// The windows of rate functions then move on over the buckets for which all imported series have delivered,
+// up to and including the bucket of the present. They move together, so that a ratio of two rates stays
+// correct. Long windows and tests of presence do not follow the arrivals, so they can end earlier.
 
 // Durations in seconds that determine where query windows end.
 const (
