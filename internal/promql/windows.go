@@ -3,6 +3,7 @@ package promql
 import (
 	"cmp"
 	"slices"
+	"sort"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -60,13 +61,14 @@ func (v *evaluation) planWindows(queries ...*sketchQuery) error {
 
 // settledSpan returns the time that all windows of r read, without the buckets that may be incomplete.
 func (v *evaluation) settledSpan(r *sketchQuery) window.Span {
-	windows := v.queryWindows(r)
-	if len(windows) == 0 {
+	n := v.countWindows(r)
+	if n == 0 {
 		return window.Span{}
 	}
+	first, last := v.queryWindow(r, 0), v.queryWindow(r, n-1)
 
-	end := min(windows[len(windows)-1].To, v.openSpan().From)
-	return window.Span{From: min(windows[0].From, end-1), To: end}
+	end := min(last.To, v.openSpan().From)
+	return window.Span{From: min(first.From, end-1), To: end}
 }
 
 // yieldsCounts reports whether the result of r grows with the number of scrapes in a window.
@@ -104,28 +106,46 @@ func (v *evaluation) noteOscillatingCounts(r *sketchQuery) {
 		r.nameAsWritten, how, text(length), text(a.cycleSeconds))
 }
 
-// queryWindows returns the time window for each evaluation time of r, with its length as written. A range
-// query gets no windows in the future, which Grafana often requests.
+// queryWindows returns the time window for each evaluation time of r, with its length as written.
 func (v *evaluation) queryWindows(r *sketchQuery) []window.Span {
 	if r.matchesNothing {
 		return nil
 	}
-	base, now, length := v.Tiers.Base(), v.Now.Unix(), ceilSeconds(r.rangeDuration)
+
+	windows := make([]window.Span, v.countWindows(r))
+	for i := range windows {
+		windows[i] = v.queryWindow(r, i)
+	}
+	return windows
+}
+
+// countWindows returns how many of the first evaluation times of r have a window. A range query gets no
+// windows in the future, which Grafana often requests.
+func (v *evaluation) countWindows(r *sketchQuery) int {
+	n := r.instants.Len()
+	switch {
+	case r.matchesNothing:
+		return 0
+	case n == 1, r.selector.Timestamp != nil:
+		return n
+	}
+
+	return sort.Search(n, func(i int) bool {
+		t := r.applyTimeModifiers(r.instants.At(i))
+		return v.Tiers.Base().Floor(t) > v.Now.Unix()
+	})
+}
+
+// queryWindow returns the window for the ith evaluation time of r.
+func (v *evaluation) queryWindow(r *sketchQuery, i int) window.Span {
+	length := ceilSeconds(r.rangeDuration)
 	switch {
 	case r.rangeDuration == 0:
-		length = int64(base)
+		length = int64(v.Tiers.Base())
 	case r.rateFunction == "irate":
 		length = min(length, cmp.Or(r.reportingSchedule.cycleSeconds, commonPeriodSeconds))
 	}
 
-	windows := make([]window.Span, 0, r.instants.Len())
-	for i := range r.instants.Len() {
-		t := r.applyTimeModifiers(r.instants.At(i))
-		if base.Floor(t) > now && r.instants.Len() > 1 && r.selector.Timestamp == nil {
-			break
-		}
-		end := v.windowEnd(r, t)
-		windows = append(windows, window.Span{From: max(window.MinTime, end-length), To: end})
-	}
-	return windows
+	end := v.windowEnd(r, r.applyTimeModifiers(r.instants.At(i)))
+	return window.Span{From: max(window.MinTime, end-length), To: end}
 }
