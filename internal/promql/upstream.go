@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strconv"
 	"time"
 
@@ -132,9 +133,22 @@ type jsonSeries struct {
 	Histograms []json.RawMessage
 }
 
-// decodeSeries decodes a scalar, vector or matrix, whose points must lie on the evaluation times
-// at.
-func decodeSeries(data json.RawMessage, at Instants) ([]prom.Series, error) {
+// ErrNativeHistogram is the error for a native histogram in place of a float sample.
+var ErrNativeHistogram = errors.New("native histograms cannot be combined with results of dmt: " +
+	"apply histogram_count or histogram_quantile first")
+
+// ResultTypeError is the error for a result of the upstream that has the wrong type.
+type ResultTypeError struct {
+	Type string // as in Prometheus' API, such as "matrix"
+}
+
+func (e *ResultTypeError) Error() string {
+	return fmt.Sprintf("unexpected result type %.40q", e.Type)
+}
+
+// decodeResult decodes the field "data" of a response that has one of the given types. A scalar is a
+// series without labels.
+func decodeResult(data json.RawMessage, types ...string) (list []jsonSeries, err error) {
 	var result struct {
 		ResultType string
 		Result     json.RawMessage
@@ -142,20 +156,47 @@ func decodeSeries(data json.RawMessage, at Instants) ([]prom.Series, error) {
 	if err := json.Unmarshal(data, &result); err != nil {
 		return nil, err
 	}
-	var list []jsonSeries
-	var err error
-	switch result.ResultType {
-	case "scalar":
+
+	switch {
+	case !slices.Contains(types, result.ResultType):
+		err = &ResultTypeError{Type: result.ResultType}
+	case result.ResultType == "scalar":
 		list = make([]jsonSeries, 1)
 		err = json.Unmarshal(result.Result, &list[0].Value)
-	case "vector", "matrix":
-		err = json.Unmarshal(result.Result, &list)
 	default:
-		err = fmt.Errorf("unexpected result type %.40q, want a scalar, vector or matrix", result.ResultType)
+		err = json.Unmarshal(result.Result, &list)
 	}
+	return list, err
+}
+
+// DecodeVector decodes the upstream's response to an instant query, which must be a scalar or a vector of floats.
+func DecodeVector(data json.RawMessage) (prom.Vector, error) {
+	list, err := decodeResult(data, "scalar", "vector")
 	if err != nil {
 		return nil, err
 	}
+
+	vector := make(prom.Vector, len(list))
+	for i, s := range list {
+		switch {
+		case s.Histogram != nil:
+			return nil, ErrNativeHistogram
+		case s.Value == nil:
+			return nil, errors.New("a sample has no value")
+		}
+		vector[i] = prom.Sample{Metric: labels.FromMap(s.Metric), F: s.Value.F}
+	}
+	return vector, nil
+}
+
+// decodeSeries decodes a scalar, vector or matrix, whose points must lie on the evaluation times
+// at.
+func decodeSeries(data json.RawMessage, at Instants) ([]prom.Series, error) {
+	list, err := decodeResult(data, "scalar", "vector", "matrix")
+	if err != nil {
+		return nil, err
+	}
+
 	series := make([]prom.Series, len(list))
 	for i, s := range list {
 		if series[i], err = s.toPromSeries(at); err != nil {
@@ -167,7 +208,7 @@ func decodeSeries(data json.RawMessage, at Instants) ([]prom.Series, error) {
 
 func (s jsonSeries) toPromSeries(at Instants) (prom.Series, error) {
 	if s.Histogram != nil || s.Histograms != nil {
-		return prom.Series{}, errors.New("native histograms cannot be combined with results of dmt: apply histogram_count or histogram_quantile first")
+		return prom.Series{}, ErrNativeHistogram
 	}
 	if s.Value != nil {
 		s.Values = []jsonSample{*s.Value}

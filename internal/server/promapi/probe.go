@@ -15,7 +15,6 @@ import (
 
 	"github.com/prometheus/common/expfmt"
 	"github.com/prometheus/common/model"
-	"github.com/prometheus/prometheus/model/labels"
 	prom "github.com/prometheus/prometheus/promql"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
@@ -271,41 +270,16 @@ func samplesOf(ctx context.Context, r *promql.Result) (prom.Vector, error) {
 
 // decodeUpstreamSamples decodes the field "data" of the upstream's response to an instant query.
 func decodeUpstreamSamples(data json.RawMessage) (prom.Vector, error) {
-	var response struct {
-		ResultType string
-		Result     json.RawMessage
+	vector, err := promql.DecodeVector(data)
+	if wrongType, ok := errors.AsType[*promql.ResultTypeError](err); ok {
+		return nil, resultTypeError(wrongType.Type)
 	}
-	var samples []model.Sample
-	err := json.Unmarshal(data, &response)
 
 	switch {
+	case errors.Is(err, promql.ErrNativeHistogram):
+		return nil, errHistogramResult
 	case err != nil:
-	case response.ResultType == model.ValVector.String():
-		err = json.Unmarshal(response.Result, &samples)
-	case response.ResultType == model.ValScalar.String():
-		var scalar model.Scalar
-		err = json.Unmarshal(response.Result, &scalar)
-		samples = []model.Sample{{Value: scalar.Value}}
-	default:
-		return nil, resultTypeError(response.ResultType)
-	}
-	if err != nil {
 		return nil, unrecordableError("unexpected data from the upstream Prometheus: %v", err)
-	}
-
-	vector := make(prom.Vector, len(samples))
-	builder := labels.NewScratchBuilder(0)
-	for i, s := range samples {
-		if s.Histogram != nil {
-			return nil, errHistogramResult
-		}
-
-		builder.Reset()
-		for name, value := range s.Metric {
-			builder.Add(string(name), string(value))
-		}
-		builder.Sort()
-		vector[i] = prom.Sample{Metric: builder.Labels(), F: float64(s.Value)}
 	}
 	return vector, nil
 }

@@ -238,6 +238,7 @@ func TestProbe_RecordsResultsOfTheUpstream(t *testing.T) {
 			"nothing":       vector(""),
 			"native":        vector(`{"metric":{},"histogram":[$T,{"count":"1","sum":"1"}]}`),
 			"broken":        vector(`{"metric":{},"value":[$T,"four"]}`),
+			"empty":         vector(`{"metric":{}}`),
 			"a or b":        vector(`{"metric":{"__name__":"a"},"value":[$T,"1"]},{"metric":{"__name__":"b"},"value":[$T,"1"]}`),
 		})})
 
@@ -246,6 +247,7 @@ func TestProbe_RecordsResultsOfTheUpstream(t *testing.T) {
 		p.wantError(http.StatusBadRequest, "is a range vector", recordParameters("n=cores[5m]"))
 		p.wantError(http.StatusBadRequest, "is a histogram", recordParameters("n=native"))
 		p.wantError(http.StatusBadRequest, "unexpected data", recordParameters("n=broken"))
+		p.wantError(http.StatusBadRequest, "has no value", recordParameters("n=empty"))
 		p.wantError(http.StatusBadRequest, "several results", recordParameters("n=a or b"))
 		if body := p.get("record=n=cores").Body.String(); !strings.HasSuffix(body, "{record=\"n\"} 1\n# warning for n: theirs\n") {
 			t.Errorf("probe = %s, want the upstream's warning", body)
