@@ -47,6 +47,11 @@ func TestHistory_Cycle(t *testing.T) {
 		{[]int64{9, 5, inexact, 4, 5, 4, 5}, 0},
 		{[]int64{inexact, 4, 5, 4, 5, 4}, 9},
 		{[]int64{1, 2, 1, 2, inexact, 1, inexact, 4, inexact, 5}, 3},
+		{[]int64{1, 2, 1, 2, inexact, 9, 1, 2, 3}, 3},
+		{[]int64{6, 6, 6, 6, inexact, 9, 12}, 6},
+		{[]int64{6, 6, 6, 6, inexact, 9, 3}, 0},
+		{[]int64{6, 6, 6, 6, inexact, 9, 3, inexact, 9}, 0},
+		{[]int64{6, 6, 6, 6, inexact, 9, 12, 6, 18, 12}, 0},
 	} {
 		var h History
 		for i, d := range c.distances {

@@ -18,10 +18,13 @@ const maxEarlyDistance = 6
 // History describes the last five points of a series. Its distances are in base buckets, so a point every
 // 15 s gives 1, 2, 1, 2, and a point every 5 s gives 0, 1, 0, 1. The zero value follows a first point.
 type History struct {
-	distances   [4]uint8 // newest first
-	numKnown    uint8    // of the distances
-	numExact    uint8    // of the newest distances
-	formerCycle uint8    // the cycle before the last inexact distance, as before a series became idle
+	distances [4]uint8 // newest first
+	numKnown  uint8    // of the distances
+	numExact  uint8    // of the newest distances
+
+	// formerCycle is the cycle before the last inexact distance, as before a series became idle. It expires
+	// when an exact distance contradicts it, or when all distances are exact again.
+	formerCycle uint8
 }
 
 // Add records another point. The distance is exact unless points in between may have
@@ -40,6 +43,22 @@ func (h *History) Add(distance int64, isExact bool) {
 	if !isExact {
 		h.numExact = 0
 	}
+
+	if h.numExact == size || isExact && !fitsCycle(distance, int64(h.formerCycle)) {
+		h.formerCycle = 0
+	}
+}
+
+// fitsCycle reports whether two points of a series with a cycle can have a distance. Points in between may be
+// missing, and an odd cycle may have a second point at its middle.
+func fitsCycle(distance, cycle int64) bool {
+	if cycle == 0 {
+		return false
+	}
+
+	rest := distance % cycle
+	isHalf := cycle%2 == 1 && (rest == cycle/2 || rest == cycle/2+1)
+	return rest == 0 || isHalf
 }
 
 // AddEarlier records a point that precedes the newest one by the given distance. If it
