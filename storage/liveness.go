@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -98,7 +99,7 @@ func addLivenessSignal(spans []rows.LiveSpan, at int64, signal rows.Signal, base
 	// There are too many spans, so close the shortest gap in the older half of the list. This
 	// preserves recent gaps and long gaps.
 	shortest := 0
-	for i := range rows.MaxLiveSpans / 2 {
+	for i := range rows.MaxLiveSpans - arrival.ExactLiveSpans {
 		if spans[i+1].First-spans[i].Last < spans[shortest+1].First-spans[shortest].Last {
 			shortest = i
 		}

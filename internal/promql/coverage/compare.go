@@ -10,6 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
+	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -17,10 +18,6 @@ import (
 const (
 	// livenessSlackSeconds is how far a live span may reach beyond the scrapes of its series.
 	livenessSlackSeconds = 60
-
-	// exactLiveSpans is the number of a series' newest live spans in which storage closes no gap. Older
-	// ones may include times at which the series did not exist.
-	exactLiveSpans = 8
 
 	// minIntermittentSpans is the number of live spans from which a node counts as intermittent. A smaller
 	// value reads the upstream's history of every node that was down once.
@@ -264,7 +261,7 @@ func (s *surveyor) findOwn(p *pair, series storedSeries, likely spanset.Set) {
 		return
 	}
 
-	older := series.live[:max(0, len(series.live)-exactLiveSpans)]
+	older := series.live[:max(0, len(series.live)-arrival.ExactLiveSpans)]
 	if unproven := spanset.Intersect(own, older); len(unproven) > 0 {
 		s.unproven = append(s.unproven, storedSeries{series.labels, unproven})
 	}

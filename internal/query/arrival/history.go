@@ -8,6 +8,10 @@ import (
 	"slices"
 )
 
+// ExactLiveSpans is the number of a series' newest live spans in which storage closes no gap. Older ones may
+// include times at which the series did not exist. It determines replicated state, so it must not change.
+const ExactLiveSpans = 8
+
 // maxDistance stands for any longer distance, and for that to the second point of a series.
 const maxDistance = math.MaxUint8
 
