@@ -3,6 +3,7 @@ package storage
 import (
 	"context"
 
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -26,20 +27,20 @@ func (s *recentSeries) recordPoint(at int64, signal rows.Signal, base window.Wid
 	}
 }
 
-// arrivedUntil returns arrival.Summary.Until for one series, within a span.
+// arrivedUntil returns federation.Arrivals.Until for one series, within a span.
 func (s *recentSeries) arrivedUntil(span window.Span, base window.Width) int64 {
 	due := s.Last + s.history.Next()*int64(base)
 	isSilent := !isWithinLiveGap(s.Last, span.From, base)
-	isGone := isSilent && (due < span.From || s.origin == arrival.Unknown)
+	isGone := isSilent && (due < span.From || s.origin == federation.SenderUnknown)
 
 	switch {
-	case s.origin == arrival.Client:
+	case s.origin == federation.SenderClient:
 		return window.MinTime
 	case !s.hasNotEnded(), isGone:
 		return window.MaxTime
 	case s.Signal == rows.SignalReport: // an idle series cannot be awaited, and has no rate that could sag
 		return span.To
-	case s.origin == arrival.Unknown:
+	case s.origin == federation.SenderUnknown:
 		return window.MinTime
 	}
 
@@ -60,7 +61,7 @@ func (s *recentSeries) arrivedUntil(span window.Span, base window.Width) int64 {
 //
 // Like LiveUntil, it reads only the in-memory index of the series written in the last hour. After Open,
 // the origin of a series is unknown until its next point.
-func (db *DB) Arrivals(ctx context.Context, f Filter) (arrival.Summary, error) {
+func (db *DB) Arrivals(ctx context.Context, f Filter) (federation.Arrivals, error) {
 	span := f.Span
 	f.Span = window.Span{} // a series may be due in a span in which it is not live yet
 

@@ -5,12 +5,12 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // arrivals returns the arrivals of the metric m in the three buckets from a time on.
-func (db *liveDB) arrivals(from int64) arrival.Summary {
+func (db *liveDB) arrivals(from int64) federation.Arrivals {
 	db.t.Helper()
 	s, err := db.Arrivals(ctx, Filter{Names: []string{"m"}, Span: window.Span{From: from, To: from + 30}})
 	if err != nil {
@@ -98,7 +98,7 @@ func TestArrivals_HaveTheCyclesOfConsecutiveValues(t *testing.T) {
 	db.values("m", "rare", 0, 100, 200, 300, 400)
 	db.report("m", "rare", false, 350, 450)
 
-	if got := db.arrivals(500); got.Origin != arrival.Import || !slices.Equal(got.CycleSeconds, []int64{30, 120}) {
+	if got := db.arrivals(500); got.Origin != federation.SenderImport || !slices.Equal(got.CycleSeconds, []int64{30, 120}) {
 		t.Errorf("Arrivals = %v, want imported series with the cycles 30 and 120", got)
 	}
 }

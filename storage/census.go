@@ -6,6 +6,7 @@ import (
 	"sort"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/share"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -99,8 +100,8 @@ func (g *nodeGroupRecentSeries) indexOfNode(slot uint32) int {
 type recentSeries struct {
 	rows.LiveSpan   // the series' newest period of liveness; LiveSpan.Reported is unused here
 	lastWriteMinute int32
-	hasValues       bool           // false for a series with only reports, which the census omits
-	origin          arrival.Origin // of its last point
+	hasValues       bool                  // false for a series with only reports, which the census omits
+	origin          federation.SenderKind // of its last point
 	history         arrival.History
 }
 
@@ -149,7 +150,7 @@ func (a *metricRecentSeries) insert(node uint32, span rows.LiveSpan) *recentSeri
 // recordWrite records that a series was written at the given minute of log clock. If the series is
 // already in the index, the span argument must be a single bucket. The series' newest live span is
 // then extended or replaced, as in addLivenessSignal.
-func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSpan, minute int64, origin arrival.Origin) {
+func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSpan, minute int64, origin federation.SenderKind) {
 	s := m.recentSeries.find(node)
 	wasTracked := s != nil && s.hasNotEnded()
 	if s == nil {
@@ -202,7 +203,7 @@ func (x *recentSeriesIndex) restoreFromRow(m *metric, group uint32, row *rows.Li
 		s := &row.Series[slot]
 		node := group*rows.GroupSize + uint32(slot)
 		if isRecentlyWritten(s.WrittenMinute, now) {
-			x.recordWrite(m, node, s.Spans[len(s.Spans)-1], s.WrittenMinute, arrival.Unknown)
+			x.recordWrite(m, node, s.Spans[len(s.Spans)-1], s.WrittenMinute, federation.SenderUnknown)
 		}
 	}
 }

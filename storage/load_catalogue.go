@@ -10,7 +10,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
-	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -255,7 +255,7 @@ func (l *catalogueLoader) readLiveness() error {
 
 	for _, s := range l.recentCounters { // the time of the last value serves as that of the write
 		if m := c.metricsByNumber[s.Metric]; m.recentSeries.find(s.Node) == nil {
-			c.recentSeries.recordWrite(m, s.Node, rows.LiveSpan{First: s.Last, Last: s.Last}, min(s.Last/60, now), arrival.Unknown)
+			c.recentSeries.recordWrite(m, s.Node, rows.LiveSpan{First: s.Last, Last: s.Last}, min(s.Last/60, now), federation.SenderUnknown)
 		}
 	}
 	return nil

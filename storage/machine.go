@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
 	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -260,7 +260,7 @@ func (sm *stateMachine) applyBatch(b *Batch, index uint64) Outcome {
 	if status != dedup.Applied {
 		return Outcome{Status: Status(status), Refused: rejected, Index: index}
 	}
-	if !sm.ingestDeltas(b.Deltas, index, arrival.Client) {
+	if !sm.ingestDeltas(b.Deltas, index, federation.SenderClient) {
 		return Outcome{Status: TotalOverflow, Index: index}
 	}
 	change := sm.producers.Record(b.header(), sm.appliedState.producerLastActiveMs(b), sm.appliedState.expiryClockMs)
@@ -280,7 +280,7 @@ func (sm *stateMachine) applyWriteWithMarks(m *Marked, index uint64) Outcome {
 	if !sm.preconditionsHold(m) {
 		return Outcome{Status: Moved, Index: index}
 	}
-	if !sm.ingestDeltas(m.Deltas, index, arrival.Import) {
+	if !sm.ingestDeltas(m.Deltas, index, federation.SenderImport) {
 		return Outcome{Status: TotalOverflow, Index: index}
 	}
 	sm.applyLivenessReports(m.Reports)
@@ -331,7 +331,7 @@ func (sm *stateMachine) dropExpiredMarks() {
 
 // ingestDeltas adds deltas to the head. It adds none and returns false if the total number of
 // values would exceed MaxTotal.
-func (sm *stateMachine) ingestDeltas(deltas []Delta, index uint64, origin arrival.Origin) bool {
+func (sm *stateMachine) ingestDeltas(deltas []Delta, index uint64, origin federation.SenderKind) bool {
 	total := sm.appliedState.ingestedValueCount
 	for i := range deltas {
 		if deltas[i].Count > MaxTotal-total {
@@ -350,7 +350,7 @@ func (sm *stateMachine) ingestDeltas(deltas []Delta, index uint64, origin arriva
 
 // applyDelta appends one delta to the head and returns the delta's metric. m is the metric of the
 // previous delta, or nil; it usually saves a catalogue lookup.
-func (sm *stateMachine) applyDelta(d *Delta, m *metric, index uint64, origin arrival.Origin) *metric {
+func (sm *stateMachine) applyDelta(d *Delta, m *metric, index uint64, origin federation.SenderKind) *metric {
 	if d.Count == 0 {
 		return m
 	}
@@ -434,13 +434,13 @@ func (sm *stateMachine) applyLivenessReports(list []SeriesReport) {
 		if m == nil || !ok {
 			continue
 		}
-		sm.applyLivenessSignal(m, node, sm.cluster.Tiers.Base().Floor(r.At), r.signal(), arrival.Import)
+		sm.applyLivenessSignal(m, node, sm.cluster.Tiers.Base().Floor(r.At), r.signal(), federation.SenderImport)
 	}
 }
 
 // applyLivenessSignal records a value, report or end of a series in the base bucket that starts at
 // the given time.
-func (sm *stateMachine) applyLivenessSignal(m *metric, node uint32, at int64, signal rows.Signal, origin arrival.Origin) {
+func (sm *stateMachine) applyLivenessSignal(m *metric, node uint32, at int64, signal rows.Signal, origin federation.SenderKind) {
 	if m.holdsQuarantinedValues {
 		// A quarantined value counts as liveness of the original metric, not of the hidden metric
 		// that stores it.

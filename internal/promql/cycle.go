@@ -4,7 +4,7 @@ import (
 	"math"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
-	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -28,10 +28,10 @@ const (
 func (v *evaluation) findCycles(r *sketchQuery) (cycles []int64, isImported bool, _ error) {
 	recent, err := v.planArrivals(r)()
 	span := v.settledSpan(r)
-	if err != nil || span.Empty() || recent.Origin == arrival.Client {
+	if err != nil || span.Empty() || recent.Origin == federation.SenderClient {
 		return nil, false, err
 	}
-	isImported = recent.Origin == arrival.Import
+	isImported = recent.Origin == federation.SenderImport
 	if ceilSeconds(r.rangeDuration)%commonPeriodSeconds == 0 { // it fits any cycle that stored values could show
 		return recent.CycleSeconds, isImported, nil
 	}

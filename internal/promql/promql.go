@@ -25,8 +25,8 @@ import (
 	"github.com/prometheus/prometheus/util/stats"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
-	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -54,7 +54,7 @@ type Source interface {
 	SomeNodeIDs(ctx context.Context, f storage.Filter, limit int) ([]string, error)
 	BucketEdges(context.Context, storage.Filter, func(storage.Series, []float64)) error
 	LiveUntil(ctx context.Context, f storage.Filter, since int64) (map[string]int64, error)
-	Arrivals(context.Context, storage.Filter) (arrival.Summary, error)
+	Arrivals(context.Context, storage.Filter) (federation.Arrivals, error)
 	EscapedNames(old string) []string
 	FirstValue(context.Context, storage.Filter) (int64, error)
 }
@@ -204,8 +204,8 @@ type evaluation struct {
 	hasLabelNamedNode bool // some series in the expression has a real label called "node"
 	ends              windowEnds
 
-	sampledSchedules map[string]reportingSchedule               // by selector and time
-	arrivalsByKey    map[string]func() (arrival.Summary, error) // by resolvedSelector.seriesKey
+	sampledSchedules map[string]reportingSchedule                   // by selector and time
+	arrivalsByKey    map[string]func() (federation.Arrivals, error) // by resolvedSelector.seriesKey
 	// the pairs of selector and window that noteMissingNodes has already checked
 	isCheckedForMissingNodes map[string]bool
 	numPoints                int // points held so far, limited by maxPoints
@@ -229,7 +229,7 @@ func (e Evaluator) Eval(ctx context.Context, expression string, at Instants) (*R
 		Evaluator: e, ctx: ctx, memory: querymem.From(ctx),
 		resolvedBySelector: make(map[*parser.VectorSelector]*resolvedSelector), aliasByLabel: make(map[string]string),
 		isCheckedForMissingNodes: make(map[string]bool),
-		sampledSchedules:         make(map[string]reportingSchedule), arrivalsByKey: make(map[string]func() (arrival.Summary, error)),
+		sampledSchedules:         make(map[string]reportingSchedule), arrivalsByKey: make(map[string]func() (federation.Arrivals, error)),
 	}
 	defer v.background.Wait()
 	defer cancel()

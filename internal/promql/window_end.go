@@ -4,7 +4,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -87,11 +87,11 @@ func (v *evaluation) keepMovable(queries []*sketchQuery) []*sketchQuery {
 }
 
 // planArrivals returns a function that describes the series of r at the present. Each selector is read once.
-func (v *evaluation) planArrivals(r *sketchQuery) func() (arrival.Summary, error) {
+func (v *evaluation) planArrivals(r *sketchQuery) func() (federation.Arrivals, error) {
 	key := r.seriesKey()
 	if v.arrivalsByKey[key] == nil {
 		filter := r.storageFilter(v.openSpan())
-		read := startIfRemote(v, func() (arrival.Summary, error) { return v.Source.Arrivals(v.ctx, filter) })
+		read := startIfRemote(v, func() (federation.Arrivals, error) { return v.Source.Arrivals(v.ctx, filter) })
 		v.arrivalsByKey[key] = sync.OnceValues(read)
 	}
 	return v.arrivalsByKey[key]

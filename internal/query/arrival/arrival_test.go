@@ -4,6 +4,7 @@ import (
 	"reflect"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -77,13 +78,13 @@ func TestTally_NeedsAShareOfTheSeriesOnlyForAnUncommonCycle(t *testing.T) {
 	tally := NewTally()
 	for distance, count := range map[int64]int{0: 14, 6: 1, 9: 2, 12: 1} {
 		for range count {
-			tally.Add(Import, 1000+distance, every(distance))
+			tally.Add(federation.SenderImport, 1000+distance, every(distance))
 		}
 	}
-	tally.Add(Client, window.MaxTime, every(2))
-	tally.Add(Unknown, window.MaxTime, new(History))
+	tally.Add(federation.SenderClient, window.MaxTime, every(2))
+	tally.Add(federation.SenderUnknown, window.MaxTime, new(History))
 
-	want := Summary{Until: 1000, Origin: Client, CycleSeconds: []int64{60, 90}}
+	want := federation.Arrivals{Until: 1000, Origin: federation.SenderClient, CycleSeconds: []int64{60, 90}}
 	if got := tally.Summary(window.TenSeconds); !reflect.DeepEqual(got, want) {
 		t.Errorf("Summary = %v, want %v", got, want)
 	}

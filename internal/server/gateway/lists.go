@@ -13,10 +13,10 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
-	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/server/parts"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
@@ -365,9 +365,9 @@ func (s *session) LiveUntil(ctx context.Context, f storage.Filter, since int64) 
 	return maps.Clone(until), nil
 }
 
-func (s *session) Arrivals(ctx context.Context, f storage.Filter) (arrival.Summary, error) {
+func (s *session) Arrivals(ctx context.Context, f storage.Filter) (federation.Arrivals, error) {
 	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_LIVE_UNTIL, Arrivals: true}
-	summary := arrival.Summary{Until: window.MaxTime}
+	summary := federation.Arrivals{Until: window.MaxTime}
 	err := s.list(ctx, f, req, func(_ *stream, r *dmtv1.Row) {
 		summary.Merge(parts.ArrivalsFromProto(r.GetArrivals()))
 	})

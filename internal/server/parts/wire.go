@@ -9,7 +9,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
-	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -39,7 +38,7 @@ func clampTime(t int64) int64 {
 	return min(max(t, window.MinTime), window.MaxTime)
 }
 
-func arrivalsToProto(s arrival.Summary) *dmtv1.Arrivals {
+func arrivalsToProto(s federation.Arrivals) *dmtv1.Arrivals {
 	return &dmtv1.Arrivals{
 		Until:   s.Until,
 		Origin:  uint32(s.Origin),
@@ -48,13 +47,13 @@ func arrivalsToProto(s arrival.Summary) *dmtv1.Arrivals {
 }
 
 // ArrivalsFromProto converts a summary. A member of 0.4.0 sends none, so its series are unpredictable.
-func ArrivalsFromProto(m *dmtv1.Arrivals) arrival.Summary {
+func ArrivalsFromProto(m *dmtv1.Arrivals) federation.Arrivals {
 	if m == nil {
-		return arrival.Summary{Until: window.MinTime}
+		return federation.Arrivals{Until: window.MinTime}
 	}
-	return arrival.Summary{
+	return federation.Arrivals{
 		Until:        clampTime(m.GetUntil()),
-		Origin:       arrival.Origin(m.GetOrigin()),
+		Origin:       federation.SenderKind(m.GetOrigin()),
 		CycleSeconds: lists.Map(m.GetCyclesS(), func(seconds uint32) int64 { return max(1, int64(seconds)) }),
 	}
 }

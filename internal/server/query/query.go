@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
-	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
@@ -240,8 +240,8 @@ func (r *Reader) LiveUntil(ctx context.Context, f storage.Filter, since int64) (
 }
 
 // Arrivals tells when the series that match f report. It reads local state without contacting the leader.
-func (r *Reader) Arrivals(ctx context.Context, f storage.Filter) (arrival.Summary, error) {
-	return runRead(ctx, r, func(ctx context.Context) (arrival.Summary, error) {
+func (r *Reader) Arrivals(ctx context.Context, f storage.Filter) (federation.Arrivals, error) {
+	return runRead(ctx, r, func(ctx context.Context) (federation.Arrivals, error) {
 		return r.raftNode.Store().Arrivals(ctx, f)
 	})
 }

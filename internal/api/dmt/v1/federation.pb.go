@@ -1574,7 +1574,7 @@ func (x *Row) GetArrivals() *Arrivals {
 	return nil
 }
 
-// Arrivals is arrival.Summary.
+// Arrivals is federation.Arrivals.
 type Arrivals struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Until         int64                  `protobuf:"zigzag64,1,opt,name=until,proto3" json:"until,omitempty"`

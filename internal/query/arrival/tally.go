@@ -1,8 +1,7 @@
 package arrival
 
 import (
-	"slices"
-
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -14,40 +13,10 @@ const CommonPeriodSeconds = 60
 // regular by chance. A larger value takes those for a cycle, and a smaller one misses more slow senders.
 const uncommonShareDivisor = 10
 
-// Origin is the kind of sender of a series.
-type Origin uint8
-
-// These are the values of Origin. Several series together have the greatest of their origins.
-const (
-	Unknown Origin = iota
-	Import         // OTLP or remote write
-	Client         // one of dmt's own, which send values at any time
-)
-
-// Summary describes some series at the present.
-type Summary struct {
-	// Until is the start of the first bucket in which a point is outstanding. It is window.MinTime if a
-	// series is unpredictable, and window.MaxTime if none is live.
-	Until  int64
-	Origin Origin
-	// CycleSeconds lists the times after which the points of imported series repeat, in ascending order.
-	CycleSeconds []int64
-}
-
-// Merge adds the series of another summary.
-func (s *Summary) Merge(other Summary) {
-	s.Until = min(s.Until, other.Until)
-	s.Origin = max(s.Origin, other.Origin)
-
-	s.CycleSeconds = append(s.CycleSeconds, other.CycleSeconds...)
-	slices.Sort(s.CycleSeconds)
-	s.CycleSeconds = slices.Compact(s.CycleSeconds)
-}
-
-// Tally collects series for a Summary.
+// Tally collects series for a summary.
 type Tally struct {
 	until        int64
-	origin       Origin
+	origin       federation.SenderKind
 	numSeries    int
 	countByCycle [2 * maxDistance]int // by History.Cycle
 }
@@ -56,18 +25,18 @@ type Tally struct {
 func NewTally() *Tally { return &Tally{until: window.MaxTime} }
 
 // Add adds one series.
-func (t *Tally) Add(origin Origin, until int64, h *History) {
+func (t *Tally) Add(origin federation.SenderKind, until int64, h *History) {
 	t.until = min(t.until, until)
 	t.origin = max(t.origin, origin)
 	t.numSeries++
-	if origin == Import {
+	if origin == federation.SenderImport {
 		t.countByCycle[h.Cycle()]++
 	}
 }
 
 // Summary returns the summary of the added series, given the width of their buckets.
-func (t *Tally) Summary(base window.Width) Summary {
-	s := Summary{Until: t.until, Origin: t.origin}
+func (t *Tally) Summary(base window.Width) federation.Arrivals {
+	s := federation.Arrivals{Until: t.until, Origin: t.origin}
 	for cycle, count := range t.countByCycle {
 		if cycle == 0 || count == 0 {
 			continue

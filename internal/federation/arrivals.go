@@ -1,0 +1,33 @@
+package federation
+
+import "slices"
+
+// SenderKind is the kind of sender of a series.
+type SenderKind uint8
+
+// These are the values of SenderKind. Several series together have the greatest of their kinds.
+const (
+	SenderUnknown SenderKind = iota
+	SenderImport             // OTLP or remote write
+	SenderClient             // one of dmt's own, which send values at any time
+)
+
+// Arrivals describes when some series report, at the present.
+type Arrivals struct {
+	// Until is the start of the first bucket in which a point is outstanding. It is window.MinTime if a
+	// series is unpredictable, and window.MaxTime if none is live.
+	Until  int64
+	Origin SenderKind
+	// CycleSeconds lists the times after which the points of imported series repeat, in ascending order.
+	CycleSeconds []int64
+}
+
+// Merge adds the series of another summary.
+func (s *Arrivals) Merge(other Arrivals) {
+	s.Until = min(s.Until, other.Until)
+	s.Origin = max(s.Origin, other.Origin)
+
+	s.CycleSeconds = append(s.CycleSeconds, other.CycleSeconds...)
+	slices.Sort(s.CycleSeconds)
+	s.CycleSeconds = slices.Compact(s.CycleSeconds)
+}
