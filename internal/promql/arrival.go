@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -36,6 +37,22 @@ type reportingSchedule struct {
 	cycleSeconds int64
 	// lastValuesUntil is the end of the newest base bucket in which a sampled sender has values, or 0.
 	lastValuesUntil int64
+}
+
+// correctedBy returns the schedule that the index of recent series shows, if they are imported. The index covers all
+// nodes. Unlike the sample, it also tells a slow sender from traffic that comes every few minutes.
+func (a reportingSchedule) correctedBy(recent federation.Arrivals, base int64) reportingSchedule {
+	switch {
+	case recent.Origin != federation.SenderImport:
+		return a
+	case len(recent.CycleSeconds) > 0:
+		if cycle := commonCycle(recent.CycleSeconds, base, longWindowSeconds); cycle != a.cycleSeconds {
+			return reportingSchedule{cycleSeconds: cycle}
+		}
+	case a.cycleSeconds > commonPeriodSeconds:
+		return reportingSchedule{}
+	}
+	return a
 }
 
 // sampleReportingSchedule infers how often a few senders of s report. It examines the values that they

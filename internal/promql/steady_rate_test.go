@@ -99,6 +99,32 @@ func TestSteadyRate_DoesNotTakeRareTrafficForAnInterval(t *testing.T) {
 
 	s.want("sum(rate(pay_count[5m]))", graph(480, 600, 60), "{} 2 1 2")
 	s.want("sum(rate(pay_count[200s]))", graph(480, 600, 60), "{} 1.5 1.5 1.5")
+	s.wantNoted("sum(increase(pay_count[200s]))", instant(600), "{} 300", "")
+}
+
+func TestSteadyRate_NotesTheCycleOfSendersOutsideTheSample(t *testing.T) {
+	s := newStore(t, window.ForeverTiers())
+	for _, node := range []string{"a", "b", "c"} {
+		s.scrapeSteadily("pay", node, 3, 610, 15)
+	}
+	s.scrapeSteadily("pay", "d", 3, 610, 45)
+
+	const want = "use a multiple of 1m30s as the window"
+	if got := s.mustEval("sum(increase(pay_count[100s]))", instant(600)).Infos; !strings.Contains(fmt.Sprint(got), want) {
+		t.Errorf("infos = %q, want %q", got, want)
+	}
+}
+
+func TestSteadyRate_NotesThePresentIntervalOnlyInRecentGraphs(t *testing.T) {
+	s := newStore(t, window.ForeverTiers())
+	s.scrapeSteadily("pay", "a", -7797, 400, 60)
+	s.scrapeSteadily("pay", "a", 423, 610, 15)
+
+	for second, want := range map[int64]string{-6000: "arrive every 1m,", 400: "arrive in a cycle of 30s,"} {
+		if got := s.mustEval("sum(increase(pay_count[100s]))", instant(second)).Infos; !strings.Contains(fmt.Sprint(got), want) {
+			t.Errorf("infos at %d = %q, want %q", second, got, want)
+		}
+	}
 }
 
 func TestSteadyRate_OfImportsThatLookLikeOwnValues(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"sort"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -17,6 +18,10 @@ const (
 	// longWindowSeconds is the length from which a window is not adjusted to scrapes in flight. In so
 	// long a window, one point more or less does not visibly change a count.
 	longWindowSeconds = 2 * 3600
+
+	// recentSeconds is how long ago a graph may end for the present intervals of its series to apply to it. An
+	// older graph is more likely to precede a change of the interval.
+	recentSeconds = 3600
 )
 
 // planWindows adapts the windows of an expression's queries to the times at which their senders report.
@@ -51,7 +56,9 @@ func (v *evaluation) planWindows(queries ...*sketchQuery) error {
 		return err
 	}
 	for _, r := range queries {
-		v.noteOscillatingCounts(r)
+		if err := v.noteOscillatingCounts(r); err != nil {
+			return err
+		}
 	}
 
 	arrived, err := v.arrivedUntil(movable)
@@ -87,23 +94,45 @@ func (r *sketchQuery) dependsOnSchedule() bool {
 
 // noteOscillatingCounts tells the user if counts will oscillate, because the window is not a
 // multiple of the senders' reporting interval.
-func (v *evaluation) noteOscillatingCounts(r *sketchQuery) {
-	a, length := r.reportingSchedule, ceilSeconds(r.rangeDuration)
-	switch {
-	case a.cycleSeconds <= int64(v.Tiers.Base()), cmp.Or(r.fittedSeconds, length)%a.cycleSeconds == 0:
-		return
-	case r.rateFunction == "irate" && a.cycleSeconds < length:
-		return
+func (v *evaluation) noteOscillatingCounts(r *sketchQuery) error {
+	if !v.oscillates(r, r.reportingSchedule) {
+		return nil
+	}
+
+	var recent federation.Arrivals
+	if v.settledSpan(r).To > v.Now.Unix()-recentSeconds {
+		var err error
+		if recent, err = v.planArrivals(r)(); err != nil {
+			return err
+		}
+	}
+
+	a := r.reportingSchedule.correctedBy(recent, int64(v.Tiers.Base()))
+	if !v.oscillates(r, a) {
+		return nil
 	}
 
 	text := func(seconds int64) string { return window.FormatDuration(time.Duration(seconds) * time.Second) }
 	how := "at different intervals"
-	if a.intervalSeconds > 0 {
+	switch {
+	case a.intervalSeconds > 0:
 		how = "every " + text(a.intervalSeconds)
+	case len(recent.CycleSeconds) == 1 && recent.CycleSeconds[0] == a.cycleSeconds:
+		how = "in a cycle of " + text(a.cycleSeconds)
 	}
 	v.addInfo("values of %s arrive %s, so counts over %s ripple: "+
 		"use a multiple of %[4]s as the window, and set the scrape interval of the data source to %[4]s",
-		r.nameAsWritten, how, text(length), text(a.cycleSeconds))
+		r.nameAsWritten, how, text(ceilSeconds(r.rangeDuration)), text(a.cycleSeconds))
+	return nil
+}
+
+// oscillates reports whether the windows of r hold a varying number of points of senders with a schedule.
+func (v *evaluation) oscillates(r *sketchQuery, a reportingSchedule) bool {
+	length := ceilSeconds(r.rangeDuration)
+	if a.cycleSeconds <= int64(v.Tiers.Base()) || cmp.Or(r.fittedSeconds, length)%a.cycleSeconds == 0 {
+		return false
+	}
+	return r.rateFunction != "irate" || a.cycleSeconds >= length
 }
 
 // queryWindows returns the time window for each evaluation time of r, with its length as written.
