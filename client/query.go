@@ -12,6 +12,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -49,7 +50,7 @@ func (c *Client) Query(ctx context.Context, q window.Query) (window.Answer, erro
 	// Reject invalid queries without a round trip. The cluster validates again, using its actual
 	// bucket width.
 	if _, err := q.Check(time.Now(), 1); err != nil {
-		return window.Answer{}, newRefusedError(err, "")
+		return window.Answer{}, newQueryError(err, q.Metric)
 	}
 	request := api.QueryToProto(q)
 	request.Partial = c.allowPartial()
@@ -71,6 +72,11 @@ func (c *Client) Query(ctx context.Context, q window.Query) (window.Answer, erro
 		return ans, ErrNoData
 	}
 	return ans, nil
+}
+
+// newQueryError returns the error for an invalid query of metric.
+func newQueryError(err error, metric window.Metric) error {
+	return newRefusedError(translate.ExtendError(err, string(metric)), "")
 }
 
 // checkQueryFullySupported returns an error if the response shows that the member ignored part of
@@ -258,7 +264,7 @@ func rpcErrorToClientError(err error) error {
 // It ignores these fields of q: Zone, Quarantined and Method.
 func (c *Client) Outliers(ctx context.Context, q window.OutliersQuery) (window.Outliers, error) {
 	if _, err := q.Check(time.Now(), 1); err != nil {
-		return window.Outliers{}, newRefusedError(err, "")
+		return window.Outliers{}, newQueryError(err, q.Metric)
 	}
 	request := api.OutliersToProto(q)
 	request.Partial = c.allowPartial()
@@ -308,7 +314,7 @@ func (c *Client) Changes(ctx context.Context, q window.ChangesQuery) (window.Cha
 // It ignores these fields of q: Zone, Quarantined, Align and Method.
 func (c *Client) Explain(ctx context.Context, q window.ExplainQuery) (window.Explanation, error) {
 	if _, err := q.Check(time.Now(), 1); err != nil {
-		return window.Explanation{}, newRefusedError(err, "")
+		return window.Explanation{}, newQueryError(err, q.Metric)
 	}
 	request := api.ExplainToProto(q, time.Now())
 	request.Partial = c.allowPartial()

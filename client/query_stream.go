@@ -29,7 +29,7 @@ import (
 func (c *Client) QueryStream(ctx context.Context, q window.Query) iter.Seq2[window.Answer, error] {
 	return func(yield func(window.Answer, error) bool) {
 		if _, err := q.Check(time.Now(), 1); err != nil {
-			yield(window.Answer{}, newRefusedError(err, ""))
+			yield(window.Answer{}, newQueryError(err, q.Metric))
 			return
 		}
 		request := api.QueryToProto(q)
@@ -182,7 +182,7 @@ type StoredSketch struct {
 func (c *Client) Sketches(ctx context.Context, q window.Query) iter.Seq2[[]StoredSketch, error] {
 	return func(yield func([]StoredSketch, error) bool) {
 		if _, err := q.Check(time.Now(), 1); err != nil {
-			yield(nil, newRefusedError(err, ""))
+			yield(nil, newQueryError(err, q.Metric))
 			return
 		}
 		request := api.SketchesToProto(q)

@@ -227,6 +227,9 @@ func checkQuantiles(qs []float64) ([]float64, error) {
 		case q < 0 || q > 1:
 			e := inputErrorf(field, ReasonRange, "%v is outside [0, 1]", q)
 			e.Limit = "0 to 1"
+			if q >= 2 && q <= 100 {
+				e.Message += fmt.Sprintf("; p%v is the quantile %.12g", q, q/100)
+			}
 			return nil, e
 		}
 	}

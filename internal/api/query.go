@@ -6,6 +6,7 @@ import (
 	"time"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -70,7 +71,7 @@ func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone
 	// with the real width.
 	checked, err := q.Check(now, 1)
 	if err != nil {
-		return window.Query{}, err
+		return window.Query{}, translate.ExtendError(err, r.GetMetric())
 	}
 	checked.Span, checked.Offset = q.Span, q.Offset
 	return checked, nil
@@ -82,7 +83,7 @@ func parseByNode(by string) (byNode bool, err error) {
 	}
 	return false, &window.InputError{
 		Field: "by", Reason: window.ReasonUnknown, Limit: byNodeKeyword,
-		Message: fmt.Sprintf("%.40q is not %q", by, byNodeKeyword),
+		Message: fmt.Sprintf("%.40q is not %q; to group by a label, use group_by", by, byNodeKeyword),
 	}
 }
 

@@ -5,6 +5,9 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
+	"strings"
+	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/structpb"
@@ -13,6 +16,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/server/hint"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -65,10 +69,13 @@ func (s *readService) Query(ctx context.Context, req *connect.Request[dmtv1.Quer
 		return nil, s.errors.Map(err)
 	}
 	return runRead(ctx, s, requestOf(req.Msg), func(ctx context.Context, source query.Source) (*dmtv1.QueryResponse, error) {
+		hints := hint.CatalogueOf(source)
 		res, err := source.Query(ctx, q, now)
 		if err != nil {
-			return nil, err
+			return nil, hints.ExtendError(ctx, q, err)
 		}
+
+		res.Warnings = append(res.Warnings, hints.Warnings(ctx, q, now, res.Results)...)
 		res.Warnings = append(res.Warnings, source.Notices().Settings...)
 		return api.AnswerToProto(res), nil
 	})
@@ -82,10 +89,13 @@ func (s *readService) Outliers(ctx context.Context, req *connect.Request[dmtv1.O
 		return nil, s.errors.Map(err)
 	}
 	return runRead(ctx, s, requestOf(req.Msg), func(ctx context.Context, source query.Source) (*dmtv1.OutliersResponse, error) {
+		hints := hint.CatalogueOf(source)
 		res, err := source.Outliers(ctx, q, now)
 		if err != nil {
-			return nil, err
+			return nil, hints.ExtendError(ctx, q.Query, err)
 		}
+
+		res.Warnings = append(res.Warnings, hints.SelectorWarnings(ctx, q.Query, now, res.Nodes > 0)...)
 		res.Warnings = append(res.Warnings, source.Notices().Settings...)
 		return api.OutliersAnswerToProto(res), nil
 	})
@@ -105,13 +115,31 @@ func (s *readService) Explain(
 		r.Selectors = append(r.Selectors, lists.Map(base.Conditions(), func(c window.Condition) storage.LabelCondition { return c }))
 	}
 	return runRead(ctx, s, r, func(ctx context.Context, source query.Source) (*dmtv1.ExplainResponse, error) {
+		hints := hint.CatalogueOf(source)
 		res, err := query.Explain(ctx, source, q, now)
 		if err != nil {
-			return nil, err
+			return nil, hints.ExtendError(ctx, failedQueryOf(q, err), err)
 		}
+
+		res.Warnings = append(res.Warnings, hints.SelectorWarnings(ctx, q.Query, now, res.All.Current.Count > 0)...)
 		res.Warnings = append(res.Warnings, source.Notices().Settings...)
 		return api.ExplanationToProto(res), nil
 	})
+}
+
+// failedQueryOf returns a query of the base's metric if err quotes its selector or only its name, and else
+// that of the current window.
+func failedQueryOf(q window.ExplainQuery, err error) window.Query {
+	base, parseErr := window.ParseSelector(string(q.BaseMetric))
+	if parseErr != nil {
+		return q.Query
+	}
+
+	quotes := func(text string) bool { return strings.Contains(err.Error(), strconv.Quote(text)) }
+	if quotes(base.String()) || quotes(base.Name()) && base.Name() != q.Metric.Name() {
+		return window.Query{Metric: q.BaseMetric}
+	}
+	return q.Query
 }
 
 // Changes ranks the metric names whose distribution has changed.
@@ -142,17 +170,49 @@ func (s *readService) QueryStream(ctx context.Context, req *connect.Request[dmtv
 		return s.errors.Map(err)
 	}
 	return streamResult(ctx, s, senderOf(ctx, stream), func(ctx context.Context, send func(*dmtv1.QueryStreamResponse) error) error {
-		source, results := s.sources.Open(ctx, requestOf(req.Msg)), 0
-		err := source.QueryStream(ctx, q, now, func(q window.Query, part window.Answer) error {
-			results += len(part.Results)
-			part.Warnings = slices.Concat(part.Warnings, source.Notices().Settings)
-			return api.PartToProto(part, q.Estimates(), send)
-		})
-		if err != nil {
+		return streamQuery(ctx, s.sources.Open(ctx, requestOf(req.Msg)), q, now, send)
+	})
+}
+
+// streamQuery sends all messages of a QueryStream. It delays the header until the first results, on which
+// its warnings depend.
+func streamQuery(
+	ctx context.Context, source query.Source, q window.Query, now time.Time, send func(*dmtv1.QueryStreamResponse) error,
+) error {
+	hints := hint.CatalogueOf(source)
+	var header *window.Answer // nil once it has been sent
+	sendHeader := func(first []window.Result) error {
+		if header == nil {
+			return nil
+		}
+
+		part := *header
+		header = nil
+		part.Warnings = slices.Concat(part.Warnings, hints.Warnings(ctx, q, now, first), source.Notices().Settings)
+		return api.PartToProto(part, q.Estimates(), send)
+	}
+
+	results := 0
+	err := source.QueryStream(ctx, q, now, func(valid window.Query, part window.Answer) error {
+		if len(part.Results) == 0 {
+			header = &part
+			return nil
+		}
+		if err := sendHeader(part.Results); err != nil {
 			return err
 		}
-		return send(api.EndToProto(results))
+
+		results += len(part.Results)
+		return api.PartToProto(part, valid.Estimates(), send)
 	})
+	if err != nil {
+		return hints.ExtendError(ctx, q, err)
+	}
+
+	if err := sendHeader(nil); err != nil {
+		return err
+	}
+	return send(api.EndToProto(results))
 }
 
 func senderOf[M any](ctx context.Context, stream *connect.ServerStream[M]) func(*M) error {
@@ -189,7 +249,10 @@ func (s *readService) Sketches(ctx context.Context, req *connect.Request[dmtv1.S
 	}
 	return streamResult(ctx, s, senderOf(ctx, stream), func(ctx context.Context, send func(*dmtv1.SketchesResponse) error) error {
 		source := s.sources.Open(ctx, query.Request{})
+		hints := hint.CatalogueOf(source)
+		hasData := false
 		index, err := source.Sketches(ctx, q, now, func(rows []storage.Row) error {
+			hasData = hasData || len(rows) > 0
 			sketches := sketchesToProto(rows)
 			if req.Msg.GetMaxEncoding() < api.LayeredEncoding {
 				if err := flattenSketches(sketches); err != nil {
@@ -199,14 +262,16 @@ func (s *readService) Sketches(ctx context.Context, req *connect.Request[dmtv1.S
 			return send(&dmtv1.SketchesResponse{Sketches: sketches})
 		})
 		if err != nil {
-			return err
+			return hints.ExtendError(ctx, q, err)
 		}
 		unmatched, err := source.Unmatched(ctx, q, false)
 		if err != nil {
 			return err
 		}
+
+		warnings := append(hints.SelectorWarnings(ctx, q, now, hasData), source.Notices().Settings...)
 		return send(&dmtv1.SketchesResponse{
-			AppliedIndex: index, Unmatched: api.NodeMatchesToProto(unmatched), Warnings: api.StringsToProto(source.Notices().Settings),
+			AppliedIndex: index, Unmatched: api.NodeMatchesToProto(unmatched), Warnings: api.StringsToProto(warnings),
 		})
 	})
 }
@@ -316,6 +381,7 @@ func (s *readService) Nodes(ctx context.Context, req *connect.Request[dmtv1.Node
 	}
 	return runRead(ctx, s, requestOf(req.Msg), func(ctx context.Context, source query.Source) (*dmtv1.NodesResponse, error) {
 		nodes, index, err := source.Nodes(ctx, fresh, metric)
+		err = hint.CatalogueOf(source).ExtendError(ctx, window.Query{Metric: metric}, err)
 		return &dmtv1.NodesResponse{AppliedIndex: index, Nodes: nodesToProto(nodes), MissingClusters: missingClusters(source)}, err
 	})
 }
@@ -331,7 +397,7 @@ func (s *readService) NodesStream(ctx context.Context, req *connect.Request[dmtv
 		source := s.sources.Open(ctx, requestOf(req.Msg))
 		nodes, index, err := source.Nodes(ctx, fresh, metric)
 		if err != nil {
-			return err
+			return hint.CatalogueOf(source).ExtendError(ctx, window.Query{Metric: metric}, err)
 		}
 		for part := range slices.Chunk(nodes, nodesPerMessage) {
 			if err := send(&dmtv1.NodesResponse{Nodes: nodesToProto(part)}); err != nil {

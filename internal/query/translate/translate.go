@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -64,6 +65,34 @@ func (q Query) Selector() string {
 		return sel.String()
 	}
 	return b.String()
+}
+
+// FromSelector returns the query with the name and the conditions of sel, without interpreting them.
+func FromSelector(sel window.Selector) Query {
+	q := Query{Name: sel.Name()}
+	if metric, isExact := sel.Metric(); isExact {
+		for _, l := range metric.Labels() {
+			q.Conditions = append(q.Conditions, Condition{l.Name, "=", l.Value})
+		}
+		return q
+	}
+
+	for _, c := range sel.Conditions() {
+		op, quoted, _ := strings.Cut(strings.TrimPrefix(c.String(), c.Label()), `"`)
+		q.Conditions = append(q.Conditions, Condition{c.Label(), op, unquote(`"` + quoted)})
+	}
+	return q
+}
+
+// String returns the selector, quoted for a shell, and the parameters.
+func (q Query) String() string {
+	text := shell.Quote(q.Selector())
+	separator := " with "
+	for _, p := range q.Parameters() {
+		text += separator + p.Name + "=" + p.Value
+		separator = ", "
+	}
+	return text
 }
 
 // Parameter is a field of a query in the HTTP API.

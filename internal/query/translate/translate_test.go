@@ -110,6 +110,15 @@ func TestResolveNodes_KeepsLabelsOfTheMetric(t *testing.T) {
 	}
 }
 
+func TestFromSelector_KeepsTheConditions(t *testing.T) {
+	for _, text := range []string{`x{*}`, `x_sum{le="1",*}`, `x{a!="é\"\n",b=~"\\."}`} {
+		sel, err := window.ParseSelector(text)
+		if got := FromSelector(sel).Selector(); err != nil || got != text {
+			t.Errorf("FromSelector(%s) = %s, %v", text, got, err)
+		}
+	}
+}
+
 func FuzzPromQL(f *testing.F) {
 	for _, c := range translations {
 		f.Add(c.text)
