@@ -1,0 +1,54 @@
+package plot
+
+import (
+	"math/big"
+	"regexp"
+	"strings"
+)
+
+// quantityPattern matches a number and its unit. The short exponent bounds the work of Convert.
+var quantityPattern = regexp.MustCompile(`^([-+]?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d{1,3})?) ?([\pL%°]+)$`)
+
+// sizesByDimension lists the units that convert into each other, each as a multiple of the smallest.
+var sizesByDimension = []map[string]int64{
+	{
+		"ns": 1, "us": 1e3, "µs": 1e3, "μs": 1e3, "ms": 1e6, "s": 1e9,
+		"m": 60e9, "min": 60e9, "h": 3600e9, "d": 86400e9,
+	},
+	{
+		"B": 1, "kB": 1e3, "KB": 1e3, "MB": 1e6, "GB": 1e9, "TB": 1e12, "PB": 1e15,
+		"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "TiB": 1 << 40,
+		"kBy": 1e3, "MBy": 1e6, "GBy": 1e9, "KiBy": 1 << 10, "MiBy": 1 << 20, "GiBy": 1 << 30,
+	},
+}
+
+// String returns the symbol of the unit, or "" if it is unknown.
+func (u Unit) String() string { return u.symbol }
+
+// HasUnit reports whether text is a number followed by letters, such as 300ms.
+func HasUnit(text string) bool { return quantityPattern.MatchString(strings.TrimSpace(text)) }
+
+// Convert returns a quantity such as 300ms as a decimal number in the unit u. The conversion is exact. It
+// returns false if the units do not convert, or if the result has no finite decimal form.
+func (u Unit) Convert(quantity string) (string, bool) {
+	m := quantityPattern.FindStringSubmatch(strings.TrimSpace(quantity))
+	if m == nil {
+		return "", false
+	}
+	if m[2] == u.symbol {
+		return m[1], true
+	}
+
+	for _, sizes := range sizesByDimension {
+		from, to := sizes[m[2]], sizes[u.symbol]
+		if from == 0 || to == 0 || u.symbol == "m" { // a sender's m means metres
+			continue
+		}
+
+		number, _ := new(big.Rat).SetString(m[1]) // the pattern has checked the syntax
+		number.Mul(number, big.NewRat(from, to))
+		decimals, isExact := number.FloatPrec()
+		return number.FloatString(decimals), isExact
+	}
+	return "", false
+}
