@@ -14,9 +14,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/suggest"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/query/translate"
+	"github.com/distributed-median-tracker/dmt/internal/server/hint"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -40,6 +43,7 @@ func (c *confirmFlags) confirm(ctx context.Context, s cli.Streams, a *cli.Reques
 		ctx, cancel := context.WithTimeout(ctx, min(a.Timeout, labelSetCheckTimeout))
 		defer cancel()
 		warnOfOtherLabelSets(ctx, s, c, d.Metric)
+		warnOfPromQLMeaning(ctx, s, c, d.Metric)
 		return nil
 	})
 	switch {
@@ -88,6 +92,20 @@ func warnOfOtherLabelSets(ctx context.Context, s cli.Streams, c *client.Client, 
 		cli.Notef(s.Err, "warning: %s does not select the metrics with further labels; to include them, write %s", sel, shell.Quote(open))
 	} else if err := cmp.Or(metricsErr, rulesErr); err != nil {
 		cli.Notef(s.Err, "warning: cannot check for metrics with further labels, which only %s selects: %v", shell.Quote(open), err)
+	}
+}
+
+// warnOfPromQLMeaning warns if selector treats the node as a label, or names a series of a histogram.
+func warnOfPromQLMeaning(ctx context.Context, s cli.Streams, c *client.Client, selector window.Metric) {
+	sel, err := window.ParseSelector(string(selector))
+	if _, suffix := translate.CutSuffix(sel.Name()); err != nil || suffix == "" && !hint.MentionsNode(sel) {
+		return
+	}
+
+	// warnOfOtherLabelSets covers a hint that only adds a star.
+	h, ok := cli.Catalogue(c).ForSelector(ctx, sel, window.All())
+	if ok && h.Query.Selector() != translate.FromSelector(sel).Selector() {
+		cli.Notef(s.Err, "warning: %s", suggest.Sentence(h))
 	}
 }
 

@@ -54,6 +54,10 @@ func runHeatmap(ctx context.Context, s cli.Streams, a *heatmapArgs) error {
 	if a.step != querycmd.AutoStep {
 		a.request.Step = a.step
 	}
+	if err := querycmd.ConvertThresholds(ctx, &a.RequestFlags, &a.request); err != nil {
+		return err
+	}
+
 	now := time.Now()
 	q, err := a.ReadQuery(&a.request, now)
 	if err != nil {

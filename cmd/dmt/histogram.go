@@ -31,7 +31,7 @@ func (a *histogramArgs) addFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
 	querycmd.QueryFlags(cmd, &a.request)
 	f.IntVar(&a.binCount, "bins", 20, "maximum `number` of bins; edges are round numbers")
-	f.StringSliceVar(&a.request.Edges, "edges", nil, "explicit bin `edges`, ascending, instead of --bins")
+	f.StringSliceVar(&a.request.Edges, "edges", nil, "explicit bin `edges`, ascending, such as 0.1,0.5 or 100ms,500ms, instead of --bins")
 	a.request.Closed = new(string)
 	cli.ChoiceVar(cmd, a.request.Closed, "closed", "which edge a bin includes; auto picks right for classic histograms", "auto", "left", "right")
 	a.Picture.Flags(cmd)
@@ -93,6 +93,10 @@ docs/querying.md describes the JSON and CSV output.`,
 }
 
 func runHistogram(ctx context.Context, s cli.Streams, a *histogramArgs) error {
+	if err := querycmd.ConvertThresholds(ctx, &a.RequestFlags, &a.request); err != nil {
+		return err
+	}
+
 	q, err := api.QueryFromProto(&a.request, time.Now())
 	if err != nil {
 		return err
@@ -108,6 +112,13 @@ func runHistogram(ctx context.Context, s cli.Streams, a *histogramArgs) error {
 		if serr := a.show(s, answer); serr != nil {
 			return serr
 		}
+		if a.Format == "table" && a.Save == "" && err == nil {
+			unit := querycmd.ListerOf(c, window.Stale).Unit(ctx, answer.Metric, answer.Span)
+			if err := querycmd.WriteUnit(s.Out, "The edges", unit); err != nil {
+				return err
+			}
+		}
+
 		querycmd.NoteCounts(s.Err, &a.Output, answer)
 		if err != nil {
 			return querycmd.NoData(answer)

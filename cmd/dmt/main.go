@@ -18,6 +18,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/suggest"
 )
 
 func main() {
@@ -59,5 +60,6 @@ func run(ctx context.Context, args []string, s cli.Streams) int {
 	err = cli.NameFlag(cmd, err)
 	code := cli.ExitCode(err)
 	cli.ReportError(s.Err, cmd, err)
+	suggest.Report(s.Err, cmd, args, err)
 	return code
 }

@@ -62,6 +62,7 @@ func TestScripts(t *testing.T) {
 			"cluster":   scriptCluster,
 			"damage":    scriptDamage,
 			"exits":     scriptExits,
+			"follows":   scriptFollows,
 			"get":       scriptGet,
 			"listening": scriptListening,
 			"otlp":      scriptOTLP,
@@ -158,6 +159,18 @@ func scriptExits(ts *testscript.TestScript, neg bool, args []string) {
 	if got != want {
 		ts.Fatalf("%q exits with %d, want %d", args[1:], got, want)
 	}
+}
+
+// scriptFollows implements "follows CODE PROGRAM ARG...". Like "exits", it runs a command that fails. It
+// then runs the suggested command in a shell, which must succeed, and leaves its output for further checks.
+func scriptFollows(ts *testscript.TestScript, neg bool, args []string) {
+	scriptExits(ts, neg, args)
+
+	suggestion := regexp.MustCompile(`(?m)^Try.*:\n  (dmt .*)$`).FindStringSubmatch(ts.ReadFile("stderr"))
+	if suggestion == nil {
+		ts.Fatalf("%q suggests no command", args[1:])
+	}
+	ts.Check(ts.Exec("sh", "-c", suggestion[1]))
 }
 
 // scriptPorts implements "ports NAME...": sets each variable to an address on

@@ -36,8 +36,9 @@ With SELECTOR, it lists the metrics that a query with that selector would read:
 The table shows resource labels, such as the OpenTelemetry service and unit, without
 their __res_ prefix; JSON and CSV keep it. Both forms work in selectors. A selector
 matches any value of the resource labels that it does not mention.`,
-		Example: "  dmt metrics\n  dmt metrics 'latency_us{*}'\n  dmt metrics 'latency_us{route=~\"/c.*\"}' --json",
-		Args:    cli.AtMost("SELECTOR"),
+		Example:    "  dmt metrics\n  dmt metrics 'latency_us{*}'\n  dmt metrics 'latency_us{route=~\"/c.*\"}' --json",
+		SuggestFor: []string{"labels", "series", "list", "ls"},
+		Args:       cli.AtMost("SELECTOR"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
 				if a.selector = args[0]; a.selector == "" {
@@ -74,7 +75,7 @@ func runMetrics(ctx context.Context, s cli.Streams, a *metricsArgs) error {
 		}
 		if len(infos) == 0 {
 			if a.selector != "" {
-				return cli.NoDataError("no metric matches " + a.selector)
+				return cli.NoMatchError(a.selector)
 			}
 			return cli.NoDataError("no metrics yet")
 		}

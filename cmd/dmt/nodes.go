@@ -32,8 +32,9 @@ func newNodesCmd(s cli.Streams) *cobra.Command {
 range of each. A selector such as 'latency_us{*}' sums them over its label sets.
 
 The list is streamed. If the exit code is not 0, it may be incomplete.`,
-		Example: "  dmt nodes latency_us\n  dmt nodes latency_us -o csv",
-		Args:    cli.ExactArgs("METRIC"),
+		Example:    "  dmt nodes latency_us\n  dmt nodes latency_us -o csv",
+		SuggestFor: []string{"instances", "targets"},
+		Args:       cli.ExactArgs("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.metric = args[0]
 			return runNodes(cmd.Context(), s, a)

@@ -77,6 +77,13 @@ func runOutliers(ctx context.Context, s cli.Streams, a *outliersArgs) error {
 		if werr := a.Write(s.Out, outliersTable(&a.Output, o), api.OutliersAnswerToProto(o)); werr != nil {
 			return werr
 		}
+		if a.Format == "table" && len(o.List) > 0 {
+			unit := querycmd.ListerOf(c, window.Stale).Unit(ctx, o.Metric, o.Span)
+			if err := querycmd.WriteUnit(s.Out, "Medians and shifts", unit); err != nil {
+				return err
+			}
+		}
+
 		querycmd.WarnUnmatched(s.Err, o.Unmatched)
 		querycmd.WarnSenders(s.Err, o.Warnings)
 		querycmd.WarnUnits(s.Err, window.Answer{Units: o.Units})

@@ -39,7 +39,8 @@ magnitude; --scale overrides this. The exit code is 3 if the window has no data.
 		Example: `  dmt plot latency_us
   dmt plot latency_us --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --step 1m --node 'web-*'
   dmt plot latency_us --save latency.svg --width 1200`,
-		Args: cli.ExactArgs("METRIC"),
+		SuggestFor: []string{"graph", "chart"},
+		Args:       cli.ExactArgs("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.request.Metric = args[0]
 			return runPlot(cmd.Context(), s, a)

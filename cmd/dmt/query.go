@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -13,7 +14,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/render/plot"
+	"github.com/distributed-median-tracker/dmt/internal/server/hint"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -25,6 +29,7 @@ type queryArgs struct {
 	request    dmtv1.QueryRequest
 	quantiles  []string
 	backupFile string
+	ranking    querycmd.Ranking // not for "dmt watch"
 }
 
 func newQueryCmd(s cli.Streams) *cobra.Command {
@@ -36,17 +41,23 @@ func newQueryCmd(s cli.Streams) *cobra.Command {
 true value. Above the last edge of a classic histogram the interval is open, and is
 shown as, for example, "above 10".
 
+--sort and --top rank the results of --group-by or --by node. With --step, they rank
+them over the whole window, and show all steps of the first --top groups.
+
 docs/querying.md describes results, selectors such as 'name{*}', steps, counts and
 votes.`,
 		Example: `  dmt query latency_us --last 1h -q 0.5,0.9,0.99
-  dmt query latency_us --node 'web-*' --by node --json`,
-		Args: cli.ExactArgs("METRIC"),
+  dmt query latency_us --node 'web-*' --by node --json
+  dmt query latency_us --by node --sort p99 --top 3`,
+		SuggestFor: []string{"quantile", "percentile", "median", "top", "promql"},
+		Args:       cli.ExactArgs("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.request.Metric = args[0]
 			return runQuery(cmd.Context(), s, a)
 		},
 	}
 	a.addFlags(cmd)
+	a.ranking.Flags(cmd)
 	a.PartialFlag(cmd, &a.Output)
 	cmd.Flags().StringVar(&a.backupFile, "file", "", "query this `backup` file instead of a cluster")
 	return cmd
@@ -75,28 +86,71 @@ func runQuery(ctx context.Context, s cli.Streams, a *queryArgs) error {
 	if a.backupFile != "" {
 		return queryFile(ctx, s, a)
 	}
-	q, err := a.parseQuery(time.Now())
+	if err := querycmd.ConvertThresholds(ctx, &a.RequestFlags, &a.request); err != nil {
+		return err
+	}
+	q, err := a.parseRankedQuery(time.Now())
 	if err != nil {
 		return err
 	}
-	if q.ByNode {
+
+	if q.ByNode && !a.ranking.IsSet() {
 		return a.streamByNode(ctx, s, q)
 	}
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
-		answer, err := c.Query(ctx, q)
-		if err != nil && !errors.Is(err, client.ErrNoData) {
-			return err
+		source := func(q window.Query) iter.Seq2[window.Answer, error] {
+			if q.ByNode {
+				return c.QueryStream(ctx, q)
+			}
+			return onePart(c.Query(ctx, q))
 		}
-		return a.show(s, answer)
+		return a.queryAndShow(ctx, s, q, source, querycmd.ListerOf(c, window.Stale))
 	})
 }
 
+// parseRankedQuery is parseQuery with --sort and --top.
+func (a *queryArgs) parseRankedQuery(now time.Time) (window.Query, error) {
+	q, err := a.parseQuery(now)
+	if err == nil && a.ranking.IsSet() {
+		err = a.ranking.Apply(&q)
+	}
+	return q, err
+}
+
+func onePart(answer window.Answer, err error) iter.Seq2[window.Answer, error] {
+	return func(yield func(window.Answer, error) bool) { yield(answer, err) }
+}
+
+// queryAndShow runs q and prints its result. Without a ranking, the source must yield one part.
+func (a *queryArgs) queryAndShow(
+	ctx context.Context, s cli.Streams, q window.Query, source querycmd.Source, list querycmd.MetricLister,
+) (err error) {
+	var answer window.Answer
+	groups := 0
+	if a.ranking.IsSet() {
+		answer, groups, err = a.ranking.Query(source, q)
+	} else {
+		for answer, err = range source(q) {
+			break
+		}
+	}
+	if err != nil && !errors.Is(err, client.ErrNoData) {
+		return err
+	}
+
+	err = a.show(s, answer, func() plot.Unit { return list.Unit(ctx, answer.Metric, answer.Span) })
+	if note := a.ranking.Note(q, groups); note != "" {
+		cli.Notef(s.Err, "%s", note)
+	}
+	return err
+}
+
 // show prints a query result to stdout and its notes to stderr.
-func (a *queryArgs) show(s cli.Streams, answer window.Answer) error {
+func (a *queryArgs) show(s cli.Streams, answer window.Answer, unit func() plot.Unit) error {
 	if err := a.Write(s.Out, querycmd.Table(&a.Output, answer), api.AnswerToProto(answer)); err != nil {
 		return err
 	}
-	querycmd.PrintNotes(s.Err, &a.Output, answer)
+	querycmd.PrintNotes(s.Err, &a.Output, answer, unit)
 	var coarse querycmd.CoarseNotes
 	coarse.Add(answer.Results)
 	coarse.Write(s.Err, &a.Output)
@@ -130,7 +184,7 @@ func (a *queryArgs) streamByNode(ctx context.Context, s cli.Streams, q window.Qu
 		if werr := out.Close(); werr != nil {
 			return werr
 		}
-		querycmd.PrintNotes(s.Err, &a.Output, head)
+		querycmd.PrintNotes(s.Err, &a.Output, head, func() plot.Unit { return plot.Unit{} })
 		w.Coarse.Write(s.Err, &a.Output)
 		if errors.Is(err, client.ErrNoData) {
 			return querycmd.NoData(head)
@@ -177,19 +231,51 @@ func queryFile(ctx context.Context, s cli.Streams, a *queryArgs) (err error) {
 	}
 	// consistency options do not apply to a file
 	a.request.Read, a.request.MaxStaleness = window.Stale.String(), ""
-	q, err := a.parseQuery(now)
+
+	list := backupLister(db)
+	if err := list.ConvertThresholds(ctx, &a.Output, &a.request, now); err != nil {
+		return err
+	}
+	q, err := a.parseRankedQuery(now)
 	if err != nil {
 		return err
 	}
 	if q, err = q.Check(now, cluster.Tiers.Base()); err != nil {
 		return err
 	}
-	answer, err := db.Query(ctx, q)
-	if err != nil {
+
+	source := func(q window.Query) iter.Seq2[window.Answer, error] { return onePart(queryBackup(ctx, db, q, now)) }
+	err = a.queryAndShow(ctx, s, q, source, list)
+	if q.Quarantined {
 		return backupError(a.backupFile, err)
 	}
-	if answer.Unmatched, err = db.UnmatchedNodes(ctx, q); err != nil {
-		return err
+
+	hinted, ok := errors.AsType[cli.HintedError](cli.WithHints(ctx, hint.CatalogueOf(db), []string{a.request.Metric}, err))
+	if !ok {
+		return backupError(a.backupFile, err)
 	}
-	return a.show(s, answer)
+	hinted.Err = backupError(a.backupFile, err)
+	return hinted
+}
+
+// queryBackup returns the result of q with the warnings that a member would add.
+func queryBackup(ctx context.Context, db *storage.DB, q window.Query, now time.Time) (window.Answer, error) {
+	hints := hint.CatalogueOf(db)
+	answer, err := db.Query(ctx, q)
+	if err != nil {
+		return answer, hints.ExtendError(ctx, q, err)
+	}
+
+	answer.Warnings = append(answer.Warnings, hints.Warnings(ctx, q, now, answer.Results)...)
+	answer.Unmatched, err = db.UnmatchedNodes(ctx, q)
+	return answer, err
+}
+
+func backupLister(db *storage.DB) querycmd.MetricLister {
+	return func(ctx context.Context, sel window.Selector) ([]client.MetricInfo, error) {
+		stored, _, err := db.MetricsOf(ctx, sel)
+		return lists.Map(stored, func(m storage.MetricInfo) client.MetricInfo {
+			return client.MetricInfo{Metric: m.Metric, First: time.Unix(m.Span.From, 0), Last: time.Unix(m.Span.To, 0)}
+		}), err
+	}
 }

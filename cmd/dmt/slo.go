@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"math/big"
 	"strconv"
 	"time"
@@ -16,6 +17,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -41,7 +43,8 @@ func newSLOCmd(s cli.Streams) *cobra.Command {
 		Short: "Check a service level objective",
 		Long: `Slo checks a service level objective: that at least the fraction --objective of all
 values is good. A good value is at most a threshold (--at-most), below a threshold
-(--below) or in a range (--between).
+(--below) or in a range (--between). A threshold may have a unit, such as 300ms or 10kB,
+if the sender or the name gives the metric's unit. A plain number is in the metric's unit.
 
 The verdict is "met" or "missed" if the certified bounds prove it, and "undecided"
 otherwise. The exit code is 0 if met, 1 if missed, 6 if undecided and 3 without data.
@@ -50,7 +53,7 @@ missed, or else 6 if any is undecided.
 
 For classic histograms, --at-most is exact at their bucket edges. docs/querying.md
 describes the JSON output.`,
-		Example: `  dmt slo latency_us --at-most 20000 --objective 0.99 --last 1h
+		Example: `  dmt slo latency_us --at-most 20ms --objective 0.99 --last 1h
   dmt slo latency_us --below 20000 --objective 0.999 --last 30d --step 1d
   dmt slo latency_us --between '[0,20000)' --objective 0.95 --by node --json`,
 		Args: cli.ExactArgs("METRIC"),
@@ -78,6 +81,10 @@ func runSLO(ctx context.Context, s cli.Streams, a *sloArgs) error {
 	if err != nil {
 		return err
 	}
+	if err := querycmd.ConvertThresholds(ctx, &a.RequestFlags, &a.request); err != nil {
+		return err
+	}
+
 	q, err := api.QueryFromProto(&a.request, time.Now())
 	if err != nil {
 		return err
@@ -97,12 +104,30 @@ func runSLO(ctx context.Context, s cli.Streams, a *sloArgs) error {
 		if serr := a.show(s, q.Counts[0], objective, v, answer); serr != nil {
 			return serr
 		}
+		if a.Format == "table" && err == nil {
+			unit := querycmd.ListerOf(c, window.Stale).Unit(ctx, answer.Metric, answer.Span)
+			if err := writeObjective(s.Out, q.Counts[0], objective, unit, v); err != nil {
+				return err
+			}
+		}
+
 		querycmd.NoteCounts(s.Err, &a.Output, answer)
 		if err != nil {
 			return querycmd.NoData(answer)
 		}
 		return v.exitError(answer)
 	})
+}
+
+// writeObjective restates the objective if the unit is known, which exposes a threshold in the wrong unit.
+func writeObjective(w io.Writer, good window.Range, objective sketch.Billionths, unit plot.Unit, v sloVerdicts) error {
+	if unit.String() == "" {
+		return nil
+	}
+
+	_, err := fmt.Fprintf(w, "\nThe objective that %s of the values are %s is %s.\n",
+		sloPercent(objective), querycmd.DescribeRange(good, unit), v.overall())
+	return err
 }
 
 // parseObjective parses --objective.

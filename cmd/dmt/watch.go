@@ -10,6 +10,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/suggest"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
@@ -49,6 +50,10 @@ func runWatch(ctx context.Context, s cli.Streams, a *watchArgs, picture bool) er
 	if a.maxResults < 0 {
 		return cli.Usagef("--answers: %d is negative", a.maxResults)
 	}
+	if err := querycmd.ConvertThresholds(ctx, &a.RequestFlags, &a.request); err != nil {
+		return err
+	}
+
 	q, err := a.parseQuery(time.Now())
 	if err != nil {
 		return err
@@ -87,9 +92,22 @@ func (a *watchArgs) checkQuery(ctx context.Context, s cli.Streams, c *client.Cli
 	querycmd.WarnUnmatched(s.Err, answer.Unmatched)
 	if errors.Is(err, client.ErrNoData) || errors.Is(err, client.ErrUnknownMetric) {
 		cli.Notef(s.Err, "no data for %s yet; waiting", q.Metric)
+		if errors.Is(err, client.ErrUnknownMetric) { // other hints are among the warnings of the results
+			a.noteUnknown(ctx, s, c, err)
+		}
 		return nil
 	}
 	return err
+}
+
+// noteUnknown prints the hint or the similar names for an unknown metric, if there are any.
+func (a *watchArgs) noteUnknown(ctx context.Context, s cli.Streams, c *client.Client, err error) {
+	diagnosed := a.Diagnose(ctx, c, err)
+	if hinted, ok := errors.AsType[cli.HintedError](diagnosed); ok {
+		cli.Notef(s.Err, "warning: %s", suggest.Sentence(hinted.Hints[a.request.Metric]))
+	} else if diagnosed.Error() != err.Error() {
+		cli.Notef(s.Err, "warning: %v", diagnosed)
+	}
 }
 
 // printUpdates prints results until --answers is reached or ctx ends. Cancellation is the normal way to

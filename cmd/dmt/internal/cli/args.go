@@ -3,6 +3,7 @@ package cli
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -106,10 +107,17 @@ func ExactArgs(names ...string) cobra.PositionalArgs {
 func AtMost(names ...string) cobra.PositionalArgs {
 	return func(_ *cobra.Command, args []string) error {
 		if len(args) > len(names) {
-			return fmt.Errorf("unexpected argument %q", args[len(names)])
+			return unexpectedArgumentError(args[len(names)])
 		}
 		return nil
 	}
+}
+
+func unexpectedArgumentError(arg string) error {
+	if strings.ContainsAny(arg, "={}") { // a shell expands x{a="1",b="2"} to the words xa=1 and xb=2
+		return fmt.Errorf("unexpected argument %q; put a selector in single quotes, or the shell splits it", arg)
+	}
+	return fmt.Errorf("unexpected argument %q", arg)
 }
 
 // RequireFlag returns a usage error if the flag is empty.
@@ -142,18 +150,23 @@ func (s suggestionError) Error() string {
 // withSuggestions wraps err with up to three suggestions: the names that resemble the text that the
 // user typed.
 func withSuggestions(err error, typed string, names []string) error {
+	if near := SimilarNames(typed, names); len(near) > 0 {
+		return suggestionError{err, near[:min(len(near), 3)]}
+	}
+	return err
+}
+
+// SimilarNames returns the names that resemble the text that the user typed.
+func SimilarNames(typed string, names []string) (near []string) {
 	// Reuse cobra's fuzzy matching by presenting each name as a command.
 	c := &cobra.Command{SuggestionsMinimumDistance: min(2, len(typed)/3)}
 	one := &cobra.Command{Run: func(*cobra.Command, []string) {}}
 	c.AddCommand(one)
-	var near []string
+
 	for _, one.Use = range names {
 		near = append(near, c.SuggestionsFor(typed)...)
 	}
-	if len(near) > 0 {
-		return suggestionError{err, near[:min(len(near), 3)]}
-	}
-	return err
+	return near
 }
 
 // NoCommand is the argument validator for a command that only groups subcommands. It rejects any
@@ -165,6 +178,9 @@ func NoCommand(cmd *cobra.Command, args []string) error {
 	}
 	var names []string
 	for _, c := range cmd.Commands() {
+		if slices.Contains(c.SuggestFor, args[0]) {
+			return suggestionError{err, []string{c.Name()}}
+		}
 		names = append(names, c.Name())
 	}
 	return withSuggestions(err, args[0], names)

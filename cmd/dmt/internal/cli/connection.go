@@ -14,6 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -87,6 +88,15 @@ func (c *Connection) Options() (client.Options, error) {
 
 // WithClient opens a client, calls f with a context limited by --timeout, and closes the client.
 func (c *Connection) WithClient(ctx context.Context, f func(context.Context, *client.Client) error) error {
+	return c.withClient(ctx, f, c.partialOutcome)
+}
+
+// Prepare is WithClient for a request that precedes the command's own. A partial result is not an error.
+func (c *Connection) Prepare(ctx context.Context, f func(context.Context, *client.Client) error) error {
+	return c.withClient(ctx, f, func(err error) error { return err })
+}
+
+func (c *Connection) withClient(ctx context.Context, f func(context.Context, *client.Client) error, outcome func(error) error) error {
 	cl, err := c.Open()
 	if err != nil {
 		return err
@@ -94,7 +104,7 @@ func (c *Connection) WithClient(ctx context.Context, f func(context.Context, *cl
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
 	if err = c.WaitForMember(ctx, cl); err == nil {
-		err = c.partialOutcome(c.suggestMetrics(ctx, cl, f(ctx, cl)))
+		err = outcome(c.Diagnose(ctx, cl, f(ctx, cl)))
 	}
 
 	err = errors.Join(err, cl.Close(ctx))
@@ -208,9 +218,24 @@ func (c *Connection) RemoveDefaultTimeout(cmd *cobra.Command) {
 	flag.Usage = "limit on the total time, even with progress (default: none)"
 }
 
+// Diagnose adds hints or similar names to an error that reports missing data.
+func (c *Connection) Diagnose(ctx context.Context, cl *client.Client, err error) error {
+	if ExitCode(err) != ExitNoData {
+		return err
+	}
+	if f := c.cmd.Flags().Lookup("quarantined"); f == nil || !f.Changed { // listings omit quarantined values
+		err = WithHints(ctx, Catalogue(cl), c.cmd.Flags().Args(), err)
+	}
+
+	if errors.As(err, new(HintedError)) {
+		return err
+	}
+	return c.suggestMetrics(ctx, cl, err)
+}
+
 // suggestMetrics adds similar metric names to an "unknown metric" error.
 func (c *Connection) suggestMetrics(ctx context.Context, cl *client.Client, err error) error {
-	if !errors.Is(err, client.ErrUnknownMetric) {
+	if !errors.Is(err, client.ErrUnknownMetric) && !errors.As(err, new(NoMatchError)) {
 		return err
 	}
 	args := c.cmd.Flags().Args()
@@ -225,6 +250,7 @@ func (c *Connection) suggestMetrics(ctx context.Context, cl *client.Client, err 
 	for _, typed := range args {
 		name, _, _ := strings.Cut(typed, "{")
 		if !slices.Contains(names, name) {
+			name, _ = translate.CutSuffix(name)
 			err = withSuggestions(err, name, names)
 		}
 	}

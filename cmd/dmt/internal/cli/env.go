@@ -43,6 +43,9 @@ func SetKind(d CommandKind, commands ...*cobra.Command) []*cobra.Command {
 	return commands
 }
 
+// KindOf returns the kind of a command that is run with its arguments.
+func KindOf(cmd *cobra.Command) CommandKind { return commandKind(cmd, []string{"METRIC"}) }
+
 func commandKind(cmd *cobra.Command, args []string) CommandKind {
 	for ; cmd != nil; cmd = cmd.Parent() {
 		switch d := CommandKind(cmd.Annotations["kind"]); {

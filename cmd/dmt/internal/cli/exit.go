@@ -7,11 +7,13 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -135,10 +137,13 @@ func (o ExitError) Unwrap() error { return o.Err }
 
 // ReportError prints the error of cmd to w, followed by a suggested next step if there is one.
 func ReportError(w io.Writer, cmd *cobra.Command, err error) {
-	Notef(w, "dmt: %s", shortenLines(err.Error()))
+	// The translation of PromQL has the fields of the API. Package suggest prints it as a command.
+	text, _, _ := strings.Cut(err.Error(), translate.AdviceStart)
+	Notef(w, "dmt: %s", shortenLines(text))
+
 	var leaderless leaderlessError
 	switch {
-	case errors.As(err, new(ExitError)):
+	case errors.As(err, new(ExitError)), errors.As(err, new(HintedError)):
 	case unavailableClusters(err) != "":
 		Notef(w, "%s", unavailableClusterAdvice(cmd, err))
 	case errors.As(err, &leaderless):

@@ -11,15 +11,16 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
+	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // PrintNotes prints the notes and warnings for a result: time zone, missing nodes, quarantines, unmatched
-// nodes, mixed units and problems of senders.
-func PrintNotes(to io.Writer, o *cli.Output, answer window.Answer) {
+// nodes, mixed units and problems of senders. The function unit is called only for a note with values.
+func PrintNotes(to io.Writer, o *cli.Output, answer window.Answer, unit func() plot.Unit) {
 	o.NoteZone(to, answer)
-	for _, note := range []string{missingNodesNote(o, answer), quarantineNote(o, answer.Quarantines)} {
+	for _, note := range []string{missingNodesNote(o, answer, unit), quarantineNote(o, answer.Quarantines)} {
 		if note != "" {
 			cli.Notef(to, "%s", note)
 		}
@@ -38,10 +39,7 @@ func WarnSenders(to io.Writer, warnings []string) {
 
 // NoData returns an error that matches client.ErrNoData and names the queried metric and span.
 func NoData(answer window.Answer) error {
-	if answer.Asked.IsAll() {
-		return cli.NoDataError("no data for " + string(answer.Metric))
-	}
-	return cli.NoDataError("no data for " + string(answer.Metric) + " in " + answer.Asked.String())
+	return cli.EmptyWindowError{Metric: answer.Metric, Span: answer.Asked}
 }
 
 // Table returns a table with one row for each quantile, count and statistic of each result.
@@ -124,7 +122,7 @@ const maxMissingNames = 3
 
 // missingNodesNote returns a one-line note about nodes that stopped reporting, and their possible effect
 // on the median. It is empty if no node is missing, and for JSON output, which has fields for this.
-func missingNodesNote(o *cli.Output, answer window.Answer) string {
+func missingNodesNote(o *cli.Output, answer window.Answer, unit func() plot.Unit) string {
 	c := answer.Completeness
 	if c == nil || c.Missing == 0 || o.Format == "json" {
 		return ""
@@ -151,7 +149,7 @@ func missingNodesNote(o *cli.Output, answer window.Answer) string {
 	}
 	switch {
 	case c.Bounded:
-		fmt.Fprintf(&b, "; whatever their values, %s the overall median lies %s", with, display.MedianBounds(c, o.Number))
+		fmt.Fprintf(&b, "; whatever their values, %s the overall median lies %s", with, unit().Format(display.MedianBounds(c, o.Number)))
 	case c.Unknown && answer.Vote == window.PerValue:
 		b.WriteString("; their earlier value counts are no longer retained")
 	default:

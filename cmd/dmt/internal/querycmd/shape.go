@@ -16,7 +16,7 @@ import (
 // ShapeFlags declares --at-most, --below, --between, --stat and --method.
 func ShapeFlags(cmd *cobra.Command, r *dmtv1.QueryRequest) {
 	f := cmd.Flags()
-	f.StringSliceVar(&r.AtMost, "at-most", nil, "count the values <= this `number`; may be repeated")
+	f.StringSliceVar(&r.AtMost, "at-most", nil, "count the values <= this `number`, such as 0.3 or 300ms; may be repeated")
 	f.StringSliceVar(&r.Below, "below", nil, "count the values < this `number`; may be repeated")
 	f.StringArrayVar(&r.Between, "between", nil, "count the values in this `range`, such as '[10,20)'; may be repeated")
 	f.StringSliceVar(&r.Stats, "stat", nil, "`statistic` to compute: sum, mean, trimmed:A:B, winsorised:A:B, iqm, iqr; may be repeated")

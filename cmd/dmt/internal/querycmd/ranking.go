@@ -1,0 +1,182 @@
+package querycmd
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"iter"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Ranking holds --sort and --top, which order the groups of a query from the largest to the smallest. A
+// group is a combination of labels and a node.
+type Ranking struct {
+	cmd *cobra.Command
+	key string
+	top int
+
+	compare func(a, b window.Result) int // ascending; set by Apply
+}
+
+// Flags declares --sort and --top.
+func (r *Ranking) Flags(cmd *cobra.Command) {
+	r.cmd = cmd
+	cmd.Flags().StringVar(&r.key, "sort", "", "order groups or nodes by this `key`, largest first: a quantile, count, min, max, mean or sum")
+	cmd.Flags().IntVar(&r.top, "top", 0, "show only the first `number` groups or nodes, by --sort or the first quantile")
+
+	words := []string{"p50", "p99", "count", "min", "max", "mean", "sum"}
+	cli.Must(cmd.RegisterFlagCompletionFunc("sort", cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp)))
+}
+
+// IsSet reports whether one of the flags is given.
+func (r *Ranking) IsSet() bool { return r.key != "" || r.cmd.Flags().Changed("top") }
+
+// Apply validates the flags, and adds the key to q if q does not compute it.
+func (r *Ranking) Apply(q *window.Query) error {
+	switch {
+	case r.cmd.Flags().Changed("top") && r.top < 1:
+		return cli.Usagef("--top: %d is less than 1", r.top)
+	case !q.ByNode && len(q.GroupBy) == 0:
+		return cli.Usagef("--sort and --top rank groups: add --group-by LABEL or --by node")
+	case q.Step > 0 && r.top == 0:
+		return cli.Usagef("--sort with --step needs --top")
+	}
+
+	switch r.key {
+	case "":
+		r.sortByQuantile(q, q.Quantiles[0])
+	case "median":
+		r.sortByQuantile(q, 0.5)
+	case "count":
+		r.compare = func(a, b window.Result) int { return cmp.Compare(a.Count, b.Count) }
+	case "min":
+		r.compare = func(a, b window.Result) int { return a.Min.Cmp(b.Min) }
+	case "max":
+		r.compare = func(a, b window.Result) int { return a.Max.Cmp(b.Max) }
+	default:
+		if stat, err := window.ParseStat(r.key); err == nil {
+			i := indexOrAppend(&q.Stats, stat)
+			r.compare = func(a, b window.Result) int { return a.Stats[i].Value.Cmp(b.Stats[i].Value) }
+			return nil
+		}
+
+		quantile, err := cli.ParseQuantile(r.key)
+		if isValid := err == nil && quantile >= 0 && quantile <= 1; !isValid {
+			return cli.Usagef("--sort: %q is not a quantile such as p99, nor count, min, max, mean or sum", r.key)
+		}
+		r.sortByQuantile(q, quantile)
+	}
+	return nil
+}
+
+// sortByQuantile also replaces the default median of q.
+func (r *Ranking) sortByQuantile(q *window.Query, quantile float64) {
+	if !r.cmd.Flags().Changed("quantile") {
+		q.Quantiles = nil
+	}
+	i := indexOrAppend(&q.Quantiles, quantile)
+
+	r.compare = func(a, b window.Result) int {
+		x, y := a.Estimates[i], b.Estimates[i]
+		switch order := x.Value.Cmp(y.Value); {
+		case order != 0 || x.OpenAbove == y.OpenAbove:
+			return order
+		case x.OpenAbove: // "above 10" has the value 10
+			return 1
+		}
+		return -1
+	}
+}
+
+func indexOrAppend[T comparable](list *[]T, v T) int {
+	if !slices.Contains(*list, v) {
+		*list = append(slices.Clip(*list), v)
+	}
+	return slices.Index(*list, v)
+}
+
+// Source runs a query, and yields its result in one or more parts. It may end with client.ErrNoData.
+type Source func(window.Query) iter.Seq2[window.Answer, error]
+
+// Query returns the results of the first groups in their order, and the number of all groups. Groups are
+// ranked over the whole window, so a query with steps is run twice. Apart from the part that is being
+// read, Query holds only the results that it may return.
+func (r *Ranking) Query(source Source, q window.Query) (answer window.Answer, groups int, err error) {
+	whole := q
+	whole.Step = 0
+	whole.Range = 0
+
+	var first []window.Result
+	answer, err = readParts(source(whole), func(results []window.Result) {
+		groups += len(results)
+		first = append(first, results...)
+		if r.top > 0 && len(first)/2 > r.top { // sorting only now and then keeps the cost per result constant
+			first = r.cut(first)
+		}
+	})
+	answer.Results = r.cut(first)
+	if err != nil || q.Step == 0 || groups == 0 {
+		return answer, groups, err
+	}
+
+	rankByGroup := make(map[string]int)
+	for rank, result := range answer.Results {
+		rankByGroup[groupOf(result)] = rank
+	}
+
+	stepsByRank := make([][]window.Result, len(answer.Results))
+	answer, err = readParts(source(q), func(results []window.Result) {
+		for _, result := range results {
+			if rank, ok := rankByGroup[groupOf(result)]; ok {
+				stepsByRank[rank] = append(stepsByRank[rank], result)
+			}
+		}
+	})
+	answer.Results = slices.Concat(stepsByRank...)
+	return answer, groups, err
+}
+
+// cut sorts the results, and drops those beyond --top. Equal ones keep their order.
+func (r *Ranking) cut(results []window.Result) []window.Result {
+	slices.SortStableFunc(results, func(a, b window.Result) int { return r.compare(b, a) })
+	if r.top > 0 && len(results) > r.top {
+		return slices.Delete(results, r.top, len(results))
+	}
+	return results
+}
+
+func groupOf(r window.Result) string { return display.Labels(r.Labels) + " " + r.Node }
+
+// readParts passes the results of each part to visit, and returns the first part.
+func readParts(parts iter.Seq2[window.Answer, error], visit func([]window.Result)) (first window.Answer, _ error) {
+	for part, err := range parts {
+		if err != nil && !errors.Is(err, client.ErrNoData) {
+			return first, err
+		}
+		if first.Metric == "" {
+			first = part
+		}
+		visit(part.Results)
+	}
+	return first, nil
+}
+
+// Note returns a sentence on the groups that --top has left out, or "".
+func (r *Ranking) Note(q window.Query, groups int) string {
+	if r.top == 0 || groups <= r.top {
+		return ""
+	}
+
+	noun := "group"
+	if len(q.GroupBy) == 0 {
+		noun = "node"
+	}
+	return fmt.Sprintf("showing the top %d of %s; %d left out", r.top, cli.Count(uint64(groups), noun), groups-r.top)
+}

@@ -1,0 +1,52 @@
+package querycmd
+
+import (
+	"iter"
+	"slices"
+	"strconv"
+	"testing"
+
+	"github.com/spf13/cobra"
+
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+func TestRanking_KeepsTheTopOfAStream(t *testing.T) {
+	var r Ranking
+	cmd := new(cobra.Command)
+	r.Flags(cmd)
+	if err := cmd.ParseFlags([]string{"--top", "3"}); err != nil {
+		t.Fatal(err)
+	}
+
+	q := window.Query{ByNode: true, Quantiles: []float64{0.5}}
+	if err := r.Apply(&q); err != nil {
+		t.Fatal(err)
+	}
+
+	// Nodes 99, 199 and so on share the largest value, and that of 499 is only a lower bound.
+	source := func(window.Query) iter.Seq2[window.Answer, error] {
+		return func(yield func(window.Answer, error) bool) {
+			for i := range 1000 {
+				e := sketch.Estimate{Value: sketch.Int(int64(i % 100)), OpenAbove: i == 499}
+				result := window.Result{Node: strconv.Itoa(i), Estimates: []window.QuantileEstimate{{Estimate: e}}}
+				if !yield(window.Answer{Results: []window.Result{result}}, nil) {
+					return
+				}
+			}
+		}
+	}
+	answer, groups, err := r.Query(source, q)
+
+	var nodes []string
+	for _, result := range answer.Results {
+		nodes = append(nodes, result.Node)
+	}
+	if want := []string{"499", "99", "199"}; err != nil || groups != 1000 || !slices.Equal(nodes, want) {
+		t.Errorf("Query = %v of %d, %v, want %v of 1000", nodes, groups, err, want)
+	}
+	if held := cap(answer.Results); held > 20 {
+		t.Errorf("Query held %d results, want at most 20", held)
+	}
+}

@@ -1,0 +1,227 @@
+package querycmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/render/plot"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// MetricLister lists the metrics of a selector, in a cluster or a backup.
+type MetricLister func(context.Context, window.Selector) ([]client.MetricInfo, error)
+
+// ListerOf returns the lister of the cluster behind c.
+func ListerOf(c *client.Client, read window.Read) MetricLister {
+	return func(ctx context.Context, sel window.Selector) ([]client.MetricInfo, error) {
+		return c.MetricsOf(ctx, sel.String(), read)
+	}
+}
+
+// unitsOf returns the distinct units of the metrics that a selector matches in the span, or at any time if
+// the span has none. It fails with a cli.NoMatchError if neither a metric nor the name gives a unit.
+func (list MetricLister) unitsOf(ctx context.Context, selector window.Metric, span window.Span) ([]plot.Unit, error) {
+	sel, err := window.ParseSelector(string(selector))
+	if err != nil {
+		return nil, err
+	}
+	metrics, err := list(ctx, sel)
+	if err != nil {
+		return nil, err
+	}
+
+	if len(metrics) == 0 {
+		if unit := plot.UnitOf(sel.Name(), ""); unit.String() != "" {
+			return []plot.Unit{unit}, nil
+		}
+		return nil, cli.NoMatchError(selector)
+	}
+	if inSpan := cli.MetricsIn(metrics, span); len(inSpan) > 0 {
+		metrics = inSpan
+	}
+
+	var units []plot.Unit
+	for _, m := range metrics {
+		unit := plot.UnitOf(sel.Name(), m.Metric.Unit())
+		if !slices.ContainsFunc(units, func(u plot.Unit) bool { return u.String() == unit.String() }) {
+			units = append(units, unit)
+		}
+	}
+	return units, nil
+}
+
+// unitTimeout limits the delay that Unit adds to a command. With a smaller value, the sentences about names
+// with very many label sets lack the unit.
+const unitTimeout = 2 * time.Second
+
+// Unit returns the unit for sentences about a result. It is unknown if the metrics differ, or after an error.
+func (list MetricLister) Unit(ctx context.Context, selector window.Metric, span window.Span) plot.Unit {
+	ctx, cancel := context.WithTimeout(ctx, unitTimeout)
+	defer cancel()
+
+	units, err := list.unitsOf(ctx, selector, span)
+	if err != nil || len(units) != 1 {
+		return plot.Unit{}
+	}
+	return units[0]
+}
+
+// WriteUnit writes a sentence below a table, which gives the unit of its subject if that is known.
+func WriteUnit(w io.Writer, subject string, unit plot.Unit) error {
+	if unit.String() == "" {
+		return nil
+	}
+
+	_, err := fmt.Fprintf(w, "\n%s are in %s.\n", subject, unit)
+	return err
+}
+
+// thresholdFlag is a flag whose values contain values of the metric.
+type thresholdFlag struct {
+	name   string
+	values []string // shares its array with the request
+}
+
+func thresholdFlagsOf(r *dmtv1.QueryRequest) []thresholdFlag {
+	return []thresholdFlag{{"at-most", r.AtMost}, {"below", r.Below}, {"between", r.Between}, {"edges", r.Edges}}
+}
+
+// splitThresholds returns the two ends of a range, or a single threshold.
+func splitThresholds(text string) []string {
+	return strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune("[](),", r) })
+}
+
+func hasUnits(r *dmtv1.QueryRequest) bool {
+	for _, flag := range thresholdFlagsOf(r) {
+		for _, value := range flag.values {
+			if slices.ContainsFunc(splitThresholds(value), plot.HasUnit) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// ConvertThresholds rewrites the thresholds of r that have a unit, such as 300ms, as numbers in the unit of
+// the metric. It contacts the cluster only if there are any.
+func ConvertThresholds(ctx context.Context, a *cli.RequestFlags, r *dmtv1.QueryRequest) error {
+	if !hasUnits(r) {
+		return nil
+	}
+	q, err := readSelection(&a.Output, r, time.Now())
+	if err != nil {
+		return err
+	}
+
+	return a.Prepare(ctx, func(ctx context.Context, c *client.Client) error {
+		return ListerOf(c, q.Read).convert(ctx, q, r)
+	})
+}
+
+// ConvertThresholds is the function of that name for any lister.
+func (list MetricLister) ConvertThresholds(ctx context.Context, o *cli.Output, r *dmtv1.QueryRequest, now time.Time) error {
+	if !hasUnits(r) {
+		return nil
+	}
+	q, err := readSelection(o, r, now)
+	if err != nil {
+		return err
+	}
+	return list.convert(ctx, q, r)
+}
+
+// readSelection parses the selector, the read level and the absolute span that r reads.
+func readSelection(o *cli.Output, r *dmtv1.QueryRequest, now time.Time) (window.Query, error) {
+	selection := &dmtv1.QueryRequest{
+		Metric: r.Metric, Last: r.Last, From: r.From, To: r.To, Offset: r.Offset, Read: r.Read,
+	}
+	q, err := o.ReadQuery(selection, now)
+	if err != nil {
+		return q, err
+	}
+	return q.Check(now, 1)
+}
+
+func (list MetricLister) convert(ctx context.Context, q window.Query, r *dmtv1.QueryRequest) error {
+	units, err := list.unitsOf(ctx, q.Metric, q.Span)
+	if err != nil {
+		return err
+	}
+
+	for _, flag := range thresholdFlagsOf(r) {
+		for i, value := range flag.values {
+			if flag.values[i], err = convertValue(value, q.Metric, units); err != nil {
+				return cli.Usagef("--%s: %v", flag.name, err)
+			}
+		}
+	}
+	return nil
+}
+
+// convertValue converts a threshold, or the ends of a range.
+func convertValue(value string, metric window.Metric, units []plot.Unit) (string, error) {
+	var b strings.Builder
+	for _, text := range splitThresholds(value) {
+		before, after, _ := strings.Cut(value, text)
+		value = after
+
+		if plot.HasUnit(text) {
+			var err error
+			if text, err = convertThreshold(text, metric, units); err != nil {
+				return "", err
+			}
+		}
+		b.WriteString(before + text)
+	}
+	return b.String() + value, nil
+}
+
+func convertThreshold(text string, metric window.Metric, units []plot.Unit) (string, error) {
+	if len(units) > 1 {
+		var names []string
+		for _, u := range units {
+			names = append(names, cmp.Or(u.String(), "none"))
+		}
+		slices.Sort(names)
+		return "", fmt.Errorf(`cannot convert %q: %s has values of different units (%s); select one with unit="..."`,
+			text, metric, strings.Join(names, ", "))
+	}
+	if units[0].String() == "" {
+		return "", fmt.Errorf("cannot convert %q: neither the sender nor the name gives the unit of %s; write a plain number",
+			text, metric)
+	}
+
+	number, ok := units[0].Convert(text)
+	if !ok {
+		return "", fmt.Errorf("cannot convert %q: the values of %s are in %s", text, metric, units[0])
+	}
+	return number, nil
+}
+
+// DescribeRange returns a range in words and with units, such as "at most 300 ms".
+func DescribeRange(r window.Range, unit plot.Unit) string {
+	var parts []string
+	if r.From.Infinite() == 0 {
+		word := "at least "
+		if r.OpenFrom {
+			word = "above "
+		}
+		parts = append(parts, word+unit.Format(r.From.String()))
+	}
+	if r.To.Infinite() == 0 {
+		word := "at most "
+		if r.OpenTo {
+			word = "below "
+		}
+		parts = append(parts, word+unit.Format(r.To.String()))
+	}
+	return cmp.Or(strings.Join(parts, " and "), "any number")
+}

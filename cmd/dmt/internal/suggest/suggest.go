@@ -1,0 +1,194 @@
+// Package suggest corrects a command line that has failed, for users who guess from their knowledge of
+// Prometheus. The corrected command is only printed.
+package suggest
+
+import (
+	"cmp"
+	"errors"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/query/translate"
+	"github.com/distributed-median-tracker/dmt/internal/server/hint"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Report prints a command to try after cmd has failed with err, if it finds one. words is the command line
+// without the program's name.
+func Report(w io.Writer, cmd *cobra.Command, words []string, err error) {
+	takesSelector := strings.Contains(cmd.Use, "METRIC") || strings.Contains(cmd.Use, "SELECTOR")
+	if !takesSelector || cli.KindOf(cmd) == cli.Runs {
+		return
+	}
+
+	l := parseLine(cmd, words)
+	if hinted, ok := errors.AsType[cli.HintedError](err); ok {
+		l.applyHints(hinted)
+	} else if cli.ExitCode(err) == cli.ExitUsage {
+		l.correctUsage()
+	}
+	isFit := l.isCorrected && l.fitCommand()
+
+	if l.reason != "" {
+		cli.Notef(w, "Note: %s.", l.reason)
+	}
+	switch {
+	case isFit && len(l.omitted) > 0:
+		cli.Notef(w, "Try this, which leaves out %s:\n  %s", strings.Join(l.omitted, " and "), l)
+	case isFit:
+		cli.Notef(w, "Try:\n  %s", l)
+	}
+}
+
+// Sentence returns a hint for a command that continues, with a selector and nodes for the shell.
+func Sentence(h hint.Hint) string {
+	if h.Query.Approximate || len(h.Query.Exclude) > 0 || h.Query.AtMost != "" {
+		return h.Reason // the selector and the nodes would select more than was meant
+	}
+
+	words := []string{h.Query.Selector()}
+	for _, node := range h.Query.Nodes {
+		words = append(words, "--node", node)
+	}
+	return h.Reason + "; write " + shell.Join(words...)
+}
+
+// applyHints replaces the arguments that have a hint.
+func (l *commandLine) applyHints(err cli.HintedError) {
+	isExplained := false
+	for i, arg := range l.args {
+		h, ok := err.Hints[arg]
+		if !ok {
+			continue
+		}
+
+		l.setQuery(i, h.Query)
+		l.reason = h.Reason
+
+		// The cluster gives the reason in its error, or in a warning if the window is empty.
+		sel, _ := window.ParseSelector(arg) // it has a hint
+		hasWarning := errors.As(err, new(cli.EmptyWindowError)) && hint.MayMiss(sel)
+		isExplained = isExplained || hasWarning || strings.Contains(err.Error(), h.Query.Selector())
+	}
+
+	if isExplained {
+		l.reason = ""
+	}
+}
+
+func (l *commandLine) correctUsage() {
+	l.correctFlags()
+	if l.cmd.ValidateArgs(l.args) != nil {
+		l.isCorrected = false
+		return
+	}
+
+	for i, arg := range l.args {
+		sel, err := window.ParseSelector(arg)
+		if _, isExact := sel.Metric(); isExact && l.isCorrected && l.has("group-by") {
+			l.args[i] = translate.FromSelector(sel).Selector() // one metric has only one group
+		}
+		if err == nil {
+			continue
+		}
+
+		// Only the cluster knows whether x_count is a metric of its own, which matters for a change.
+		q, ok := translate.PromQL(arg)
+		if !ok || q.Suffix != "" && !l.isReadOnly() {
+			l.reason = `a selector has one name, as in 'name{label="value",*}'; "dmt metrics" lists the names`
+			l.isCorrected = false
+			return
+		}
+		l.setQuery(i, q.ResolveNodes(nil))
+	}
+}
+
+var flagByParameter = map[string]string{
+	"quantiles": "quantile", "stats": "stat", "at_most": "at-most", "group_by": "group-by", "nodes": "node",
+}
+
+// overriddenBy lists the user's flags that take precedence over a part of an expression, besides the flag of
+// that part itself.
+var overriddenBy = map[string][]string{"last": {"from", "to"}, "at-most": {"below", "between"}}
+
+// setQuery replaces an argument by the selector of q, and adds the flags for the rest of q.
+func (l *commandLine) setQuery(i int, q translate.Query) {
+	l.args[i] = q.Selector()
+	l.isCorrected = true
+	if q.Approximate {
+		l.omit("a part of the expression")
+	}
+
+	parameters := q.Parameters()
+	if q.Top > 0 && (q.ByNode || len(q.GroupBy) > 0) {
+		if len(q.Quantiles) == 0 {
+			parameters = append(parameters, translate.Parameter{Name: "sort", Value: cmp.Or(q.Stat, "count")})
+		}
+		parameters = append(parameters, translate.Parameter{Name: "top", Value: strconv.Itoa(q.Top)})
+	}
+	if q.Offset > 0 && q.Last == 0 && !l.has("last", "from", "to") { // an offset needs a window
+		parameters = append(parameters, translate.Parameter{Name: "last", Value: "5m"})
+	}
+
+	given := commandLine{flags: slices.Clone(l.flags)}
+	for _, p := range parameters {
+		name := cmp.Or(flagByParameter[p.Name], p.Name)
+		if i > 0 && name == "node" { // the second argument is the base of a comparison
+			name = "base-node"
+		}
+
+		switch {
+		case slices.Contains(given.flags, flagArg{name, p.Value, true}):
+		case given.has(name), given.has(overriddenBy[name]...), !l.accepts(name),
+			name == "by" && !l.isReadOnly(): // in "dmt quarantine", --by names a user
+			l.omit(shell.Join("--"+name, p.Value))
+		default:
+			l.add(name, p.Value)
+		}
+	}
+}
+
+func (l *commandLine) isReadOnly() bool { return cli.KindOf(l.cmd) == cli.ReadOnly }
+
+// fitCommand changes to "dmt query" if only that has one of the flags. It reports whether the result is fit
+// to be suggested.
+func (l *commandLine) fitCommand() bool {
+	isUnknown := func(f flagArg) bool { return !l.accepts(f.name) }
+
+	// A command that changes data must not select more than was meant, and must ask first.
+	if !l.isReadOnly() {
+		l.flags = slices.DeleteFunc(l.flags, func(f flagArg) bool { return f.name == "yes" })
+		return len(l.omitted) == 0 && !slices.ContainsFunc(l.flags, isUnknown)
+	}
+
+	unknown := slices.DeleteFunc(slices.Clone(l.flags), func(f flagArg) bool { return !isUnknown(f) })
+	if len(unknown) == 0 {
+		return true
+	}
+
+	l.cmd = queryCommand(l.cmd)
+	if len(l.args) != 1 || slices.ContainsFunc(unknown, isUnknown) {
+		return false
+	}
+
+	l.reason = `"dmt query" has --` + unknown[0].name
+	for _, f := range l.flags {
+		if isUnknown(f) {
+			l.omit("--" + f.name)
+		}
+	}
+	l.flags = slices.DeleteFunc(l.flags, isUnknown)
+	return true
+}
+
+func queryCommand(cmd *cobra.Command) *cobra.Command {
+	query, _, err := cmd.Root().Find([]string{"query"})
+	cli.Must(err)
+	return query
+}
