@@ -82,7 +82,7 @@ func TestGateway_EachClusterEnforcesItsTokens(t *testing.T) {
 		f(unequal, "lat", api.ReasonClusterIncompatible, "other metrics")
 
 		reads := []string{
-			"/", "/senders", "/cluster", "/metric?metric=lat", "/plot.svg?metric=lat",
+			"/", "/senders", "/cluster", "/changes", "/metric?metric=lat", "/plot.svg?metric=lat",
 			"/api/v1/labels", "/api/v1/metadata", "/api/v1/label/node/values",
 			"/api/v1/label/__name__/values", "/api/v1/series?match[]=" + url.QueryEscape(`{node!=""}`), "/api/v1/rules",
 			instantQuery("sum(increase(lat_count[5m]))"), instantQuery("cores"), instantQuery(`cores{dmt_cluster="none"}`),

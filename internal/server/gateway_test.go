@@ -198,6 +198,7 @@ func TestGateway_NamesAMissingCluster(t *testing.T) {
 				wantPage(t, c, "/metric?metric=lat&partial=true", http.StatusOK, "these unavailable clusters: far.")
 				wantPage(t, c, "/plot.svg?metric=lat&partial=true", http.StatusOK, "without far")
 				wantPage(t, c, "/", http.StatusOK, "these unavailable clusters: far.")
+				wantPage(t, c, "/changes", http.StatusOK, "these unavailable clusters: far.")
 				wantPage(t, c, "/cluster", http.StatusOK, `<td>far</td><td class="bad">`)
 				wantPage(t, c, "/readyz", http.StatusOK, "")
 			})

@@ -111,6 +111,7 @@ var readProbes = map[string][]readProbe{
 	},
 
 	"/metric":   {{freshOrNotice, "/metric?metric=lat{*}&last=10m&read=$READ", "fresh-node"}},
+	"/changes":  {{freshOrNotice, "/changes?names=fresh_metric&read=$READ", "in enough steps"}},
 	"/explain":  {{freshOrNotice, "/explain?metric=lat{*}&last=10m&quantile=0.5&read=$READ", `>\s*2\s*<`}},
 	"/plot.svg": {{freshOrError, "/plot.svg?metric=fresh_metric&last=10m&read=$READ", "<svg"}},
 

@@ -33,7 +33,7 @@ func TestPage_ShowsMetrics(t *testing.T) {
 		}
 		f("/", 200, "No values have been recorded yet", "leader")
 		f("/cluster", 200, "No alarms", "<td>leader</td>", `<a href="./cluster" aria-current="true">`)
-		for _, path := range []string{"/", "/metric?metric=m", "/explain?metric=m", "/senders", "/usage", "/cluster"} {
+		for _, path := range []string{"/", "/changes", "/metric?metric=m", "/explain?metric=m", "/senders", "/usage", "/cluster"} {
 			f(path, 200, ">Metrics</a>", `<a href="./senders"`, `<a href="./usage"`, `<a href="./cluster"`)
 		}
 
@@ -170,6 +170,7 @@ func TestPage_WithoutALeader(t *testing.T) {
 		}
 		f("/metric?metric=rtt", http.StatusOK, notice, "1 value of 1 node", "Alarm: no_leader", "p99=off&amp;read=stale")
 		f("/", http.StatusOK, `>rtt</a></td><td class="n">7</td>`, "Alarm: no_leader")
+		f("/changes", http.StatusOK, notice, "No metric has values in enough steps")
 		f("/cluster", http.StatusOK, "3 members, no leader", "Alarm: no_leader", "not reachable")
 		f(panel, http.StatusOK, notice, `"warnings"`)
 		f("/api/v1/label/node/values", http.StatusOK, notice, `["a"]`)
@@ -237,7 +238,8 @@ func TestPage_LimitedToken(t *testing.T) {
 		}
 		for path, hidden := range map[string]string{
 			"/": "billing", "/?sort=sets": "billing", "/?name=billing": "secret", "/?sort=p99": "billing",
-			"/?q=billing_bucket": "Did you mean", "/metric?metric=billing_count": "Did you mean",
+			"/changes?names=billing": "in enough steps",
+			"/?q=billing_bucket":     "Did you mean", "/metric?metric=billing_count": "Did you mean",
 			"/metric?metric=billing%7B*%7D&by=plan": "secret",
 			"/metric?metric=billing%7B*%7D":         "plan", "/metric?metric=billing": "plan", "/metric?metric=billing%7Bplan=%22x%22%7D&label=plan&find=s": "secret",
 		} {
@@ -272,5 +274,32 @@ func TestPage_ThroughAGateway(t *testing.T) {
 			"dmt_cluster=&#34;c0&#34;,node=&#34;web-1&#34;: 10 ms", "dmt_cluster=&#34;c1&#34;,node=&#34;web-2&#34;: 30 ms")
 		wantPage(t, c, "/metric?metric=other_1&by=dmt_cluster", http.StatusOK, "dmt_cluster=&#34;c1&#34;: 1")
 		wantPage(t, c, "/cluster", http.StatusOK, "<td>c0/", "<td>c1/")
+	})
+}
+
+func TestPage_ListsChanges(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+		addPast(t, cluster,
+			pastSeries{metric: `lat_ms{route="<b>"}`, median: slowerSince(20, 100, 10)},
+			pastSeries{metric: `lat_ms{route="/"}`, median: steadyAt(100)},
+			pastSeries{metric: "less_ms", median: slowerSince(10, 100, 2)},
+			pastSeries{metric: "quiet_ms", median: steadyAt(100)},
+		)
+
+		member := dial(t, cluster.Addr(0))
+		for _, c := range []*testClient{member, dial(t, startGateway(t, nil, cluster).Addr())} {
+			wantPage(t, c, "/changes", http.StatusOK, "Found 2 changes in 3 metric names", `class="spark"`,
+				"since "+minutesAgo(20).UTC().Format("15:04"), "<dd>100 ms → 200 ms</dd>", "Moved most: route=&#34;&lt;b&gt;&#34;")
+		}
+		wantPage(t, member, "/changes?top=1", http.StatusOK, `<a href="./changes?last=1h">Show 1 more</a>`)
+		wantPage(t, member, "/changes?names=q*", http.StatusOK, "Found no unusual change in 1 metric name.")
+		wantPage(t, member, "/changes?names=absent", http.StatusOK, "No name with values in this window matches")
+
+		explanation := linkAfter(t, member, "/changes?names=lat*", `class="action"`)
+		wantPage(t, member, explanation, http.StatusOK, `class="cause"`, ">route=&#34;&lt;b&gt;&#34;</a></h2>")
+		graph := linkAfter(t, member, "/changes?names=lat*", `class="trend"`)
+		wantPage(t, member, graph, http.StatusOK, "In the marked span", "4800 values")
 	})
 }

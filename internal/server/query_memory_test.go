@@ -44,6 +44,7 @@ func TestQueryMemory_EveryReadRouteWaitsAndWritesDoNot(t *testing.T) {
 			{"/probe?record=n=rate(m_count[1h])", "", "web-7"},
 			{"/probe?record=n=1", "", "n 1"},
 			{"/", "", "metric=m"},
+			{"/changes", "", "in enough steps"},
 			{"/metric?metric=m", "", "web-7"},
 			{"/plot.svg?metric=m", "", "<svg"},
 			{"/explain?metric=m", "", `id="verdict"`},

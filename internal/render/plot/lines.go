@@ -71,10 +71,11 @@ func QuantilePoints(a window.Answer, q float64) (points []LinePoint) {
 
 // RatePoints returns the values per second in each step of a, from its first value on. An empty step has
 // the rate 0. Steps that end after the Unix time completeUntil are omitted, because their rate would be
-// too low.
+// too low. So are steps that the window cuts, which may have more or less than their share of the senders' points.
 func RatePoints(a window.Answer, step window.Width, completeUntil int64) (points []LinePoint) {
 	add := func(span window.Span, count uint64) {
-		if span.To <= completeUntil {
+		isCut := span.Seconds() < int64(step) && (span.From == a.Span.From || span.To == a.Span.To)
+		if span.To <= completeUntil && !isCut {
 			rate, _ := sketch.Float(float64(count) / float64(span.Seconds())) // a step is never empty
 			points = append(points, LinePoint{span, sketch.Estimate{Value: rate, Lower: rate, Upper: rate, Exact: true}})
 		}

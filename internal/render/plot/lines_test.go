@@ -23,7 +23,8 @@ func minutePoints(values ...float64) (points []LinePoint) {
 }
 
 func TestRatePoints_FillsEmptyStepsAndOmitsIncompleteOnes(t *testing.T) {
-	a := window.Answer{Span: window.Span{From: 0, To: 420}, Results: []window.Result{
+	a := window.Answer{Span: window.Span{From: 50, To: 420}, Results: []window.Result{
+		{Span: window.Span{From: 50, To: 60}, Count: 30},
 		{Span: window.Span{From: 60, To: 120}, Count: 30},
 		{Span: window.Span{From: 180, To: 300}, Count: 240},
 	}}

@@ -68,10 +68,8 @@ func withQueryHook(hook func(context.Context, window.Query) error) func(*UI) {
 func TestOverview_ShowsAndSortsFigures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node, get := serveUI(t)
-		nodetest.Add(t, node, "idle", "n", 1)
-		time.Sleep(2 * time.Minute)
 		nodetest.Add(t, node, "c_bytes", "n", 9e12)
-		time.Sleep(58 * time.Minute)
+		time.Sleep(time.Minute)
 
 		for metric, value := range map[string]int64{
 			`a_us{x="1"}`: 900, `a_us{x="2"}`: 900, `a_us{x="3"}`: 5_000_000, `b{__res_unit="s"}`: 2,
@@ -87,13 +85,29 @@ func TestOverview_ShowsAndSortsFigures(t *testing.T) {
 				t.Errorf("GET %s lists %s, want %s", target, got, want)
 			}
 		}
-		const b, mixed, idle = `b{unit="s"}`, "mixed | mixed units", "idle | " + idleText
-		f("/", 2, "a_us | 902 µs", b+" | 2 s", "c_bytes | 9 TB", idle, mixed)
+		const b = `b{unit="s"}`
+		f("/", 2, "a_us | 902 µs", b+" | 2 s", "c_bytes | 9 TB", "mixed | mixed units")
 		f("/?q=a_us", 4, "a_us | 902 µs | 4.9 s | 0.0429 /s") // three values in 70 s
 		f("/?name=a_us&sort=median", 2, `a_us{x="3"} | 5 s`, `a_us{x="1"} | 900 µs`, `a_us{x="2"} | 900 µs`)
-		f("/?sort=median", 1, b, "a_us", "c_bytes", "idle", "mixed")
-		f("/?sort=p99", 1, "a_us", b, "c_bytes", "idle", "mixed")
-		f("/?sort=-rate", 1, "c_bytes", b, "a_us", "idle", "mixed")
+		f("/?sort=median", 1, b, "a_us", "c_bytes", "mixed")
+		f("/?sort=p99", 1, "a_us", b, "c_bytes", "mixed")
+		f("/?sort=-rate", 1, "c_bytes", b, "a_us", "mixed")
+	})
+}
+
+// laterSource has a clock that is two hours ahead.
+type laterSource struct{ query.Source }
+
+func (s laterSource) Open(context.Context, query.Request) query.Source { return s }
+
+func (s laterSource) Now() time.Time { return s.Source.Now().Add(2 * time.Hour) }
+
+func TestOverview_MarksIdleNames(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t, func(ui *UI) { ui.Sources = laterSource{ui.Sources.(query.Source)} })
+		nodetest.Add(t, node, "idle", "n", 1)
+
+		wantPage(t, get, "/", idleText, `!class="spark"`)
 	})
 }
 

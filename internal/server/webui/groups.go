@@ -103,8 +103,11 @@ type groupsView struct {
 }
 
 // groupLabels returns the labels in the URL parameter "by".
-func groupLabels(form url.Values) []string {
-	return strings.FieldsFunc(form.Get("by"), func(r rune) bool { return r == ',' || r == ' ' })
+func groupLabels(form url.Values) []string { return splitList(form.Get("by")) }
+
+// splitList splits a text at commas and spaces.
+func splitList(text string) []string {
+	return strings.FieldsFunc(text, func(r rune) bool { return r == ',' || r == ' ' })
 }
 
 // queryGroups evaluates q grouped by the labels in the URL parameter "by", and ranks all groups by s. It

@@ -1,5 +1,5 @@
-// Package webui serves the web UI: the overview, the metric page, its chart as an SVG file, the explanation
-// of a change, the tables of senders, usage and members, and the login page.
+// Package webui serves the web UI: the overview, the changes, the metric page, its chart as an SVG file, the
+// explanation of a change, the tables of senders, usage and members, and the login page.
 //
 // Pages load nothing from other sites, and escape every name. They work without JavaScript, which
 // only makes them update faster. All links are relative, so that a proxy can serve the pages under
@@ -94,6 +94,7 @@ func (ui *UI) Routes() []route.Route {
 	}
 	return []route.Route{
 		view("/{$}", (*UI).overviewPage),
+		view("/changes", (*UI).changesPage),
 		view("/metric", (*UI).metricPage),
 		view("/explain", (*UI).explainPage),
 		view("/senders", (*UI).sendersPage),
@@ -133,14 +134,17 @@ func (ui *UI) servePage(build pageBuilder) http.HandlerFunc {
 	}
 }
 
-// forRequest returns a copy of ui with the Reader of a request. The overview and the page of the cluster are
-// always allowed to be partial, because operators need them most when a cluster is down.
+// partialPaths are the pages that are always allowed to be partial, because operators need them most when
+// a cluster is down.
+var partialPaths = []string{"/", "/changes", "/cluster"}
+
+// forRequest returns a copy of ui with the Reader of a request.
 func (ui *UI) forRequest(ctx context.Context, r *http.Request) (*UI, error) {
 	own, form := *ui, r.URL.Query()
 	own.path = r.URL.Path
 
 	partial, err := query.ParsePartial(form)
-	usage := query.Request{Partial: partial || own.path == "/" || own.path == "/cluster"}
+	usage := query.Request{Partial: partial || slices.Contains(partialPaths, own.path)}
 	if sel, err := window.ParseSelector(form.Get("metric")); err == nil { // the page reports an invalid one
 		usage.Selectors = [][]storage.LabelCondition{storageFilter(sel.Name(), conditionsOf(sel), window.Span{}).Labels}
 	}
@@ -223,7 +227,7 @@ func (ui *UI) sectionLinks() []pageLink {
 		return pageLink{text, "." + paths[0], slices.Contains(paths, ui.path)}
 	}
 
-	links := []pageLink{link("Metrics", "/", "/metric", "/explain"), link("Senders", "/senders")}
+	links := []pageLink{link("Metrics", "/", "/metric", "/explain"), link("Changes", "/changes"), link("Senders", "/senders")}
 	if !ui.IsGateway {
 		links = append(links, link("Usage", "/usage"))
 	}

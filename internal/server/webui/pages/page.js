@@ -104,6 +104,7 @@ function updateNode(old, source) {
     if (old.nodeValue !== source.nodeValue) old.nodeValue = source.nodeValue;
     return;
   }
+  if (old.matches('[data-source]')) return; // loadChanges fills it
   // Keep an open menu open and in position.
   if (old.matches('details')) source.toggleAttribute('open', old.open);
   if (old.matches('.menu')) source.style.translate = old.style.translate;
@@ -125,6 +126,50 @@ function prepareCharts(page) {
     step.replaceChildren();
   }
   return page;
+}
+
+// The changes on the first page. Finding them can take seconds, so they have their own request and
+// their own timer, which no search or refresh affects.
+
+const changesPanel = main.querySelector('#changes[data-source]');
+const changesRetrySeconds = 120;
+const changesHeightKey = `dmt changes ${location.pathname} ${innerWidth}`;
+
+// tabStorage returns the session storage, or a substitute if the browser forbids its use.
+function tabStorage() {
+  try {
+    return sessionStorage ?? {};
+  } catch {
+    return {};
+  }
+}
+
+// startChanges reserves the height that the list had last, so that the metrics below do not move when
+// it arrives.
+function startChanges() {
+  changesPanel.style.minHeight = tabStorage()[changesHeightKey] ?? '';
+  changesPanel.firstElementChild.textContent = 'Searching…';
+  loadChanges();
+}
+
+// loadChanges copies the list from the page of changes, and repeats that as often as that page would
+// refresh itself. A hidden tab waits until it is visible.
+async function loadChanges() {
+  if (document.hidden) return document.addEventListener('visibilitychange', loadChanges, { once: true });
+
+  let seconds = changesRetrySeconds;
+  try {
+    const response = await fetch(changesPanel.dataset.source, { signal: AbortSignal.timeout(requestTimeoutMs) });
+    const page = new DOMParser().parseFromString(await response.text(), 'text/html');
+    updateChildren(changesPanel, page.getElementById('changes'));
+    seconds = Number(page.querySelector('main').dataset.refresh) || seconds;
+  } catch {
+    changesPanel.innerHTML = '<p class="bad">The changes could not be loaded. <a href="./changes">Try again</a></p>';
+  }
+
+  changesPanel.style.minHeight = '';
+  tabStorage()[changesHeightKey] = `${changesPanel.getBoundingClientRect().height}px`;
+  setTimeout(loadChanges, seconds * 1000);
 }
 
 // Links and forms. They lead to the same URLs with and without this script.
@@ -335,3 +380,4 @@ addEventListener('resize', () => updateTooltip());
 
 prepareCharts(main);
 scheduleRefresh();
+if (changesPanel) startChanges();

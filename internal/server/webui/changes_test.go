@@ -1,0 +1,81 @@
+package webui
+
+import (
+	"context"
+	"net/http"
+	"net/url"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+func TestChangesPage_RejectsInvalidParameters(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, get := serveUI(t)
+		for parameter, want := range map[string]string{
+			"last=soon": "last: ", "last=all": "last: ", "top=0": "top: ", "top=51": "top: ", "top=x": "top: ",
+			"tz=Tokyo": "tz: ", "read=x": "read: ", "names=a{<blink>}": "leave out the labels",
+		} {
+			target := "/changes?" + parameter
+			wantPage(t, get, target, want, `data-refresh="0"`)
+			if status, _ := get(target); status != http.StatusBadRequest {
+				t.Errorf("GET %s = %d, want 400", target, status)
+			}
+		}
+	})
+}
+
+// slowListingSource takes some time to list the names.
+type slowListingSource struct {
+	query.Source
+	cost time.Duration
+}
+
+func (s *slowListingSource) Open(context.Context, query.Request) query.Source { return s }
+
+func (s *slowListingSource) Names(ctx context.Context, _ storage.Filter) (map[string][]string, error) {
+	time.Sleep(s.cost)
+	return nil, ctx.Err()
+}
+
+func TestChangesPage_RefreshesRarely(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		source := new(slowListingSource)
+		node, get := serveUI(t, func(ui *UI) {
+			source.Source = ui.Sources.(query.Source)
+			ui.Sources = source
+		})
+		nodetest.Add(t, node, "m", "n", 1)
+
+		wantPage(t, get, "/changes", `data-refresh="60"`, "!<ol>")
+		source.cost = 10 * time.Second
+		wantPage(t, get, "/changes", `data-refresh="200"`)
+		source.cost = 2 * pageTimeout
+		wantPage(t, get, "/changes", `data-refresh="600"`, "Enter a pattern of names")
+	})
+}
+
+func TestChangeRow_LinksToTheWindowsOfTheChange(t *testing.T) {
+	now := time.Date(2000, 1, 2, 0, 30, 0, 0, time.UTC)
+	minutes := func(from, to int64) window.Period {
+		return window.Period{Span: window.Span{From: now.Unix() + 60*from, To: now.Unix() + 60*to}}
+	}
+	c := window.MetricChange{
+		Name: "lat", Metric: "lat{*}", Change: window.Slower, Q: 0.99,
+		Before: minutes(-60, -41), After: minutes(-40, -10), HasEnded: true,
+	}
+
+	row := newChangeRow(c, url.Values{"tz": {"UTC"}}, now)
+	const want = "./explain?base_offset=31m&from=2000-01-01T23:50:00Z&graph=p99&metric=lat{*}&quantile=0.99&to=2000-01-02T00:20:00Z&tz=UTC"
+	if got, _ := url.QueryUnescape(row.ExplainLink); got != want {
+		t.Errorf("link = %s, want %s", got, want)
+	}
+	if want := "Jan 1 23:50 to 00:20, ended"; row.When != want || row.IsOngoing {
+		t.Errorf("time = %q, ongoing: %v, want %q", row.When, row.IsOngoing, want)
+	}
+}
