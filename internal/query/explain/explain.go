@@ -92,7 +92,11 @@ func Explain(ctx context.Context, q window.Query, before, after Window) (window.
 		return e, nil
 	}
 
-	if err := t.summarise(ctx, pooled); err != nil {
+	use := forCauses
+	if e.Verdict != "" {
+		use = forMovers
+	}
+	if err := t.summarise(ctx, pooled, use); err != nil {
 		return e, err
 	}
 	e.Narrowed = t.lacksLabels

@@ -38,7 +38,7 @@ func Movers(ctx context.Context, q window.Query, before, after Window) ([]window
 	}
 	_, pooled := whole.describe(everyPart)
 
-	if err := t.summarise(ctx, pooled); err != nil {
+	if err := t.summarise(ctx, pooled, forMovers); err != nil {
 		return nil, err
 	}
 	return t.describeMovers(t.findMovers(), before.Metric, after.Metric)

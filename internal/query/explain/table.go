@@ -218,8 +218,16 @@ func (t *table) assignStrata(mayDiffer func(column int) bool) {
 	}
 }
 
+// purpose selects the parts of a summary that are computed.
+type purpose int
+
+const (
+	forMovers purpose = iota // only the count, the weight and the geometric summary
+	forCauses                // all parts
+)
+
 // summarise completes the summaries of all series. pooled has the merged values of each window.
-func (t *table) summarise(ctx context.Context, pooled [2]*sketch.Sketch) error {
+func (t *table) summarise(ctx context.Context, pooled [2]*sketch.Sketch, use purpose) error {
 	scale := t.chooseEdges(pooled)
 	for w, values := range pooled {
 		t.counts[w] = float64(values.Count())
@@ -227,7 +235,10 @@ func (t *table) summarise(ctx context.Context, pooled [2]*sketch.Sketch) error {
 	geometricScale := t.chooseGeometricScale(pooled, scale)
 
 	// All summaries share one allocation.
-	numCells := len(t.edges) - 1
+	numCells := 0
+	if use == forCauses {
+		numCells = len(t.edges) - 1
+	}
 	cells := make([]float32, 2*len(t.series)*numCells)
 
 	var decoded sketch.Sketch
@@ -249,8 +260,13 @@ func (t *table) summarise(ctx context.Context, pooled [2]*sketch.Sketch) error {
 				return fmt.Errorf("decode a sketch of node %s: %w", node, err)
 			}
 			decoded.Coarsen(sketch.MinPrecision) // a quarter of the bins, still narrower than most cells
-			in.fill(&decoded, t.edges, scale)
+
+			in.count = float64(decoded.Count())
+			in.weight = in.count
 			in.geometric.fill(&decoded, geometricScale)
+			if use == forCauses {
+				in.fill(&decoded, t.edges, scale)
+			}
 		}
 	}
 
@@ -344,11 +360,8 @@ func finiteRange(b sketch.Bin) (lower, upper float64) {
 	return lower, upper
 }
 
-// fill summarises a sketch. It spreads the values of a bin evenly over its width.
+// fill summarises a sketch whose count is set already. It spreads the values of a bin evenly over its width.
 func (s *summary) fill(values *sketch.Sketch, edges []float64, scale float64) {
-	s.count = float64(values.Count())
-	s.weight = s.count
-
 	lastCell := len(s.cells) - 1
 	cell := 0
 	squares := 0.0
