@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"errors"
 	"io"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -19,11 +20,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
+// takesSelector matches the usage line of a command whose first argument is a selector.
+var takesSelector = regexp.MustCompile(`^\w+ \[?(METRIC|SELECTOR)`)
+
 // Report prints a command to try after cmd has failed with err, if it finds one. words is the command line
 // without the program's name.
 func Report(w io.Writer, cmd *cobra.Command, words []string, err error) {
-	takesSelector := strings.Contains(cmd.Use, "METRIC") || strings.Contains(cmd.Use, "SELECTOR")
-	if !takesSelector || cli.KindOf(cmd) == cli.Runs {
+	if !takesSelector.MatchString(cmd.Use) || cli.KindOf(cmd) == cli.Runs {
 		return
 	}
 
