@@ -91,11 +91,14 @@ type Changes struct {
 // Statistic is a figure of a metric whose change is examined.
 type Statistic string
 
-// These are the values of Statistic.
+// These are the values of Statistic. The mean is examined only for histograms with wide buckets, where it shows
+// changes that no quantile can.
 const (
 	StatisticMedian Statistic = "median"
+	StatisticP90    Statistic = "p90"
 	StatisticP99    Statistic = "p99"
-	StatisticMean   Statistic = "mean" // it also shows changes within a bucket of a histogram, and beyond the p99
+	StatisticP999   Statistic = "p99.9"
+	StatisticMean   Statistic = "mean"
 )
 
 // MetricChange describes the change of one metric name.

@@ -38,8 +38,8 @@ func newChangesCmd(s cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "changes [PATTERN...]",
 		Short: "Rank the metrics that got slower, and find since when",
-		Long: `Changes examines the median, the p99 and the mean of every metric name, or of those that
-match a pattern. It lists the names with a change that began within the window, by default
+		Long: `Changes examines the median and the tail of every metric name, or of those that match
+a pattern. It lists the names with a change that began within the window, by default
 the last hour, and that exceeds the name's own variation in the four windows before.
 
 Lasting rises come first, then those that have ended, then falls. Each has its time, the

@@ -46,6 +46,9 @@ type Numbers struct {
 	Extremes bool // adds a lower bound of the minimum and an upper bound of the maximum
 	// InnerWindows adds the whole buckets within each window that has to be widened.
 	InnerWindows bool
+	// SumIfWide is for a query whose only statistic is the sum. The sum may then be NaN unless a quantile has a wide
+	// interval. That of fine bins costs more than all the rest of a query.
+	SumIfWide bool
 
 	// OnSeries receives each series that has values, and may keep it. It must not block.
 	OnSeries func(Series) error
@@ -95,6 +98,9 @@ func (n *Numbers) Append(values []float64, r *window.Result) []float64 {
 	for _, s := range r.Stats {
 		values = append(values, n.Bound.Pick(s.Lower.Float64(), s.Value.Float64(), s.Upper.Float64()))
 	}
+	if n.SumIfWide && len(r.Stats) == 0 {
+		values = append(values, math.NaN())
+	}
 	if r.Histogram != nil {
 		for _, c := range r.Histogram.Counts {
 			values = append(values, float64(c.Value))
@@ -123,16 +129,26 @@ func (withoutExtremes) ExactExtremes() bool { return true }
 
 // describeForNumbers computes only those parts of a result that become numbers.
 func (e *Evaluator) describeForNumbers(r *window.Result, acc *sketch.Accumulator) {
+	var values window.Distribution = withoutExtremes{acc}
 	if e.numbers.Extremes {
-		e.query.Describe(r, acc)
-	} else {
-		e.query.Describe(r, withoutExtremes{acc})
+		values = acc
 	}
+
+	q := e.query
+	if e.numbers.SumIfWide {
+		q.Stats = nil
+	}
+	q.Describe(r, values)
+
 	stats := r.Stats
 	if len(r.Estimates)+len(r.Counts) > 0 {
 		r.Stats = nil // the senders' sum is a good estimate, however wide its interval
 		r.Explain(acc, e.merger.precision)
 		r.Stats = stats
+	}
+
+	if e.numbers.SumIfWide && r.Resolutions != nil {
+		e.query.Describe(r, values)
 	}
 
 	if e.numbers.Bound == Estimate {

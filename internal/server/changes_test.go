@@ -246,7 +246,7 @@ func TestChanges_ThroughGatewayWithLimitedToken(t *testing.T) {
 			pastSeries{metric: "lat", node: "web-4", sigma: 0.3, median: steadyAt(20)},
 		)
 
-		const lat, salary = "lat{*} p99 slower 9 []web-3", "salary{*} median slower 40"
+		const lat, salary = "lat{*} p90 slower 9 []web-3", "salary{*} median slower 40"
 		gateway := startGateway(t, nil, a, b)
 		wantChanges(t, connectTo(t, gateway.Addr(), ""), window.ChangesQuery{Top: 2}, lat, salary)
 

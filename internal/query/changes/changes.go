@@ -10,39 +10,56 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// minTailCount is the number of values that a step needs for its p99. With fewer, the p99 is the maximum, and
-// follows the traffic. A higher limit would leave the tails of more metrics to the mean.
-const minTailCount = 100
+// Quantiles are the examined quantiles. The arrays of Step and Period have an element for each.
+var Quantiles = [...]float64{medianIndex: 0.5, p90Index: 0.9, p99Index: 0.99, p999Index: 0.999}
 
-// statistics are the examined ones. A few values can move the p99 or the mean, so their changes have less weight in
-// the ranking. With equal weights, bursts in a tail would rank above a slowdown of all values.
-var statistics = []struct {
-	name   window.Statistic
+// These are the indexes of Quantiles.
+const (
+	medianIndex = iota
+	p90Index
+	p99Index
+	p999Index
+)
+
+// statistic is an examined figure of each step.
+type statistic struct {
+	name  window.Statistic
+	index int // in Quantiles, unless it is the mean
+
+	// minCount is the number of values that a step needs. With fewer, a high quantile is the maximum, and follows
+	// the traffic.
+	minCount float64
+
+	// weight is that of the score. A few values can move a tail or the mean, so with equal weights, their bursts
+	// would rank above a slowdown of all values.
 	weight float64
-}{
-	{window.StatisticMedian, 1},
-	{window.StatisticP99, 0.5},
-	{window.StatisticMean, 0.5},
+}
+
+var statistics = []statistic{
+	{window.StatisticMedian, medianIndex, 1, 1},
+	{window.StatisticP90, p90Index, 10, 0.5},
+	{window.StatisticP99, p99Index, 100, 0.5},
+	{window.StatisticP999, p999Index, 1000, 0.4},
+	{window.StatisticMean, -1, 1, 0.5},
 }
 
 // Step describes the values of a metric in a short span. A statistic is NaN if it is unknown.
 type Step struct {
-	Span              window.Span
-	Count             float64
-	Median, P99, Mean float64
+	Span      window.Span
+	Count     float64
+	Quantiles [len(Quantiles)]float64
+	Mean      float64
 }
 
-// value returns a statistic of the step, or NaN if the step does not support it.
-func (s Step) value(of window.Statistic) float64 {
+// of returns the statistic of a step, or NaN if the step does not support it.
+func (s statistic) of(step *Step) float64 {
 	switch {
-	case of == window.StatisticMedian:
-		return s.Median
-	case of == window.StatisticMean:
-		return s.Mean
-	case s.Count < minTailCount:
+	case step.Count < s.minCount:
 		return math.NaN()
+	case s.name == window.StatisticMean:
+		return step.Mean
 	}
-	return s.P99
+	return step.Quantiles[s.index]
 }
 
 // Shift is a change of one statistic.
@@ -55,6 +72,8 @@ type Shift struct {
 	Factor float64
 	// Score ranks the shifts of one kind. It grows with their size and length, and falls with the usual variation.
 	Score float64
+
+	index int // as in statistic
 }
 
 // Kind is the shape of a Shift.
@@ -87,10 +106,11 @@ func Compare(a, b Shift) int {
 func Detect(steps []Step, from int64) []Shift {
 	var shifts []Shift
 	for _, statistic := range statistics {
-		t := newTrack(steps, statistic.name, from)
+		t := newTrack(steps, statistic, from)
 		for _, kind := range kinds {
 			if s, isFound := t.findShift(kind); isFound {
 				s.Statistic = statistic.name
+				s.index = statistic.index
 				s.Score *= statistic.weight
 				shifts = append(shifts, s)
 			}
@@ -117,9 +137,9 @@ func NeedsHistory(steps []Step, from int64) bool {
 	}
 
 	for _, statistic := range statistics {
-		t := newTrack(steps, statistic.name, from)
+		t := newTrack(steps, statistic, from)
 		for _, kind := range kinds {
-			if s, size := t.findSegment(kind); size > 0 && t.exceedsNoise(s, size) {
+			if s, size := t.findSegment(kind); size > 0 && t.exceedsNoise(s, kind, size) {
 				return true
 			}
 		}

@@ -24,13 +24,16 @@ func minuteSpan(from, to int) window.Span {
 // stepOf describes values, and sorts them.
 func stepOf(values []float64) Step {
 	slices.Sort(values)
-	sum := 0.0
-	for _, v := range values {
-		sum += v
+	s := Step{Count: float64(len(values)), Mean: math.NaN()}
+	for i, q := range Quantiles {
+		s.Quantiles[i] = values[int(q*s.Count)]
 	}
+	return s
+}
 
-	n := len(values)
-	return Step{Count: float64(n), Median: values[n/2], P99: values[n*99/100], Mean: sum / float64(n)}
+// histogramStep returns a step whose quantiles are all alike.
+func histogramStep(quantile, mean float64) Step {
+	return Step{Count: 1000, Quantiles: [...]float64{quantile, quantile, quantile, quantile}, Mean: mean}
 }
 
 // sampleSteps returns independent steps of log-normal values with the median 1.
@@ -47,8 +50,9 @@ func sampleSteps(rng *rand.Rand, steps, valuesPerStep int, sigma float64) []Step
 }
 
 func (s Step) times(factor float64) Step {
-	s.Median *= factor
-	s.P99 *= factor
+	for i := range s.Quantiles {
+		s.Quantiles[i] *= factor
+	}
 	s.Mean *= factor
 	return s
 }
@@ -128,19 +132,24 @@ func TestDetect_Shapes(t *testing.T) {
 		{"young metric", 50, scaled(func(m int) float64 { return during(m, 55, 60, 2) }), want{median, LastingRise, 55, 60}},
 		{"warm-up of a new metric", 30, scaled(func(m int) float64 { return during(m, 30, 33, 5) }), want{}},
 		{"tail", -240, func(m int, s Step) Step {
-			s.P99 *= during(m, 40, 60, 5)
+			s.Quantiles[p99Index] *= during(m, 40, 60, 5)
 			return s
 		}, want{p99, LastingRise, 40, 60}},
+		{"far tail", -240, func(m int, s Step) Step {
+			s.Count = 1000
+			s.Quantiles[p999Index] *= during(m, 40, 60, 5)
+			return s
+		}, want{window.StatisticP999, LastingRise, 40, 60}},
 		{"maximum of few values", -240, func(m int, s Step) Step {
 			s.Count = during(m, 40, 60, 20) * 4
-			s.P99 *= during(m, 40, 60, 5)
+			s.Quantiles[p99Index] *= during(m, 40, 60, 5)
 			return s
 		}, want{}},
 		{"within a bucket", -240, func(m int, s Step) Step {
-			return Step{Count: s.Count, Median: 2.5, P99: 4.95, Mean: s.Mean * during(m, 40, 60, 2)}
+			return histogramStep(2.5, s.Quantiles[medianIndex]*during(m, 40, 60, 2))
 		}, want{mean, LastingRise, 40, 60}},
 		{"without quantiles", -240, func(m int, s Step) Step {
-			return Step{Count: s.Count, Median: math.NaN(), P99: math.Inf(1), Mean: s.Mean * during(m, 40, 60, 2)}
+			return histogramStep(math.NaN(), s.Quantiles[medianIndex]*during(m, 40, 60, 2))
 		}, want{mean, LastingRise, 40, 60}},
 		{"every ten minutes", -240, func(m int, s Step) Step {
 			if m%10 != 0 {
@@ -194,8 +203,8 @@ func TestDetect_ListsFewStationaryMetrics(t *testing.T) {
 	if listed > examined/400 {
 		t.Errorf("%d of %d stationary metrics are listed, want at most 0.25 %%", listed, examined)
 	}
-	if withHistory > examined/7 {
-		t.Errorf("%d of %d stationary metrics need their history, want at most one in seven", withHistory, examined)
+	if withHistory > examined/20 {
+		t.Errorf("%d of %d stationary metrics need their history, want at most 5 %%", withHistory, examined)
 	}
 }
 
@@ -215,7 +224,7 @@ func TestCompare_RanksByUrgency(t *testing.T) {
 		{"threefold for three steps", rise(steady, 57, 60, 3)},
 		{"fourfold tail", func(m int) Step {
 			s := steady[m+historyMinutes]
-			s.P99 *= during(m, 30, 60, 4)
+			s.Quantiles[p99Index] *= during(m, 30, 60, 4)
 			return s
 		}},
 		{"twofold in noise", rise(noisy, 30, 60, 2)},
@@ -247,7 +256,7 @@ func TestDetect_AcceptsAnyValues(t *testing.T) {
 		steps := stepsFrom(first, func(int) Step {
 			if current.Count == 0 || rng.IntN(4) == 0 {
 				v := values[rng.IntN(len(values))]
-				current = Step{Count: 100, Median: v, P99: v, Mean: v}
+				current = histogramStep(v, v)
 			}
 			return current
 		})
@@ -263,7 +272,7 @@ func TestDetect_AcceptsAnyValues(t *testing.T) {
 	}
 }
 
-func periodBetween(t *testing.T, lower, upper float64) window.Period {
+func periodBetween(t *testing.T, lower, upper float64) Period {
 	t.Helper()
 	number := func(v float64) sketch.Number {
 		n, err := sketch.Float(v)
@@ -274,18 +283,18 @@ func periodBetween(t *testing.T, lower, upper float64) window.Period {
 	}
 
 	e := sketch.Estimate{Value: number((lower + upper) / 2), Lower: number(lower), Upper: number(upper)}
-	return window.Period{Count: 1000, Median: e, P99: e}
+	return Period{Count: 1000, Quantiles: [...]sketch.Estimate{e, e, e, e}}
 }
 
 func TestShift_IsConfirmed(t *testing.T) {
 	low, next, far := periodBetween(t, 1, 2), periodBetween(t, 2, 5), periodBetween(t, 5, 10)
 	open := low
-	open.Median.OpenAbove = true
+	open.Quantiles[medianIndex].OpenAbove = true
 	tail := low
-	tail.P99 = next.P99
+	tail.Quantiles[p99Index] = next.Quantiles[p99Index]
 
 	median := Shift{Statistic: window.StatisticMedian, After: minuteSpan(30, 60)}
-	p99 := Shift{Statistic: window.StatisticP99, After: median.After}
+	p99 := Shift{Statistic: window.StatisticP99, index: p99Index, After: median.After}
 	mean := Shift{Statistic: window.StatisticMean, After: median.After}
 	fall := Shift{Statistic: window.StatisticMedian, Kind: LastingFall, After: median.After}
 	earlierMean := Shift{Statistic: window.StatisticMean, After: minuteSpan(10, 20)}
@@ -293,7 +302,7 @@ func TestShift_IsConfirmed(t *testing.T) {
 	for _, c := range []struct {
 		name          string
 		shifts        []Shift
-		before, after window.Period
+		before, after Period
 		want          bool
 	}{
 		{"distant buckets", []Shift{median}, low, far, true},
@@ -318,23 +327,25 @@ func TestShift_IsConfirmed(t *testing.T) {
 func TestShift_QuantileToExplain(t *testing.T) {
 	before, all := periodBetween(t, 1, 2), periodBetween(t, 5, 10)
 	tail := before
-	tail.P99 = all.P99
+	tail.Quantiles[p99Index] = all.Quantiles[p99Index]
 	thinTail := tail
 	thinTail.Count = 100
+	mean := statistics[len(statistics)-1]
 
 	for _, c := range []struct {
-		statistic window.Statistic
-		after     window.Period
+		statistic statistic
+		after     Period
 		want      float64
 	}{
-		{window.StatisticMedian, tail, 0.5},
-		{window.StatisticP99, all, 0.99},
-		{window.StatisticMean, all, 0.5},
-		{window.StatisticMean, tail, 0.99},
-		{window.StatisticMean, thinTail, 0.5},
+		{statistics[0], tail, 0.5},
+		{statistics[1], all, 0.9},
+		{mean, all, 0.5},
+		{mean, tail, 0.99},
+		{mean, thinTail, 0.5},
 	} {
-		if got := (Shift{Statistic: c.statistic}).QuantileToExplain(before, c.after); got != c.want {
-			t.Errorf("QuantileToExplain of the %s with %+v = %v, want %v", c.statistic, c.after, got, c.want)
+		s := Shift{Statistic: c.statistic.name, index: c.statistic.index}
+		if got := s.QuantileToExplain(before, c.after); got != c.want {
+			t.Errorf("QuantileToExplain of the %s with %+v = %v, want %v", s.Statistic, c.after, got, c.want)
 		}
 	}
 }

@@ -11,11 +11,23 @@ import (
 // minExplainedTail is the number of values that each period needs for an explanation of its p99.
 const minExplainedTail = 300
 
+// Period describes the merged values before or after a shift.
+type Period struct {
+	Span      window.Span
+	Count     uint64
+	Quantiles [len(Quantiles)]sketch.Estimate
+}
+
+// Summary returns the figures that a response has.
+func (p Period) Summary() window.Period {
+	return window.Period{Span: p.Span, Count: p.Count, Median: p.Quantiles[medianIndex], P99: p.Quantiles[p99Index]}
+}
+
 // IsConfirmed reports whether the merged values of both periods support a shift. all are the shifts of the metric.
 //
 // A quantile of a histogram is interpolated within its bucket. It therefore jumps if the bucket edges change, or if
 // a narrow distribution crosses an edge. So it needs the support of its certified intervals, or that of the mean.
-func (s Shift) IsConfirmed(before, after window.Period, all []Shift) bool {
+func (s Shift) IsConfirmed(before, after Period, all []Shift) bool {
 	hasMeanMoved := slices.ContainsFunc(all, func(other Shift) bool {
 		return other.Statistic == window.StatisticMean && other.Kind == s.Kind && other.After.Overlaps(s.After)
 	})
@@ -28,13 +40,9 @@ func (s Shift) IsConfirmed(before, after window.Period, all []Shift) bool {
 		low, high = after, before
 	}
 
-	if s.Statistic == window.StatisticMedian {
-		return gap(low.Median, high.Median) > 0
-	}
-
 	// Adjacent buckets suffice for a tail beyond the median's bucket, because a few slow values need not move the mean.
-	isTail := gap(high.Median, high.P99) >= 0
-	distance := gap(low.P99, high.P99)
+	isTail := s.index != medianIndex && gap(high.Quantiles[medianIndex], high.Quantiles[s.index]) >= 0
+	distance := gap(low.Quantiles[s.index], high.Quantiles[s.index])
 	return distance > 0 || distance == 0 && isTail
 }
 
@@ -48,15 +56,17 @@ func gap(low, high sketch.Estimate) float64 {
 
 // QuantileToExplain returns the quantile of the shift. For the mean, it is the p99 if that has enough values and has
 // clearly moved further than the median.
-func (s Shift) QuantileToExplain(before, after window.Period) float64 {
-	movement := func(a, b sketch.Estimate) float64 {
-		return math.Abs(math.Log(b.Float64() / a.Float64()))
+func (s Shift) QuantileToExplain(before, after Period) float64 {
+	if s.Statistic != window.StatisticMean {
+		return Quantiles[s.index]
 	}
-	isInTail := movement(before.P99, after.P99) > movement(before.Median, after.Median)+math.Log(minFactor)
-	hasTail := min(before.Count, after.Count) >= minExplainedTail
 
-	if s.Statistic == window.StatisticP99 || s.Statistic == window.StatisticMean && isInTail && hasTail {
-		return 0.99
+	movement := func(index int) float64 {
+		return math.Abs(math.Log(after.Quantiles[index].Float64() / before.Quantiles[index].Float64()))
 	}
-	return 0.5
+	isInTail := movement(p99Index) > movement(medianIndex)+math.Log(minFactor)
+	if isInTail && min(before.Count, after.Count) >= minExplainedTail {
+		return Quantiles[p99Index]
+	}
+	return Quantiles[medianIndex]
 }

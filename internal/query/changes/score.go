@@ -26,14 +26,17 @@ const (
 // a slow cycle, and the wide ones find gradual changes and those in noise.
 var widths = []int{3, 8, 20}
 
+// isUnusual compares the height of a jump with the usual one.
+func (k Kind) isUnusual(height, usual float64) bool {
+	if k == EndedRise {
+		return height > minEndedContrast*usual+margin
+	}
+	return height > minContrast*usual+margin
+}
+
 // score compares a segment with the history of the track. It returns 0 if the segment is not unusual.
 func (t *track) score(s segment, kind Kind, size float64) float64 {
 	direction := kind.direction()
-	contrast := minContrast
-	if kind == EndedRise {
-		contrast = minEndedContrast
-	}
-
 	noise := t.noise(s)
 	length := float64(s.to - s.from)
 	best := 0.0
@@ -53,7 +56,7 @@ func (t *track) score(s segment, kind Kind, size float64) float64 {
 		}
 		height = min(height, size)
 
-		if height > contrast*usual+margin {
+		if kind.isUnusual(height, usual) {
 			best = max(best, height/(usual+baseVariation))
 		}
 	}
@@ -61,9 +64,9 @@ func (t *track) score(s segment, kind Kind, size float64) float64 {
 }
 
 // exceedsNoise reports whether the size of a segment could be unusual, as far as the noise of its steps tells.
-func (t *track) exceedsNoise(s segment, size float64) bool {
+func (t *track) exceedsNoise(s segment, kind Kind, size float64) bool {
 	whole := jump{before: s.from - s.base, after: s.to - s.from}
-	return size > minContrast*usualErrors*whole.standardError(t.noise(s))
+	return kind.isUnusual(size, usualErrors*whole.standardError(t.noise(s)))
 }
 
 // noise estimates the standard deviation of single steps around a segment, from the differences of neighbours.

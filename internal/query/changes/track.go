@@ -23,27 +23,30 @@ const (
 
 // track holds one statistic of the steps that support it.
 type track struct {
-	spans  []window.Span
+	steps     []Step
+	positions []int32 // of the values in steps
+
 	values []float64
 	levels []float64 // the values on a scale on which a difference is a relative change
 	sums   []float64 // sums[i] is the sum of the levels before step i, without spikes
 	first  int       // the first step of the window
 }
 
-func newTrack(steps []Step, statistic window.Statistic, from int64) *track {
-	t := &track{
-		spans:  make([]window.Span, 0, len(steps)),
-		values: make([]float64, 0, len(steps)),
-	}
-	for _, s := range steps {
-		value := s.value(statistic)
+func newTrack(steps []Step, statistic statistic, from int64) *track {
+	t := &track{steps: steps}
+	for i := range steps {
+		value := statistic.of(&steps[i])
 		if math.IsNaN(value) || math.IsInf(value, 0) {
 			continue
 		}
+		if t.values == nil {
+			t.positions = make([]int32, 0, len(steps)-i)
+			t.values = make([]float64, 0, len(steps)-i)
+		}
 
-		t.spans = append(t.spans, s.Span)
+		t.positions = append(t.positions, int32(i))
 		t.values = append(t.values, value)
-		if s.Span.From < from {
+		if steps[i].Span.From < from {
 			t.first++
 		}
 	}
@@ -113,6 +116,12 @@ func (t *track) mean(from, to int) float64 {
 	return (t.sums[to] - t.sums[from]) / float64(to-from)
 }
 
+// span returns the time of the steps in [from, to).
+func (t *track) span(from, to int) window.Span {
+	first, last := t.positions[from], t.positions[to-1]
+	return window.Span{From: t.steps[first].Span.From, To: t.steps[last].Span.To}
+}
+
 // length returns the number of steps of the window.
 func (t *track) length() int {
 	return max(len(t.values)-t.first, MinLength)
@@ -139,8 +148,8 @@ func (t *track) findShift(kind Kind) (_ Shift, isFound bool) {
 	score := t.score(s, kind, size)
 	return Shift{
 		Kind:   kind,
-		Before: window.Span{From: t.spans[s.base].From, To: t.spans[s.from-2].To},
-		After:  window.Span{From: t.spans[s.from].From, To: t.spans[s.to-1].To},
+		Before: t.span(s.base, s.from-1),
+		After:  t.span(s.from, s.to),
 		Factor: t.factor(s),
 		Score:  score,
 	}, score > 0

@@ -205,4 +205,3 @@ func findMovers(ctx context.Context, source Source, q window.ExplainQuery, now t
 	}
 	return explain.Movers(ctx, q.Query, base, current)
 }
-

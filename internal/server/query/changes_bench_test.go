@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	mathrand "math/rand/v2"
+	"runtime"
 	"slices"
 	"testing"
 	"time"
@@ -20,6 +21,7 @@ import (
 
 const (
 	benchNames    = 1000
+	benchSlow     = 10
 	benchRoutes   = 4
 	benchNodes    = 25
 	benchMinutes  = 300
@@ -45,7 +47,7 @@ func sampleSketches(rng *mathrand.Rand, median float64) (list [][]byte) {
 func ingestFleet(b *testing.B, node *raftfsm.Node, end int64) (names []string) {
 	for i := range benchNames {
 		prefix := "steady"
-		if i < benchNames/10 {
+		if i < benchSlow {
 			prefix = "slow"
 		}
 		names = append(names, fmt.Sprintf("%s_%03d", prefix, i))
@@ -58,7 +60,7 @@ func ingestFleet(b *testing.B, node *raftfsm.Node, end int64) (names []string) {
 		var deltas []storage.Delta
 		for i, name := range names {
 			pool, nodes := usual, 1
-			if age <= benchDoubling && i < benchNames/10 {
+			if age <= benchDoubling && i < benchSlow {
 				pool = doubled
 			}
 			if i < changesWithMovers {
@@ -94,7 +96,7 @@ func ingestFleet(b *testing.B, node *raftfsm.Node, end int64) (names []string) {
 }
 
 // BenchmarkChanges compares the CPU time of a search for changes with that of a p99 graph of each name, over the same
-// hour in the same steps of a minute. A tenth of the names have changed.
+// hour in the same steps of a minute. Ten names have changed.
 func BenchmarkChanges(b *testing.B) {
 	node, forwarder := nodetest.Open(b)
 	r := NewReader(node, forwarder, nodetest.NoOutcomes{}, func(window.Read, int, time.Duration) {})
@@ -107,13 +109,14 @@ func BenchmarkChanges(b *testing.B) {
 		names   []string
 		changed int
 	}{
-		{"*", all, benchNames / 10},
-		{"steady*", all[benchNames/10:], 0},
-		{"slow*", all[:benchNames/10], benchNames / 10},
+		{"*", all, benchSlow},
+		{"steady*", all[benchSlow:], 0},
+		{"slow*", all[:benchSlow], benchSlow},
 	} {
 		b.Run(c.pattern, func(b *testing.B) {
 			var graphing, searching time.Duration
 			for b.Loop() {
+				runtime.GC()
 				began := cpuTime(b)
 				for _, name := range c.names {
 					q := window.Query{Metric: window.Metric(name + "{*}"), Span: hour, Step: time.Minute, Quantiles: []float64{0.99}, Read: window.Stale}
@@ -123,6 +126,7 @@ func BenchmarkChanges(b *testing.B) {
 				}
 				graphing += cpuTime(b) - began
 
+				runtime.GC()
 				began = cpuTime(b)
 				got, err := Changes(b.Context(), r, window.ChangesQuery{Names: []string{c.pattern}, Span: hour}, r.Now())
 				if changed := len(got.Changes) + got.Omitted; err != nil || changed != c.changed {

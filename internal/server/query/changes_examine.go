@@ -64,7 +64,7 @@ func windowsQuery(selector window.Selector, windows []window.Span) storage.Windo
 		Name:    selector.Name(),
 		Labels:  lists.Map(selector.Conditions(), func(c window.Condition) storage.LabelCondition { return c }),
 		Windows: windows,
-		Query:   window.Query{Quantiles: []float64{0.5, 0.99}},
+		Query:   window.Query{Quantiles: changes.Quantiles[:]},
 	}
 }
 
@@ -79,18 +79,20 @@ func (e examiner) readSteps(ctx context.Context, selector window.Selector, span 
 	}
 
 	q := windowsQuery(selector, windows)
-	q.Query.Stats = []window.Stat{{Kind: window.Mean}}
+	q.Query.Stats = []window.Stat{{Kind: window.Sum}}
 
 	collect := func(s evaluate.Series) error {
-		const columns = 4
+		const columns = 1 + len(changes.Quantiles) + 1 // with the count and the sum
 		steps = slices.Grow(steps, len(s.Windows))
 		for i, w := range s.Windows {
-			row := s.Values[i*columns:]
-			steps = append(steps, changes.Step{Span: s.Spans[w], Count: row[0], Median: row[1], P99: row[2], Mean: row[3]})
+			row := s.Values[i*columns : (i+1)*columns]
+			step := changes.Step{Span: s.Spans[w], Count: row[0], Mean: row[columns-1] / row[0]}
+			copy(step.Quantiles[:], row[1:])
+			steps = append(steps, step)
 		}
 		return nil
 	}
-	_, err := e.source.QueryNumbers(ctx, q, evaluate.Numbers{OnSeries: collect})
+	_, err := e.source.QueryNumbers(ctx, q, evaluate.Numbers{SumIfWide: true, OnSeries: collect})
 	return steps, err
 }
 
@@ -116,8 +118,8 @@ func (e examiner) chooseChange(ctx context.Context, x *examination, shifts []cha
 			Change:    shift.Kind.Change(),
 			Statistic: shift.Statistic,
 			Factor:    shift.Factor,
-			Before:    before,
-			After:     after,
+			Before:    before.Summary(),
+			After:     after.Summary(),
 			HasEnded:  shift.Kind == changes.EndedRise,
 			Q:         shift.QuantileToExplain(before, after),
 		}
@@ -127,11 +129,15 @@ func (e examiner) chooseChange(ctx context.Context, x *examination, shifts []cha
 }
 
 // readPeriods merges the values before a shift, and those after it.
-func (e examiner) readPeriods(ctx context.Context, selector window.Selector, shift changes.Shift) (before, after window.Period, _ error) {
+func (e examiner) readPeriods(ctx context.Context, selector window.Selector, shift changes.Shift) (before, after changes.Period, _ error) {
 	q := windowsQuery(selector, []window.Span{shift.Before, shift.After})
 	err := e.source.QueryWindows(ctx, q, func(part storage.WindowsPart) error {
 		for _, r := range part.Results {
-			period := window.Period{Span: r.Span, Count: r.Count, Median: r.Estimates[0].Estimate, P99: r.Estimates[1].Estimate}
+			period := changes.Period{Span: r.Span, Count: r.Count}
+			for i, estimate := range r.Estimates {
+				period.Quantiles[i] = estimate.Estimate
+			}
+
 			if r.Span.To < shift.After.To {
 				before = period
 			} else {

@@ -12323,7 +12323,7 @@ type MetricChange struct {
 	Ended bool `protobuf:"varint,3,opt,name=ended,proto3" json:"ended,omitempty"`
 	// "slower" or "faster".
 	Change string `protobuf:"bytes,4,opt,name=change,proto3" json:"change,omitempty"`
-	// The statistic with the clearest change: "median", "p99" or "mean".
+	// The statistic with the clearest change: "median", "p90", "p99", "p99.9", or for wide buckets "mean".
 	Statistic string `protobuf:"bytes,5,opt,name=statistic,proto3" json:"statistic,omitempty"`
 	// Estimates its ratio in a typical step after the change to that before. Absent unless both are positive.
 	Factor *float64 `protobuf:"fixed64,6,opt,name=factor,proto3,oneof" json:"factor,omitempty"`
