@@ -36,7 +36,10 @@ var variableOutput = []struct{ command, pattern string }{
 
 	// The tutorial: its data ends at the wall clock, and its Prometheus measures its own responses.
 	{`dmt plot 'checkout_ms`, `: (\d+) points`},
-	{`dmt explain 'checkout_ms`, `went from ([\d.]+) ms to ([\d.]+ m?s)\.`},
+	{`dmt changes`, `checkout_ms: (p9[\d.]+ [\d.]+) times slower`},
+	{`dmt changes`, `median ([\d.]+) ms → ([\d.]+) ms, p99 ([\d.]+) ms → ([\d.]+ m?s)$`},
+	{`dmt changes`, `^dmt explain \S+ -q (\S+) --from (\S+) --to (\S+) --base-from (\S+) --base-to (\S+)$`},
+	{`dmt changes`, `^The (p9[\d.]+) went from ([\d.]+) ms to ([\d.]+ m?s)\.`},
 	{`dmt query 'prometheus_`, `\* 1 (\d+ .*)$`},
 }
 

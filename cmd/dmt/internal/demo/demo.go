@@ -52,7 +52,8 @@ the certified interval with the exact median of the same values. Halfway through
 demo kills the leader while batches are in flight, and later restarts it.
 
 The demo also plants an incident in the metric latency_us: one route in one zone becomes
-slower. At the end, it searches for the cause as "dmt explain" does.
+slower. At the end, it finds the time as "dmt changes" does, and the cause as
+"dmt explain" does.
 
 The verdict is ok, with exit code 0, if every member counted every value once, every
 exact median was inside its interval, and the incident was found. Otherwise the exit
