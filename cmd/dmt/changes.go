@@ -47,7 +47,7 @@ median and p99 before and after, and the "dmt explain" command for those windows
 three also name the label or node that moved most.
 
 The exit code is 0 with or without changes, and 3 if no name has enough values.
-docs/explain.md describes the output.`,
+docs/changes.md describes the output.`,
 		Example: `  dmt changes
   dmt changes 'latency_*' --last 15m
   dmt changes --last 1d --top 5 --json`,
@@ -166,7 +166,7 @@ func (a *changesArgs) writeText(to io.Writer, changes window.Changes) error {
 
 		unit := plot.UnitOf(c.Name, c.Unit)
 		movement := func(before, after sketch.Estimate) string {
-			return unit.Format(display.Value(before) + " to " + display.Value(after))
+			return unit.Format(display.Value(before) + " → " + display.Value(after))
 		}
 		fmt.Fprintf(&b, "   median %s, p99 %s\n", movement(c.Before.Median, c.After.Median), movement(c.Before.P99, c.After.P99))
 
