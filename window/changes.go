@@ -119,8 +119,10 @@ type MetricChange struct {
 	// HasEnded is true if the values have returned to their earlier range, at the end of After.
 	HasEnded bool
 
-	// Q is the quantile to explain, and Movers are as in its Explanation. Only the first changes have any.
+	// Q is the quantile to explain, and Causes and Movers are those of its Explanation. Only the first three
+	// changes have any.
 	Q      float64
+	Causes []Cause
 	Movers []Mover
 }
 

@@ -131,22 +131,20 @@ func (a *changesArgs) csvTable(changes window.Changes) cli.Table {
 	t.Header = append(t.Header, "labels", "explain")
 
 	for _, c := range changes.Changes {
-		var until, factor, mover string
+		var until, factor string
 		if c.HasEnded {
 			until = a.Time(c.After.Span.To)
 		}
 		if c.Factor != 0 {
 			factor = strconv.FormatFloat(c.Factor, 'g', 4, 64)
 		}
-		if len(c.Movers) > 0 {
-			mover = display.MoverConditions(c.Movers[0])
-		}
+		conditions, _ := display.MovedMost(c)
 
 		row := []string{c.Name, a.Time(c.Since()), until, string(c.Change), string(c.Statistic), factor}
 		for _, e := range []sketch.Estimate{c.Before.Median, c.After.Median, c.Before.P99, c.After.P99} {
 			row = append(row, a.Estimate(e)...)
 		}
-		t.Add(append(row, mover, a.explainCommand(c))...)
+		t.Add(append(row, conditions, a.explainCommand(c))...)
 	}
 	return t
 }
@@ -170,9 +168,8 @@ func (a *changesArgs) writeText(to io.Writer, changes window.Changes) error {
 		}
 		fmt.Fprintf(&b, "   median %s, p99 %s\n", movement(c.Before.Median, c.After.Median), movement(c.Before.P99, c.After.P99))
 
-		if len(c.Movers) > 0 {
-			mover := c.Movers[0]
-			fmt.Fprintf(&b, "   moved most: %s, %s\n", cli.Printable(display.MoverConditions(mover)), display.MoverChange(mover))
+		if conditions, change := display.MovedMost(c); conditions != "" {
+			fmt.Fprintf(&b, "   moved most: %s (%s)\n", cli.Printable(conditions), change)
 		}
 		fmt.Fprintf(&b, "   %s\n", a.explainCommand(c))
 	}

@@ -89,8 +89,11 @@ func metricChangeToProto(c window.MetricChange) *dmtv1.MetricChange {
 	if c.Factor != 0 {
 		m.Factor = &c.Factor
 	}
+	for _, cause := range c.Causes {
+		m.Causes = append(m.Causes, causeToProto(c.Q, cause))
+	}
 	for _, mover := range c.Movers {
-		m.Movers = append(m.Movers, MoverToProto(c.Q, mover))
+		m.Movers = append(m.Movers, moverToProto(c.Q, mover))
 	}
 	return m
 }
@@ -137,7 +140,8 @@ func ChangesFromProto(r *dmtv1.ChangesResponse) (window.Changes, error) {
 func metricChangeFromProto(m *dmtv1.MetricChange) (window.MetricChange, error) {
 	before, beforeErr := periodFromProto("before.", m.GetBefore())
 	after, afterErr := periodFromProto("after.", m.GetAfter())
-	movers, moversErr := listFromProto("movers", m.GetMovers(), MoverFromProto)
+	causes, causesErr := listFromProto("causes", m.GetCauses(), causeFromProto)
+	movers, moversErr := listFromProto("movers", m.GetMovers(), moverFromProto)
 
 	return window.MetricChange{
 		Name:      m.GetName(),
@@ -150,8 +154,9 @@ func metricChangeFromProto(m *dmtv1.MetricChange) (window.MetricChange, error) {
 		After:     after,
 		HasEnded:  m.GetEnded(),
 		Q:         m.GetQ(),
+		Causes:    causes,
 		Movers:    movers,
-	}, cmp.Or(beforeErr, afterErr, moversErr)
+	}, cmp.Or(beforeErr, afterErr, causesErr, moversErr)
 }
 
 func periodFromProto(prefix string, m *dmtv1.Period) (window.Period, error) {

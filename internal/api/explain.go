@@ -74,13 +74,10 @@ func ExplanationToProto(e window.Explanation) *dmtv1.ExplainResponse {
 		Series: uint32(e.Series), Candidates: uint32(e.Candidates), Narrowed: e.Narrowed,
 		Warnings: StringsToProto(e.Warnings), Units: StringsToProto(e.Units), MissingClusters: StringsToProto(e.MissingClusters),
 		Causes: lists.Map(e.Causes, func(c window.Cause) *dmtv1.Cause {
-			return &dmtv1.Cause{
-				Labels: labelsToMap(c.Labels), Node: textOrNil(c.Node), Aliases: labelsToMap(c.Aliases), Change: string(c.Change),
-				Metric: string(c.Metric), BaseMetric: string(c.BaseMetric), Selected: comparison(c.Selected), Others: comparison(c.Others),
-			}
+			return causeToProto(e.Q, c)
 		}),
 		Movers: lists.Map(e.Movers, func(m window.Mover) *dmtv1.Mover {
-			return MoverToProto(e.Q, m)
+			return moverToProto(e.Q, m)
 		}),
 		OtherQuantiles: lists.Map(e.OtherQuantiles, func(c window.QuantileChange) *dmtv1.QuantileChange {
 			return &dmtv1.QuantileChange{Q: c.Q, All: comparisonToProto(c.Q, c.All)}
@@ -89,8 +86,22 @@ func ExplanationToProto(e window.Explanation) *dmtv1.ExplainResponse {
 	}
 }
 
-// MoverToProto converts a mover whose figures describe the quantile q.
-func MoverToProto(q float64, m window.Mover) *dmtv1.Mover {
+// causeToProto converts a cause whose figures describe the quantile q.
+func causeToProto(q float64, c window.Cause) *dmtv1.Cause {
+	return &dmtv1.Cause{
+		Labels:     labelsToMap(c.Labels),
+		Node:       textOrNil(c.Node),
+		Aliases:    labelsToMap(c.Aliases),
+		Metric:     string(c.Metric),
+		BaseMetric: string(c.BaseMetric),
+		Change:     string(c.Change),
+		Selected:   comparisonToProto(q, c.Selected),
+		Others:     comparisonToProto(q, c.Others),
+	}
+}
+
+// moverToProto converts a mover whose figures describe the quantile q.
+func moverToProto(q float64, m window.Mover) *dmtv1.Mover {
 	message := &dmtv1.Mover{
 		Labels:     labelsToMap(m.Labels),
 		Node:       textOrNil(m.Node),
@@ -162,7 +173,7 @@ func ExplanationFromProto(r *dmtv1.ExplainResponse) (window.Explanation, error) 
 	e.All, errs[2] = comparisonFromProto("all.", r.GetAll())
 	e.Remainder, errs[3] = comparisonFromProto("remainder.", r.GetRemainder())
 	e.Causes, errs[4] = listFromProto("causes", r.GetCauses(), causeFromProto)
-	e.Movers, errs[5] = listFromProto("movers", r.GetMovers(), MoverFromProto)
+	e.Movers, errs[5] = listFromProto("movers", r.GetMovers(), moverFromProto)
 	e.OtherQuantiles, errs[6] = listFromProto("other_quantiles", r.GetOtherQuantiles(), quantileChangeFromProto)
 	return e, cmp.Or(errs[:]...)
 }
@@ -184,8 +195,8 @@ func causeFromProto(m *dmtv1.Cause) (window.Cause, error) {
 	}, cmp.Or(err, othersErr)
 }
 
-// MoverFromProto is the inverse of MoverToProto. Errors are *window.InputErrors.
-func MoverFromProto(m *dmtv1.Mover) (window.Mover, error) {
+// moverFromProto is the inverse of moverToProto. Errors are *window.InputErrors.
+func moverFromProto(m *dmtv1.Mover) (window.Mover, error) {
 	selected, err := comparisonFromProto("selected.", m.GetSelected())
 	return window.Mover{
 		Labels:     labelsFromMap(m.GetLabels()),

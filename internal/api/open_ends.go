@@ -71,34 +71,37 @@ func (visit openEndVisitor) visitMessage(m proto.Message) {
 			visit.visitIntervals(o.GetShift())
 		}
 	case *dmtv1.ExplainResponse:
-		list := []*dmtv1.Comparison{m.GetAll(), m.GetRemainder()}
-		for _, c := range m.GetCauses() {
-			list = append(list, c.GetSelected(), c.GetOthers())
-		}
-		for _, mover := range m.GetMovers() {
-			list = append(list, mover.GetSelected())
-		}
+		visit.visitComparisons(m.GetAll(), m.GetRemainder())
+		visit.visitSelectors(m.GetCauses(), m.GetMovers())
 		for _, other := range m.GetOtherQuantiles() {
-			list = append(list, other.GetAll())
-		}
-		for _, c := range list {
-			visit.visitEstimates(c.GetBase().GetQuantile(), c.GetCurrent().GetQuantile())
+			visit.visitComparisons(other.GetAll())
 		}
 	case *dmtv1.ChangesResponse:
 		for _, c := range m.GetChanges() {
-			for _, p := range []*dmtv1.Period{c.GetBefore(), c.GetAfter()} {
-				visit.visitEstimates(p.GetMedian(), p.GetP99())
-			}
-			for _, mover := range c.GetMovers() {
-				selected := mover.GetSelected()
-				visit.visitEstimates(selected.GetBase().GetQuantile(), selected.GetCurrent().GetQuantile())
-			}
+			before, after := c.GetBefore(), c.GetAfter()
+			visit.visitEstimates(before.GetMedian(), before.GetP99(), after.GetMedian(), after.GetP99())
+			visit.visitSelectors(c.GetCauses(), c.GetMovers())
 		}
 	case *dmtv1.StoredSketch:
 		visit.visitExtremes(&m.Min, &m.Max, m.GetExtremes())
 		for _, b := range m.GetBins() {
 			visit.visitEnds(&b.Lower, &b.Upper, b.GetOpenBelow(), b.GetOpenAbove())
 		}
+	}
+}
+
+func (visit openEndVisitor) visitSelectors(causes []*dmtv1.Cause, movers []*dmtv1.Mover) {
+	for _, c := range causes {
+		visit.visitComparisons(c.GetSelected(), c.GetOthers())
+	}
+	for _, m := range movers {
+		visit.visitComparisons(m.GetSelected())
+	}
+}
+
+func (visit openEndVisitor) visitComparisons(list ...*dmtv1.Comparison) {
+	for _, c := range list {
+		visit.visitEstimates(c.GetBase().GetQuantile(), c.GetCurrent().GetQuantile())
 	}
 }
 

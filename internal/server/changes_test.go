@@ -17,6 +17,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -106,8 +107,8 @@ func describeChanges(c window.Changes) []string {
 		if m.HasEnded {
 			text += " ended"
 		}
-		for _, mover := range m.Movers {
-			text += fmt.Sprint(" ", mover.Labels, mover.Node)
+		if conditions, change := display.MovedMost(m); conditions != "" {
+			text += " " + conditions + " " + change
 		}
 		return text
 	})
@@ -155,7 +156,8 @@ func TestChanges_RanksNamesAndFindsTimeAndLabel(t *testing.T) {
 			pastSeries{metric: "new_ms", minutes: 3, median: steadyAt(5)},
 		)
 
-		const pay, db, cache = "pay_ms{*} p99 slower 17 [{route /c}]", "db_ms{*} median slower 58", "cache_ms{*} median faster 30"
+		const pay = `pay_ms{*} p99 slower 17 route="/c" about 50 times slower`
+		const db, cache = "db_ms{*} median slower 58", "cache_ms{*} median faster 30"
 		got := wantChanges(t, c, window.ChangesQuery{}, pay, db, cache)
 		if got.Names != 7 || got.Examined != 6 || got.Step != time.Minute {
 			t.Errorf("Changes examined %d of %d names in steps of %v, want 6 of 7 and a minute", got.Examined, got.Names, got.Step)
@@ -185,6 +187,21 @@ func TestChanges_RanksNamesAndFindsTimeAndLabel(t *testing.T) {
 		if got := wantChanges(t, c, window.ChangesQuery{Top: 1}, pay); got.Omitted != 2 {
 			t.Errorf("Changes with Top 1 omitted %d, want 2", got.Omitted)
 		}
+	})
+}
+
+func TestChanges_NamesTheLabelOfAFewTimeouts(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+		for _, route := range []string{"/a", "/b", "/c"} {
+			addPast(t, cluster, pastSeries{metric: fmt.Sprintf("lat{route=%q}", route), sigma: 0.3, median: steadyAt(20)})
+		}
+		for age := range 15 {
+			addAt(t, cluster, `lat{route="/b"}`, "web-1", minutesAgo(age+1).Unix(), slices.Repeat([]int64{1000}, 6)...)
+		}
+
+		wantChanges(t, cluster.Client(), window.ChangesQuery{}, `lat{*} p99 slower 15 route="/b" slower`)
 	})
 }
 
@@ -246,7 +263,7 @@ func TestChanges_ThroughGatewayWithLimitedToken(t *testing.T) {
 			pastSeries{metric: "lat", node: "web-4", sigma: 0.3, median: steadyAt(20)},
 		)
 
-		const lat, salary = "lat{*} p90 slower 9 []web-3", "salary{*} median slower 40"
+		const lat, salary = "lat{*} p90 slower 9 node web-3 about 100 times slower", "salary{*} median slower 40"
 		gateway := startGateway(t, nil, a, b)
 		wantChanges(t, connectTo(t, gateway.Addr(), ""), window.ChangesQuery{Top: 2}, lat, salary)
 

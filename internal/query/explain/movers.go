@@ -2,7 +2,6 @@ package explain
 
 import (
 	"cmp"
-	"context"
 	"math"
 	"slices"
 	"strconv"
@@ -23,26 +22,6 @@ const (
 	// maxMovers is the length of the list. Later entries are mostly the callers of earlier ones.
 	maxMovers = 5
 )
-
-// Movers returns only the movers of Explain, and skips its search for causes. The quantile of q selects the figures in
-// Mover.Selected, and has no part in the ranking.
-func Movers(ctx context.Context, q window.Query, before, after Window) ([]window.Mover, error) {
-	if len(before.Series) == 0 || len(after.Series) == 0 {
-		return nil, nil
-	}
-	t := newTable(q, before.Series, after.Series)
-
-	whole, err := t.mergeByCauses(nil)
-	if err != nil {
-		return nil, err
-	}
-	_, pooled := whole.describe(everyPart)
-
-	if err := t.summarise(ctx, pooled, forMovers); err != nil {
-		return nil, err
-	}
-	return t.describeMovers(t.findMovers(), before.Metric, after.Metric)
-}
 
 // shift is a weighted mean of the changes of the levels of some series. It adds up over series.
 type shift struct {

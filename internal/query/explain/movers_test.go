@@ -3,7 +3,6 @@ package explain
 import (
 	"fmt"
 	"math"
-	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -136,12 +135,6 @@ func TestMovers_AreTheSameForEveryVerdictAndAlone(t *testing.T) {
 		if got, want := moversOf(e), "[route:/pay] slower"; got != want || e.Verdict != verdict {
 			t.Fatalf("quantile %v: Explain = %s with the movers %s, want %s with %s", q, e.Verdict, got, verdict, want)
 		}
-
-		query := window.Query{Quantiles: []float64{q}}
-		alone, err := Movers(t.Context(), query, windowOf(t, raw[base], nil), windowOf(t, raw[current], nil))
-		if err != nil || !reflect.DeepEqual(alone, e.Movers) {
-			t.Errorf("quantile %v: Movers = %+v, %v, want %+v", q, alone, err, e.Movers)
-		}
 	}
 }
 
@@ -157,9 +150,9 @@ func TestShift_IgnoresOthersThatAreARoundingError(t *testing.T) {
 func TestMovers_NeedBothWindows(t *testing.T) {
 	full := windowOf(t, service(1, all())[base], nil)
 	for _, windows := range [][2]Window{{full, {}}, {{}, full}, {}} {
-		movers, err := Movers(t.Context(), window.Query{Quantiles: []float64{0.5}}, windows[base], windows[current])
-		if movers != nil || err != nil {
-			t.Errorf("Movers with an empty window = %v, %v, want none", movers, err)
+		e, err := Explain(t.Context(), window.Query{Quantiles: []float64{0.5}}, windows[base], windows[current])
+		if e.Movers != nil || err != nil {
+			t.Errorf("Movers with an empty window = %v, %v, want none", e.Movers, err)
 		}
 	}
 }

@@ -18,6 +18,25 @@ func MetricChange(c window.MetricChange) string {
 	return fmt.Sprintf("%s %.6g times %s", c.Statistic, twoDigits, c.Change)
 }
 
+// MovedMost returns the conditions of the first cause of a change, or else of its first mover, and how their series
+// have changed. Both are empty if there is neither.
+func MovedMost(c window.MetricChange) (conditions, change string) {
+	if len(c.Causes) == 0 && len(c.Movers) == 0 {
+		return "", ""
+	}
+	if len(c.Causes) == 0 {
+		return MoverConditions(c.Movers[0]), MoverChange(c.Movers[0])
+	}
+
+	conditions = Conditions(c.Causes[0])
+	for _, m := range c.Movers { // only a mover has a factor
+		if MoverConditions(m) == conditions && m.Change == c.Causes[0].Change {
+			return conditions, MoverChange(m)
+		}
+	}
+	return conditions, string(c.Causes[0].Change)
+}
+
 // ChangesSummary states in sentences how many names have changed, and how many could not be judged.
 func ChangesSummary(c window.Changes) string {
 	examined := fmt.Sprintf("%d metric names", c.Examined)

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/query/changes"
-	"github.com/distributed-median-tracker/dmt/internal/query/explain"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -24,8 +23,8 @@ const (
 	// date a change more exactly, at the cost of more rows and more noise in each.
 	maxChangeSteps = 100
 
-	// changesWithMovers is the number of changes whose series are read. Each costs as much as an explanation.
-	changesWithMovers = 3
+	// explainedChanges is the number of changes that are explained. Each reads all series of its name.
+	explainedChanges = 3
 
 	// remoteConcurrency is the number of names that a gateway reads at once, to hide the distance of its clusters.
 	// A member reads one at a time, which leaves its other cores to ingestion.
@@ -66,9 +65,9 @@ func Changes(ctx context.Context, source Source, q window.ChangesQuery, now time
 	result.Span = searched
 	result.Step = step.Duration()
 
-	for i := range min(len(result.Changes), changesWithMovers) {
+	for i := range min(len(result.Changes), explainedChanges) {
 		c := &result.Changes[i]
-		c.Movers, err = findMovers(ctx, source, c.ExplainQuery(), now)
+		err := addLabels(ctx, source, c, now)
 		if isAboutOneMetric(err) {
 			result.Warnings = append(result.Warnings, fmt.Sprintf("the labels of %s were not searched: %v", c.Name, err))
 		} else if err != nil {
@@ -196,12 +195,13 @@ func rankChanges(list []examination, top int) (result window.Changes) {
 	return result
 }
 
-// findMovers returns the movers of an explanation, without its search for causes.
-func findMovers(ctx context.Context, source Source, q window.ExplainQuery, now time.Time) ([]window.Mover, error) {
+// addLabels explains a change, and adds the causes and the movers to it.
+func addLabels(ctx context.Context, source Source, c *window.MetricChange, now time.Time) error {
+	q := c.ExplainQuery()
 	q.Read = window.Stale // the source is up to date
-	base, current, _, err := readComparedWindows(ctx, source, q, now)
-	if err != nil {
-		return nil, err
-	}
-	return explain.Movers(ctx, q.Query, base, current)
+
+	e, err := Explain(ctx, source, q, now)
+	c.Causes = e.Causes
+	c.Movers = e.Movers
+	return err
 }

@@ -63,7 +63,7 @@ func ingestFleet(b *testing.B, node *raftfsm.Node, end int64) (names []string) {
 			if age <= benchDoubling && i < benchSlow {
 				pool = doubled
 			}
-			if i < changesWithMovers {
+			if i < explainedChanges {
 				nodes = benchNodes
 				if age <= benchDoubling {
 					pool = tenfold

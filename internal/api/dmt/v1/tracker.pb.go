@@ -12333,8 +12333,9 @@ type MetricChange struct {
 	// Before ends at least a step before after, so that it has none of the changed values.
 	Before *Period `protobuf:"bytes,9,opt,name=before,proto3" json:"before,omitempty"`
 	After  *Period `protobuf:"bytes,10,opt,name=after,proto3" json:"after,omitempty"`
-	// The quantile to explain, and the movers of that explanation. Only the first changes have movers.
+	// The quantile to explain, and the causes and movers of that explanation. Only the first three changes have any.
 	Q      float64  `protobuf:"fixed64,11,opt,name=q,proto3" json:"q,omitempty"`
+	Causes []*Cause `protobuf:"bytes,14,rep,name=causes,proto3" json:"causes,omitempty"`
 	Movers []*Mover `protobuf:"bytes,12,rep,name=movers,proto3" json:"movers,omitempty"`
 	// The command that explains the change, quoted for a POSIX shell.
 	Explain       string `protobuf:"bytes,13,opt,name=explain,proto3" json:"explain,omitempty"`
@@ -12447,6 +12448,13 @@ func (x *MetricChange) GetQ() float64 {
 		return x.Q
 	}
 	return 0
+}
+
+func (x *MetricChange) GetCauses() []*Cause {
+	if x != nil {
+		return x.Causes
+	}
+	return nil
 }
 
 func (x *MetricChange) GetMovers() []*Mover {
@@ -13660,7 +13668,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\bexamined\x18\x06 \x01(\rR\bexamined\x12\x18\n" +
 	"\aomitted\x18\a \x01(\rR\aomitted\x126\n" +
 	"\bwarnings\x18\b \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\x12E\n" +
-	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\"\x9f\x03\n" +
+	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\"\xc6\x03\n" +
 	"\fMetricChange\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x120\n" +
 	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x14\n" +
@@ -13674,6 +13682,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05after\x18\n" +
 	" \x01(\v2\x0e.dmt.v1.PeriodR\x05after\x12\f\n" +
 	"\x01q\x18\v \x01(\x01R\x01q\x12%\n" +
+	"\x06causes\x18\x0e \x03(\v2\r.dmt.v1.CauseR\x06causes\x12%\n" +
 	"\x06movers\x18\f \x03(\v2\r.dmt.v1.MoverR\x06movers\x12\x18\n" +
 	"\aexplain\x18\r \x01(\tR\aexplainB\t\n" +
 	"\a_factorB\a\n" +
@@ -14135,110 +14144,111 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	160, // 214: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
 	153, // 215: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
 	153, // 216: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	69,  // 217: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	160, // 218: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	160, // 219: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	41,  // 220: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	41,  // 221: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 222: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 223: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 224: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 225: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	42,  // 226: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	44,  // 227: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	47,  // 228: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	47,  // 229: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	50,  // 230: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	53,  // 231: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	56,  // 232: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	25,  // 233: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	58,  // 234: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	144, // 235: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	12,  // 236: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 237: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	61,  // 238: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	65,  // 239: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	150, // 240: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	73,  // 241: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	86,  // 242: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	88,  // 243: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	90,  // 244: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	103, // 245: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	104, // 246: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	107, // 247: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	108, // 248: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	112, // 249: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	114, // 250: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	115, // 251: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	92,  // 252: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	95,  // 253: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	96,  // 254: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	116, // 255: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	118, // 256: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	77,  // 257: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	128, // 258: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	122, // 259: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	124, // 260: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	136, // 261: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	139, // 262: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	141, // 263: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 264: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	135, // 265: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	98,  // 266: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	101, // 267: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	148, // 268: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	9,   // 269: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 270: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 271: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	27,  // 272: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	43,  // 273: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	45,  // 274: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	48,  // 275: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	48,  // 276: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	51,  // 277: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	54,  // 278: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	57,  // 279: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	26,  // 280: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	59,  // 281: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	145, // 282: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	13,  // 283: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 284: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	62,  // 285: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	66,  // 286: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	151, // 287: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	74,  // 288: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	87,  // 289: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	89,  // 290: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	91,  // 291: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	105, // 292: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	105, // 293: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	109, // 294: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	109, // 295: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	113, // 296: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	113, // 297: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	113, // 298: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	93,  // 299: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	94,  // 300: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	97,  // 301: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	117, // 302: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	119, // 303: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	78,  // 304: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	129, // 305: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	123, // 306: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	125, // 307: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	137, // 308: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	140, // 309: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	142, // 310: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 311: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	120, // 312: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	99,  // 313: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	102, // 314: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	149, // 315: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	269, // [269:316] is the sub-list for method output_type
-	222, // [222:269] is the sub-list for method input_type
-	222, // [222:222] is the sub-list for extension type_name
-	222, // [222:222] is the sub-list for extension extendee
-	0,   // [0:222] is the sub-list for field type_name
+	68,  // 217: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	69,  // 218: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	160, // 219: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	160, // 220: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	41,  // 221: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	41,  // 222: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 223: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 224: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 225: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 226: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	42,  // 227: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	44,  // 228: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	47,  // 229: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	47,  // 230: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	50,  // 231: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	53,  // 232: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	56,  // 233: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	25,  // 234: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	58,  // 235: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	144, // 236: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	12,  // 237: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 238: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	61,  // 239: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	65,  // 240: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	150, // 241: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	73,  // 242: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	86,  // 243: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	88,  // 244: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	90,  // 245: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	103, // 246: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	104, // 247: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	107, // 248: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	108, // 249: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	112, // 250: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	114, // 251: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	115, // 252: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	92,  // 253: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	95,  // 254: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	96,  // 255: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	116, // 256: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	118, // 257: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	77,  // 258: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	128, // 259: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	122, // 260: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	124, // 261: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	136, // 262: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	139, // 263: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	141, // 264: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 265: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	135, // 266: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	98,  // 267: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	101, // 268: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	148, // 269: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	9,   // 270: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 271: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 272: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	27,  // 273: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	43,  // 274: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	45,  // 275: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	48,  // 276: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	48,  // 277: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	51,  // 278: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	54,  // 279: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	57,  // 280: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	26,  // 281: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	59,  // 282: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	145, // 283: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	13,  // 284: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 285: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	62,  // 286: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	66,  // 287: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	151, // 288: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	74,  // 289: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	87,  // 290: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	89,  // 291: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	91,  // 292: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	105, // 293: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	105, // 294: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	109, // 295: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	109, // 296: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	113, // 297: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	113, // 298: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	113, // 299: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	93,  // 300: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	94,  // 301: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	97,  // 302: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	117, // 303: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	119, // 304: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	78,  // 305: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	129, // 306: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	123, // 307: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	125, // 308: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	137, // 309: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	140, // 310: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	142, // 311: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 312: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	120, // 313: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	99,  // 314: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	102, // 315: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	149, // 316: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	270, // [270:317] is the sub-list for method output_type
+	223, // [223:270] is the sub-list for method input_type
+	223, // [223:223] is the sub-list for extension type_name
+	223, // [223:223] is the sub-list for extension extendee
+	0,   // [0:223] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
