@@ -77,6 +77,10 @@ func TestExplainPage_ShowsVerdictsAndErrors(t *testing.T) {
 		wantPage(t, c, path+"&node=db*", 200, "No node of this metric matches", "nothing to compare")
 		wantPage(t, c, path+"&quantile=0.5", 200, "The median went")
 		wantPage(t, c, path+"&base_offset=5m", 200, "both windows contain")
+		ownBase := path + "&base_from=20m&base_to=14m"
+		wantPage(t, c, ownBase, 200, "The p99 went from 1.99 ms to", `aria-current="true">the time before the change`)
+		wantPage(t, c, path+"&base_from=14m&base_to=10m", 200, "nothing to compare")
+		wantPage(t, c, linkAfter(t, c, ownBase, "before the change</a>"), 200, `aria-current="true">the preceding span`)
 		wantPage(t, c, path+"&base_offset=1d", 200, "nothing to compare", `aria-current="true">a day earlier`)
 		wantPage(t, c, explainPath("all{*}"), 200, "no selector stands out")
 		wantPage(t, c, explainPath("none{*}"), 200, "too small to explain")
@@ -87,6 +91,7 @@ func TestExplainPage_ShowsVerdictsAndErrors(t *testing.T) {
 		}
 		for param, text := range map[string]string{
 			"quantile=high": "quantile: ", "quantile=2": "quantile", "quantile=NaN": "quantile", "base_offset=soon": "base_offset: ",
+			"base_from=soon": "base_from: ", "base_offset=1h&base_from=1h": "base_offset: ",
 			"base_offset=-1h": "base_offset: ", "tz=Tokyo": "tz", "read=fast": "read",
 		} {
 			wantPage(t, c, path+"&"+param, 400, text)

@@ -180,8 +180,8 @@ func newChangeRow(c window.MetricChange, form url.Values, now time.Time) changeR
 	if c.HasEnded {
 		row.When = formatRecentTime(after.From, now) + " to " + formatRecentTime(after.To, now) + ", ended"
 	}
-	if len(c.Movers) > 0 {
-		row.Mover = display.MoverConditions(c.Movers[0]) + ", " + display.MoverChange(c.Movers[0])
+	if conditions, change := display.MovedMost(c); conditions != "" {
+		row.Mover = conditions + " (" + change + ")"
 	}
 
 	unit := plot.UnitOf(c.Name, c.Unit)
@@ -194,12 +194,11 @@ func newChangeRow(c window.MetricChange, form url.Values, now time.Time) changeR
 	row.Text = strings.TrimSuffix(string(c.Metric), "{*}")
 	row.Link = metricLink(form, "from", formatURLTime(before.From), "at", formatURLTime(after.From)+"/"+formatURLTime(after.To))
 
-	// The offset makes the base end with Before, which has none of the changed values.
-	offset := time.Duration(after.To-before.To) * time.Second
 	row.ExplainLink = explainLink(form,
 		"from", formatURLTime(after.From),
 		"to", formatURLTime(after.To),
-		"base_offset", window.FormatDuration(offset),
+		"base_from", formatURLTime(before.From),
+		"base_to", formatURLTime(before.To),
 		"quantile", fmt.Sprint(c.Q),
 	)
 	return row

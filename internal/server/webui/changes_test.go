@@ -71,7 +71,8 @@ func TestChangeRow_LinksToTheWindowsOfTheChange(t *testing.T) {
 	}
 
 	row := newChangeRow(c, url.Values{"tz": {"UTC"}}, now)
-	const want = "./explain?base_offset=31m&from=2000-01-01T23:50:00Z&graph=p99&metric=lat{*}&quantile=0.99&to=2000-01-02T00:20:00Z&tz=UTC"
+	const want = "./explain?base_from=2000-01-01T23:30:00Z&base_to=2000-01-01T23:49:00Z" +
+		"&from=2000-01-01T23:50:00Z&graph=p99&metric=lat{*}&quantile=0.99&to=2000-01-02T00:20:00Z&tz=UTC"
 	if got, _ := url.QueryUnescape(row.ExplainLink); got != want {
 		t.Errorf("link = %s, want %s", got, want)
 	}

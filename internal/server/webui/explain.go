@@ -2,6 +2,7 @@ package webui
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"html/template"
 	"net/url"
@@ -58,6 +59,11 @@ func explainLink(form url.Values, changes ...string) string {
 	return "./explain?" + withParams(form, changes...).Encode()
 }
 
+// withoutBase returns a copy of form without the parameters that choose the base.
+func withoutBase(form url.Values) url.Values {
+	return withParams(form, "base_offset", "", "base_from", "", "base_to", "")
+}
+
 // offerExplanation returns the link that explains the marked span, or else the window. Its times are absolute, so that
 // it can be shared.
 func offerExplanation(form url.Values, span, marked window.Span) *pageLink {
@@ -72,17 +78,25 @@ func offerExplanation(form url.Values, span, marked window.Span) *pageLink {
 	return &pageLink{Text: text, Link: link}
 }
 
-// explainPage compares a window with a base. It takes the URL parameters of the metric page, "quantile" and "base_offset".
+// explainPage compares a window with a base. It takes the URL parameters of the metric page, "quantile", and either
+// "base_offset", or "base_from" and "base_to".
 func (ui *UI) explainPage(ctx context.Context, form url.Values) (*renderedPage, error) {
 	normaliseWindow(form)
 	if form.Get("quantile") == "" {
 		form.Set("quantile", map[bool]string{false: "0.5", true: "0.99"}[form.Get("p99") != ""])
 	}
-	x := &explanationView{ChartsLink: metricLink(form, "quantile", "", "base_offset", "")}
+	x := &explanationView{ChartsLink: metricLink(withoutBase(form), "quantile", "")}
+
+	hasOwnBase := form.Get("base_from") != "" || form.Get("base_to") != ""
+	if hasOwnBase {
+		x.Bases = append(x.Bases, pageLink{"the time before the change", explainLink(form), true})
+	}
 	bases := [][2]string{{"", "the preceding span"}, {"1h", "an hour earlier"}, {"1d", "a day earlier"}, {"7d", "a week earlier"}}
 	for _, base := range bases {
-		x.Bases = append(x.Bases, pageLink{base[1], explainLink(form, "base_offset", base[0]), base[0] == form.Get("base_offset")})
+		link := explainLink(withoutBase(form), "base_offset", base[0])
+		x.Bases = append(x.Bases, pageLink{base[1], link, !hasOwnBase && base[0] == form.Get("base_offset")})
 	}
+
 	for _, q := range []float64{0.5, 0.75, 0.9, 0.95, 0.99, 0.999} {
 		link := explainLink(form, "quantile", fmt.Sprint(q))
 		x.Quantiles = append(x.Quantiles, pageLink{display.QuantileName(q), link, fmt.Sprint(q) == form.Get("quantile")})
@@ -105,7 +119,17 @@ func (ui *UI) parseExplainQuery(form url.Values) (q window.ExplainQuery, err err
 		}
 	}
 	request.Quantiles = []float64{quantile}
-	q.Query, err = api.QueryFromProto(request, ui.Reader.Now())
+	if q.Query, err = api.QueryFromProto(request, ui.Reader.Now()); err != nil {
+		return q, err
+	}
+
+	request.Last = ""
+	request.From, request.To = form.Get("base_from"), form.Get("base_to")
+	base, err := api.QueryFromProto(request, ui.Reader.Now())
+	if in, ok := errors.AsType[*window.InputError](err); ok {
+		return q, window.InField(err, "base_"+in.Field)
+	}
+	q.BaseSpan = base.Span // the zero Span without either parameter
 	return q, err
 }
 
@@ -128,7 +152,7 @@ func (ui *UI) fillExplanation(ctx context.Context, v *metricView, form url.Value
 	v.Warnings, v.Unmatched = e.Warnings, e.Current.Unmatched
 	v.Unit = ui.unitOf(ctx, window.Answer{Metric: q.Metric, Span: e.Current.Span, Units: e.Units})
 	if len(e.Units) > 0 {
-		v.Units = &pageLink{Text: strings.Join(e.Units, ", "), Link: metricLink(form, "quantile", "", "base_offset", "", "by", "unit")}
+		v.Units = &pageLink{Text: strings.Join(e.Units, ", "), Link: metricLink(withoutBase(form), "quantile", "", "by", "unit")}
 	}
 	x, name := v.Explanation, display.QuantileName(e.Q)
 	x.Verdict = display.WithUnit(display.Verdict(e), e.All, v.Unit.Format)
@@ -247,7 +271,7 @@ func causeLink(form url.Values, e window.Explanation, c window.Cause, now int64)
 	if c.Selected.Current.Count == 0 {
 		span = e.Base.Span
 	}
-	form = withParams(form, "metric", string(c.Metric), "quantile", "", "base_offset", "", "last", "")
+	form = withParams(withoutBase(form), "metric", string(c.Metric), "quantile", "", "last", "")
 	if c.Node != "" {
 		form.Set("node", nodeParameter(c.Node))
 	}
