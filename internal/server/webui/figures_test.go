@@ -95,16 +95,19 @@ func TestOverview_ShowsAndSortsFigures(t *testing.T) {
 	})
 }
 
-// laterSource has a clock that is two hours ahead.
-type laterSource struct{ query.Source }
+// shiftedSource has a clock that is ahead by an offset.
+type shiftedSource struct {
+	query.Source
+	offset time.Duration
+}
 
-func (s laterSource) Open(context.Context, query.Request) query.Source { return s }
+func (s shiftedSource) Open(context.Context, query.Request) query.Source { return s }
 
-func (s laterSource) Now() time.Time { return s.Source.Now().Add(2 * time.Hour) }
+func (s shiftedSource) Now() time.Time { return s.Source.Now().Add(s.offset) }
 
 func TestOverview_MarksIdleNames(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		node, get := serveUI(t, func(ui *UI) { ui.Sources = laterSource{ui.Sources.(query.Source)} })
+		node, get := serveUI(t, func(ui *UI) { ui.Sources = shiftedSource{ui.Sources.(query.Source), 2 * time.Hour} })
 		nodetest.Add(t, node, "idle", "n", 1)
 
 		wantPage(t, get, "/", idleText, `!class="spark"`)

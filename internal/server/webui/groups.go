@@ -152,11 +152,12 @@ func (ui *UI) queryGroups(
 		return metricLink(form, groupSortParam, order)
 	})
 
+	measured := ui.measuredSpan(ctx, res)
 	v.Omitted = max(0, len(groups)-maxGroupRows)
 	for _, r := range groups[:len(groups)-v.Omitted] {
 		v.Widths.Add(r.Resolutions)
 
-		line := groupRow{pageLink{Text: groupName(r)}, groupCells(r, shown, s, unit, res.Span)}
+		line := groupRow{pageLink{Text: groupName(r)}, groupCells(r, shown, s, unit, measured)}
 		if own := groupForm(form, r); own != nil {
 			line.Link = metricLink(own)
 		}
@@ -188,6 +189,39 @@ func (ui *UI) runGroupedQuery(ctx context.Context, q *dmtv1.QueryRequest, by []s
 		}
 	}
 	return ui.Reader.Query(ctx, parsed, now)
+}
+
+// measuredSpan returns the span over which the rates of a are averaged. As on the first page, it excludes
+// the future, and the time before the first value of the selected metrics.
+func (ui *UI) measuredSpan(ctx context.Context, a window.Answer) window.Span {
+	span := a.Span
+	if tiers, err := ui.Reader.Tiers(); err == nil {
+		span.To = min(span.To, ui.Reader.Now().Add(tiers.Base().Duration()).Unix())
+	}
+
+	// Listing the label sets is costly, and unnecessary if nodes reported before the window.
+	if a.Completeness == nil || a.Completeness.Expected == 0 {
+		span.From = max(span.From, ui.firstValueTime(ctx, a.Metric))
+	}
+
+	if span.Empty() { // a sender's clock is ahead
+		return a.Span
+	}
+	return span
+}
+
+// firstValueTime returns the start of the first bucket of the selected metrics, or window.MinTime if
+// that is unknown.
+func (ui *UI) firstValueTime(ctx context.Context, selector window.Metric) int64 {
+	sel, err := window.ParseSelector(string(selector))
+	if err != nil {
+		return window.MinTime
+	}
+	metrics, _, err := ui.Reader.Metrics(ctx, query.Stale, &sel)
+	if err != nil || len(metrics) == 0 {
+		return window.MinTime
+	}
+	return slices.Min(lists.Map(metrics, func(m query.MetricInfo) int64 { return m.Span.From }))
 }
 
 // unknownLabels returns the group-by labels that are empty in every group.

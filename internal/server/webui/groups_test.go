@@ -11,6 +11,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
 )
 
 func TestGroups_AreRankedBeforeTheyAreCut(t *testing.T) {
@@ -37,7 +38,7 @@ func TestGroups_AreRankedBeforeTheyAreCut(t *testing.T) {
 				t.Errorf("legend with %q begins with %s, want %s and %d lines", parameters, first, wantFirstLine, plot.MaxLines)
 			}
 		}
-		f("", `route="/tail" | 1 ms | 1.96002 s | 0.000831 /s | 3`, "/tail")
+		f("", `route="/tail" | 1 ms | 1.96002 s | 0.0231 /s | 3`, "/tail")
 		f("&graph=median", `route="/099" | 109 ms`, "/099")
 		f("&graph=0.25", `route="/099" | 109 ms | 109 ms | 109 ms`, "/099")
 		f("&graph=rate", `route="/tail"`, "/tail")
@@ -82,5 +83,34 @@ func TestMetricPage_GraphsAnyQuantileAndTheRate(t *testing.T) {
 				}
 			}
 		}
+	})
+}
+
+func TestGroups_RateCoversOnlyTheTimeThatCanHaveValues(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t)
+		nodetest.Add(t, node, `lat{route="/a"}`, "n", 1)
+		time.Sleep(30 * time.Second)
+		nodetest.Add(t, node, `lat{route="/b"}`, "n", 1)
+
+		f := func(parameters, wantRate string) {
+			t.Helper()
+			rows := tableRows(wantPage(t, get, "/metric?metric=lat{*}&by=route&group_sort=-name&"+parameters), 4)
+			if want := `route="/b" | 1 | 1 | ` + wantRate; len(rows) == 0 || rows[0] != want {
+				t.Errorf("groups with %s = %q, want %s first", parameters, rows, want)
+			}
+		}
+		f("last=1d", "0.01 /s")
+		f("from=1h&to=2000-01-02", "0.01 /s")
+		f("last=70s", "0.0125 /s")
+	})
+}
+
+func TestGroups_RateOfValuesFromTheFuture(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t, func(ui *UI) { ui.Sources = shiftedSource{ui.Sources.(query.Source), -2 * time.Minute} })
+		nodetest.Add(t, node, `lat{route="/a"}`, "n", 1)
+
+		wantPage(t, get, "/metric?metric=lat{*}&by=route&last=all", ">0.1 /s<")
 	})
 }
