@@ -24,6 +24,12 @@ const (
 	// maxLineSteps limits the steps of a chart of lines. Shorter steps have fewer values, so that high
 	// quantiles and rates become noisy. Longer ones hide short spikes.
 	maxLineSteps = 75
+
+	// minRateStepSeconds is the default interval of OpenTelemetry exports and of Prometheus scrapes. With
+	// shorter steps, a steady rate alternates between zero and a multiple of itself. They are used only in a
+	// window that would have fewer than minRateSteps steps, which hardly form a line.
+	minRateStepSeconds = 60
+	minRateSteps       = 5
 )
 
 // statistic is a quantile, or the rate of values.
@@ -54,6 +60,14 @@ func (s statistic) quantileOrMedian() statistic {
 		return medianStatistic
 	}
 	return s
+}
+
+// maxSteps returns the largest number of steps for a chart of s.
+func (s statistic) maxSteps(span window.Span) int {
+	if !s.isRate {
+		return maxLineSteps
+	}
+	return min(max(plot.Steps(span, minRateStepSeconds), minRateSteps), maxLineSteps)
 }
 
 // parseStatistic parses the URL parameter graphParam. The default is the median. For groups it is p99,
@@ -133,6 +147,9 @@ func newLinesView(chart *plot.Lines, s statistic, groups *groupsView) *linesView
 	}
 
 	v.Caption = fmt.Sprintf("%s, in steps of %v. %s", subject, chart.Step, chart.Note())
+	if s.isRate {
+		v.Caption += "The latest step is left out until it is complete."
+	}
 	return v
 }
 
@@ -164,7 +181,7 @@ func (ui *UI) queryLines(
 	}
 	chart.Step = series.Step
 	if form.Get("step") == "" {
-		chart.Step = plot.Step(series.Span, tiers.Base(), maxLineSteps)
+		chart.Step = plot.Step(series.Span, tiers.Base(), s.maxSteps(series.Span))
 	}
 
 	// Styles follow the names, so that a line keeps its colour when the ranks change.

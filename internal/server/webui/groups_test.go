@@ -114,3 +114,16 @@ func TestGroups_RateOfValuesFromTheFuture(t *testing.T) {
 		wantPage(t, get, "/metric?metric=lat{*}&by=route&last=all", ">0.1 /s<")
 	})
 }
+
+func TestMetricPage_RateStepsCoverAnExportInterval(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t)
+		nodetest.Add(t, node, "lat", "n", 7)
+
+		const page = "/metric?metric=lat&graph="
+		wantPage(t, get, page+"rate&last=15m", "per second, in steps of 1m. The latest step is left out")
+		wantPage(t, get, page+"rate&last=5m", "per second, in steps of 1m.")
+		wantPage(t, get, page+"rate&from=70s&to=40s", "per second, in steps of 10s.")
+		wantPage(t, get, page+"p99&last=15m", "p99, in steps of 30s.", "!left out")
+	})
+}
