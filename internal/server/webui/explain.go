@@ -275,6 +275,9 @@ func causeLink(form url.Values, e window.Explanation, c window.Cause, now int64)
 	if c.Node != "" {
 		form.Set("node", nodeParameter(c.Node))
 	}
+	if form.Get(graphParam) != "" { // the user may have chosen another quantile since leaving that graph
+		form.Set(graphParam, statistic{q: e.Q}.String())
+	}
 	if e.Q > 0.75 { // the chart shows the quartiles anyway
 		form.Set("p99", "on")
 	}

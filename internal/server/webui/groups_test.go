@@ -127,3 +127,24 @@ func TestMetricPage_RateStepsCoverAnExportInterval(t *testing.T) {
 		wantPage(t, get, page+"p99&last=15m", "p99, in steps of 30s.", "!left out")
 	})
 }
+
+func TestExplainLinks_FollowTheQuantileOnScreen(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t)
+		for _, slowdown := range []int64{1, 10} {
+			for i := range int64(40) {
+				nodetest.Add(t, node, `lat{route="/a"}`, "n", 100+i)
+				nodetest.Add(t, node, `lat{route="/b"}`, "n", (100+i)*slowdown)
+			}
+			time.Sleep(time.Minute)
+		}
+
+		wantPage(t, get, "/metric?metric=lat{*}&by=route", "&quantile=0.99&")
+		wantPage(t, get, "/metric?metric=lat{*}", "!quantile=")
+
+		const explain = "/explain?metric=lat{*}&from=2m&to=1m&quantile=0.9"
+		const causeSelector = "&metric=lat%7Broute"
+		wantPage(t, get, explain+"&graph=median", "graph=p90"+causeSelector, "!graph=median"+causeSelector)
+		wantPage(t, get, explain, causeSelector, "!graph=")
+	})
+}

@@ -241,7 +241,8 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	v.Unit = g.series.Unit
 
 	explained := form
-	if v.Graph != "" && !v.statistic.isRate {
+	isChosen := v.Graph != "" || v.statistic != medianStatistic
+	if isChosen && !v.statistic.isRate {
 		explained = withParams(form, "quantile", fmt.Sprint(v.statistic.q))
 	}
 	v.Explain = offerExplanation(explained, span, marked)
