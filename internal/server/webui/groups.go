@@ -177,7 +177,9 @@ func (ui *UI) runGroupedQuery(ctx context.Context, q *dmtv1.QueryRequest, by []s
 	parsed.GroupBy = by
 	parsed.Quantiles = lists.Map(quantiles, func(s statistic) float64 { return s.q })
 
-	if at := slices.Index(by, nodeLabel); at >= 0 {
+	// A repeated label stays in the query, which rejects it.
+	at := slices.Index(by, nodeLabel)
+	if at >= 0 && !slices.Contains(by[at+1:], nodeLabel) {
 		stored, err := ui.Reader.LabelNames(ctx, storage.Filter{Names: []string{parsed.Metric.Name()}})
 		if err != nil {
 			return window.Answer{}, err

@@ -61,6 +61,9 @@ func TestGroups_ByNodeAndByUnknownLabels(t *testing.T) {
 		wantPage(t, get, page+"node,route", `>route="/a",node="web-1"</a>`)
 		wantPage(t, get, page+"rout", unknown, ">route</a>.", `!id="groups"`)
 		wantPage(t, get, page+"route,rout", unknown, `id="groups"`)
+		if status, _ := get(page + "node,node"); status != http.StatusBadRequest {
+			t.Errorf("GET %snode,node = %d, want 400", page, status)
+		}
 		wantPage(t, get, "/metric?metric=own{*}&by=node", `>node="label"</a>`, `!node="web-1"`)
 	})
 }
