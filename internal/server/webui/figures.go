@@ -102,6 +102,13 @@ func (ui *UI) addFigures(ctx context.Context, rows []metricSummary, limit time.D
 		return 0, cmp.Or(err, ctx.Err())
 	}
 
+	if err != nil && limited.Err() == nil {
+		failed := &figures{problem: messageOf(ui.Errors.Map(err))}
+		for i := range rows {
+			rows[i].figures = failed
+		}
+	}
+
 	for _, row := range rows {
 		if row.figures == nil {
 			missing++

@@ -15,6 +15,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -163,5 +164,23 @@ func TestOverview_SurvivesTheErrorOfOneRow(t *testing.T) {
 		wantPage(t, get, "/", "too large", "7 ms")
 		code = connect.CodeUnauthenticated
 		wantPage(t, get, "/", "!b_ms")
+	})
+}
+
+// unlistedSource cannot list the names.
+type unlistedSource struct{ query.Source }
+
+func (s unlistedSource) Open(context.Context, query.Request) query.Source { return s }
+
+func (unlistedSource) Names(context.Context, storage.Filter) (map[string][]string, error) {
+	return nil, connect.NewError(connect.CodeResourceExhausted, errors.New("too many queries"))
+}
+
+func TestOverview_TellsAnErrorFromALackOfTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t, func(ui *UI) { ui.Sources = unlistedSource{ui.Sources.(query.Source)} })
+		nodetest.Add(t, node, "a", "n", 1)
+
+		wantPage(t, get, "/", "too many queries", "!no time", "!data-incomplete")
 	})
 }
