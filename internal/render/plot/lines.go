@@ -139,10 +139,6 @@ func (l Lines) runs(line Line) [][]Point {
 
 func (l Lines) valueAxis(o SVGOptions) valueAxis {
 	var values []float64
-	if l.Unit.symbol == PerSecond.symbol {
-		values = append(values, 0)
-	}
-
 	for _, line := range l.Lines {
 		for _, p := range slices.Concat(l.runs(line)...) {
 			v := p.Median.Float64()
@@ -153,6 +149,13 @@ func (l Lines) valueAxis(o SVGOptions) valueAxis {
 			} else if l.hasBand() && !p.Median.OpenBelow {
 				values = append(values, p.Median.Lower.Float64(), p.Median.Upper.Float64())
 			}
+		}
+	}
+
+	if l.Unit.symbol == PerSecond.symbol {
+		values = append(values, 0)
+		if slices.Max(values) == 0 { // the axis would be centred on zero
+			values = append(values, 1)
 		}
 	}
 

@@ -88,3 +88,12 @@ func TestSparkline_StartsAtZeroAndShowsGaps(t *testing.T) {
 	f("M0 48L30 48", 0)
 	f("M0 48L30 48L90 0", -math.MaxFloat64, math.MaxFloat64)
 }
+
+func TestLines_HasNoNegativeRates(t *testing.T) {
+	for _, points := range [][]LinePoint{nil, minutePoints(0, 0)} {
+		l := Lines{Span: window.Span{From: 0, To: 180}, Step: 60, Unit: PerSecond, Lines: []Line{{Points: points}}}
+		if svg := string(l.SVG(SVGOptions{})); strings.Contains(svg, ">-") {
+			t.Errorf("the axis for %d rates of zero has a negative label:\n%s", len(points), svg)
+		}
+	}
+}
