@@ -102,4 +102,7 @@ func (b *tab) checkFitsPhone(page string) {
 	if width := eval[int](b, "document.documentElement.scrollWidth"); width > 390 {
 		b.t.Errorf("%s is %d pixels wide on a phone", page, width)
 	}
+	if hidden := eval[int](b, "(nav => nav.scrollWidth - nav.clientWidth)(document.querySelector('#bar nav'))"); hidden > 0 {
+		b.t.Errorf("%s hides %d pixels of its navigation bar on a phone", page, hidden)
+	}
 }
