@@ -2,10 +2,8 @@ package client
 
 import (
 	"context"
-	"errors"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 )
@@ -73,10 +71,6 @@ func (r RetentionRule) toProto() (*dmtv1.RetentionRule, error) {
 }
 
 func retentionRulesFromResponse(r *dmtv1.RetentionRulesResponse, err error) (RetentionRules, error) {
-	if refused, ok := errors.AsType[*RefusedError](err); ok && refused.Reason == api.ReasonUnknownMethod {
-		err = &RefusedError{Reason: api.ReasonMemberTooOld, Message: "a member is too old for retention rules: upgrade all members"}
-	}
-
 	rules := RetentionRules{Shortens: r.GetShortens()}
 	for _, rule := range r.GetRules() {
 		rules.Rules = append(rules.Rules, RetentionRule{Pattern: rule.GetPattern(), MaxAge: rule.GetMaxAge()})

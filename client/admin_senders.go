@@ -2,12 +2,9 @@ package client
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-
-	"github.com/distributed-median-tracker/dmt/internal/api"
 )
 
 // Senders holds the outcomes of histogram points from OTLP and remote write, and all rejected writes.
@@ -48,9 +45,6 @@ type SendersMember struct {
 func (c *Client) Senders(ctx context.Context, name string) (*Senders, error) {
 	name = string([]rune(name)) // replaces invalid UTF-8 in the same way as the members do
 	r, err := callUnary(ctx, c, (*member).Senders, &dmtv1.SendersRequest{Name: name, Partial: c.allowPartial()})
-	if refused, ok := errors.AsType[*RefusedError](err); ok && refused.Reason == api.ReasonUnknownMethod {
-		return nil, &RefusedError{Reason: api.ReasonMemberTooOld, Message: "the member is too old to count outcomes: upgrade it"}
-	}
 	if err != nil {
 		return nil, err
 	}

@@ -2,10 +2,8 @@ package client
 
 import (
 	"context"
-	"errors"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
@@ -66,9 +64,6 @@ type MemberUsage struct {
 func (c *Client) Usage(ctx context.Context, o UsageOptions) (*Usage, error) {
 	pattern := string([]rune(o.Pattern)) // protobuf rejects invalid UTF-8
 	r, err := callUnary(ctx, c, (*member).Usage, &dmtv1.UsageRequest{Pattern: pattern, Limit: o.Limit})
-	if refused, ok := errors.AsType[*RefusedError](err); ok && refused.Reason == api.ReasonUnknownMethod {
-		return nil, &RefusedError{Reason: api.ReasonMemberTooOld, Message: "the member is too old to report usage: upgrade it"}
-	}
 	if err != nil {
 		return nil, err
 	}

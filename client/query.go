@@ -186,11 +186,28 @@ func (c *Client) AddValues(ctx context.Context, metric, node string, ints []int6
 func callUnaryFunc[R any](ctx context.Context, c *Client, f func(context.Context, *member) (*connect.Response[R], error)) (*R, error) {
 	res, err := callQueryOrCommand(ctx, c, f)
 	if err != nil {
-		return nil, err
+		return nil, reportOldMember[R](err)
 	}
 	api.KeepRawResponse(ctx, res.Msg)
 	c.reportPartial(res.Msg)
 	return res.Msg, nil
+}
+
+const missingMethodMessage = "the member is too old for this request: upgrade all members"
+
+// reportOldMember changes the reason to api.ReasonMemberTooOld if a member lacks the method whose response is
+// R. It returns other errors unchanged.
+func reportOldMember[R any](err error) error {
+	refused, ok := errors.AsType[*RefusedError](err)
+	if !ok || refused.Reason != api.ReasonUnknownMethod {
+		return err
+	}
+
+	switch any((*R)(nil)).(type) {
+	case *dmtv1.ExplainResponse, *dmtv1.SharedSeriesResponse, *dmtv1.TokensResponse, *dmtv1.Token, *dmtv1.RevokeTokenResponse:
+		return err // these methods were released with the member's reason, which callers may test for
+	}
+	return &RefusedError{Reason: api.ReasonMemberTooOld, Message: missingMethodMessage}
 }
 
 // callUnary calls a unary RPC method with retries and returns its response message. The method must
@@ -248,6 +265,8 @@ func rpcErrorToClientError(err error) error {
 		return fmt.Errorf("%w: %s", ErrUnknownMetric, strings.TrimSuffix(message, ": unknown metric"))
 	case api.ReasonNoData:
 		return ErrNoData
+	case api.ReasonUnknownMethod: // the member's list of its methods is for callers who type a path
+		return &RefusedError{Reason: decision.reason, Field: decision.invalidField, Message: missingMethodMessage}
 	}
 	if decision.reason == "" {
 		decision.reason = connect.CodeOf(err).String()

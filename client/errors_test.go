@@ -1,0 +1,50 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+func unknownMethodError() error {
+	return api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "path", ""), "path: there is no method")
+}
+
+// Changes responds like a member of version 0.4.0.
+func (*fakeCluster) Changes(context.Context, *connect.Request[dmtv1.ChangesRequest]) (*connect.Response[dmtv1.ChangesResponse], error) {
+	return nil, unknownMethodError()
+}
+
+// Tokens responds like a member of version 0.1.0.
+func (*fakeCluster) Tokens(context.Context, *connect.Request[dmtv1.TokensRequest]) (*connect.Response[dmtv1.TokensResponse], error) {
+	return nil, unknownMethodError()
+}
+
+func TestClient_SaysThatAMemberWithoutAMethodIsTooOld(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c, _, _ := newTestClient(t, Options{})
+		defer closeNow(t, c)
+
+		f := func(method string, err error, wantReason string) {
+			t.Helper()
+			if !isRefusedFor(err, wantReason) || !strings.Contains(fmt.Sprint(err), "upgrade") {
+				t.Errorf("%s = %v, want the reason %s and the advice to upgrade", method, err, wantReason)
+			}
+		}
+
+		_, err := c.Changes(t.Context(), window.ChangesQuery{})
+		f("Changes", err, api.ReasonMemberTooOld)
+
+		_, err = c.Tokens(t.Context())
+		f("Tokens", err, api.ReasonUnknownMethod)
+	})
+}
