@@ -9,12 +9,20 @@ import (
 // quantityPattern matches a number and its unit. The short exponent bounds the work of Convert.
 var quantityPattern = regexp.MustCompile(`^([-+]?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d{1,3})?) ?([\pL%°]+)$`)
 
+var (
+	// compoundPattern matches a duration in several units, such as 1m30s. termPattern matches one of its terms.
+	compoundPattern = regexp.MustCompile(`^[-+]?(?:` + termPattern.String() + `){2,}$`)
+	termPattern     = regexp.MustCompile(`(\d+(?:\.\d+)?)(ns|us|µs|μs|ms|min|s|m|h|d)`)
+)
+
+var nanosecondsByUnit = map[string]int64{
+	"ns": 1, "us": 1e3, "µs": 1e3, "μs": 1e3, "ms": 1e6, "s": 1e9,
+	"m": 60e9, "min": 60e9, "h": 3600e9, "d": 86400e9,
+}
+
 // sizesByDimension lists the units that convert into each other, each as a multiple of the smallest.
 var sizesByDimension = []map[string]int64{
-	{
-		"ns": 1, "us": 1e3, "µs": 1e3, "μs": 1e3, "ms": 1e6, "s": 1e9,
-		"m": 60e9, "min": 60e9, "h": 3600e9, "d": 86400e9,
-	},
+	nanosecondsByUnit,
 	{
 		"B": 1, "kB": 1e3, "KB": 1e3, "MB": 1e6, "GB": 1e9, "TB": 1e12, "PB": 1e15,
 		"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "TiB": 1 << 40,
@@ -25,13 +33,34 @@ var sizesByDimension = []map[string]int64{
 // String returns the symbol of the unit, or "" if it is unknown.
 func (u Unit) String() string { return u.symbol }
 
-// HasUnit reports whether text is a number followed by letters, such as 300ms.
-func HasUnit(text string) bool { return quantityPattern.MatchString(strings.TrimSpace(text)) }
+// HasUnit reports whether text is a number followed by letters, such as 300ms, or a duration such as 1m30s.
+func HasUnit(text string) bool { return quantityPattern.MatchString(normaliseQuantity(text)) }
+
+// normaliseQuantity trims white space, and rewrites a duration in several units in nanoseconds.
+func normaliseQuantity(text string) string {
+	text = strings.TrimSpace(text)
+	if !compoundPattern.MatchString(text) {
+		return text
+	}
+
+	sum := new(big.Rat)
+	for _, m := range termPattern.FindAllStringSubmatch(text, -1) {
+		term, _ := new(big.Rat).SetString(m[1]) // the pattern has checked the syntax
+		term.Mul(term, big.NewRat(nanosecondsByUnit[m[2]], 1))
+		sum.Add(sum, term)
+	}
+	if text[0] == '-' {
+		sum.Neg(sum)
+	}
+
+	decimals, _ := sum.FloatPrec() // a sum of decimals is exact
+	return sum.FloatString(decimals) + "ns"
+}
 
 // Convert returns a quantity such as 300ms as a decimal number in the unit u. The conversion is exact. It
 // returns false if the units do not convert, or if the result has no finite decimal form.
 func (u Unit) Convert(quantity string) (string, bool) {
-	m := quantityPattern.FindStringSubmatch(strings.TrimSpace(quantity))
+	m := quantityPattern.FindStringSubmatch(normaliseQuantity(quantity))
 	if m == nil {
 		return "", false
 	}
