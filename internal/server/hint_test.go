@@ -41,6 +41,7 @@ func TestHints_AreTheSameOnMemberAndGateway(t *testing.T) {
 			f("Query", `{"metric":"x{*}","quantiles":[99.9]}`, http.StatusBadRequest, `p99.9 is the quantile 0.999`)
 			f("Query", `{"metric":"x{*}","by":"job"}`, http.StatusBadRequest, `use group_by`)
 			f("Explain", `{"metric":"lat","base_metric":"x_count","last":"1h"}`, http.StatusNotFound, `query 'x{*}'`)
+			f("Explain", `{"metric":"x_sum{job=\"a\",*}","base_metric":"x_sum","last":"1h"}`, http.StatusNotFound, `'x{job=\"a\",*}'`)
 
 			request := connect.NewRequest(&dmtv1.QueryRequest{Metric: "x{*}", By: "node", GroupBy: []string{"jb"}})
 			stream, err := newAuthClient(t, address, nil).tracker().QueryStream(t.Context(), request)

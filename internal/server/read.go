@@ -2,11 +2,10 @@ package server
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -127,17 +126,10 @@ func (s *readService) Explain(
 	})
 }
 
-// failedQueryOf returns a query of the base's metric if err quotes its selector or only its name, and else
-// that of the current window.
+// failedQueryOf returns a query of the metric that err reports as unknown.
 func failedQueryOf(q window.ExplainQuery, err error) window.Query {
-	base, parseErr := window.ParseSelector(string(q.BaseMetric))
-	if parseErr != nil {
-		return q.Query
-	}
-
-	quotes := func(text string) bool { return strings.Contains(err.Error(), strconv.Quote(text)) }
-	if quotes(base.String()) || quotes(base.Name()) && base.Name() != q.Metric.Name() {
-		return window.Query{Metric: q.BaseMetric}
+	if q.BaseMetric != "" && errors.As(err, new(query.UnknownBaseError)) {
+		return window.Query{Metric: q.BaseMetric, Quarantined: q.Quarantined}
 	}
 	return q.Query
 }

@@ -19,6 +19,12 @@ import (
 // maxExplainedBytes bounds the memory for the series of both windows of an explanation.
 const maxExplainedBytes = 256 << 20
 
+// UnknownBaseError marks the window.ErrUnknownMetric of the base window of an explanation.
+type UnknownBaseError struct{ Err error }
+
+func (e UnknownBaseError) Error() string { return e.Err.Error() }
+func (e UnknownBaseError) Unwrap() error { return e.Err }
+
 // Explain reads both windows of q by series, and explains the change between them.
 func Explain(ctx context.Context, source Source, q window.ExplainQuery, now time.Time) (window.Explanation, error) {
 	q, err := q.Check(now, 1) // the source checks what depends on its tiers
@@ -87,6 +93,9 @@ func readComparedWindows(
 	base, err = read(q.Base(covered))
 	if in, ok := errors.AsType[*window.InputError](err); ok && in.Reason == window.ReasonBadGlob {
 		err = window.InField(err, "base_"+in.Field)
+	}
+	if errors.Is(err, window.ErrUnknownMetric) {
+		err = UnknownBaseError{err}
 	}
 	return base, current, warnings, err
 }
