@@ -54,14 +54,49 @@ func PromQL(text string) (Query, bool) {
 	return q, err == nil && q.hasValidGroups()
 }
 
-// isRatio reports whether the expression divides a series of a histogram by the histogram's count.
+// isRatio reports whether the expression divides a series of a histogram by the count of the same values.
 func (o outline) isRatio() bool {
 	if len(o.selectors) != 2 || !slices.Equal(o.operators, []string{"/"}) {
 		return false
 	}
 
-	name, suffix := CutSuffix(o.selectors[0].name)
-	return (suffix == "_sum" || suffix == "_bucket") && o.selectors[1].name == name+"_count"
+	part, whole := o.selectors[0], o.selectors[1]
+	name, suffix := CutSuffix(part.name)
+	if suffix != "_sum" && suffix != "_bucket" || whole.name != name+"_count" {
+		return false
+	}
+
+	conditions := slices.DeleteFunc(slices.Clone(part.conditions), func(c Condition) bool {
+		return c.Label == "le" && suffix == "_bucket"
+	})
+	hasSameWindow := part.length == whole.length && part.offset == whole.offset
+	return hasSameWindow && isSameSet(conditions, whole.conditions) && o.aggregatesInPairs()
+}
+
+// aggregatesInPairs reports whether the rates, sums and groupings can be the same on both sides of an operator.
+func (o outline) aggregatesInPairs() bool {
+	counts := make(map[string]int)
+	for _, c := range o.calls {
+		counts[c.name]++
+	}
+	for _, name := range []string{"rate", "irate", "increase", "sum", "count_over_time"} {
+		if counts[name]%2 != 0 {
+			return false
+		}
+	}
+
+	if len(o.groupings) != 2 {
+		return len(o.groupings) == 0
+	}
+	left := appendNew(slices.Clone(o.groupings[0]), "le") // only the side of the buckets needs le
+	right := appendNew(slices.Clone(o.groupings[1]), "le")
+	return isSameSet(left, right)
+}
+
+func isSameSet[T comparable](a, b []T) bool {
+	isNotInA := func(v T) bool { return !slices.Contains(a, v) }
+	isNotInB := func(v T) bool { return !slices.Contains(b, v) }
+	return !slices.ContainsFunc(a, isNotInB) && !slices.ContainsFunc(b, isNotInA)
 }
 
 func (q *Query) addCondition(c Condition) {
