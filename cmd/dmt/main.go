@@ -60,6 +60,6 @@ func run(ctx context.Context, args []string, s cli.Streams) int {
 	err = cli.NameFlag(cmd, err)
 	code := cli.ExitCode(err)
 	cli.ReportError(s.Err, cmd, err)
-	suggest.Report(s.Err, cmd, args, err)
+	suggest.Report(ctx, s.Err, cmd, args, err)
 	return code
 }

@@ -42,6 +42,9 @@ func TestHints_AreTheSameOnMemberAndGateway(t *testing.T) {
 			f("Query", `{"metric":"x{*}","by":"job"}`, http.StatusBadRequest, `use group_by`)
 			f("Explain", `{"metric":"lat","base_metric":"x_count","last":"1h"}`, http.StatusNotFound, `query 'x{*}'`)
 			f("Explain", `{"metric":"x_sum{job=\"a\",*}","base_metric":"x_sum","last":"1h"}`, http.StatusNotFound, `'x{job=\"a\",*}'`)
+			f("Query", `{"metric":"x{env=\"e\",job=\"a\"}"}`, http.StatusNotFound, `'x{job=\"a\",*}', which leaves out env=\"e\"`)
+			f("Query", `{"metric":"x[5m] * 2"}`, http.StatusBadRequest, `last=5m, which leaves out a part of the expression`)
+			f("Query", `{"metric":"x_count[5m]"}`, http.StatusBadRequest, `if x_count is a metric of its own, query 'x_count{*}'`)
 
 			request := connect.NewRequest(&dmtv1.QueryRequest{Metric: "x{*}", By: "node", GroupBy: []string{"jb"}})
 			stream, err := newAuthClient(t, address, nil).tracker().QueryStream(t.Context(), request)

@@ -2,6 +2,7 @@ package translate
 
 import (
 	"errors"
+	"fmt"
 
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -24,5 +25,8 @@ func ExtendError(err error, text string) error {
 
 	extended := *invalid
 	extended.Message += AdviceStart + q.ResolveNodes(nil).String()
+	if literal, ok := LiteralPromQL(text); ok && q.Suffix != "" && q.Suffix != "_bucket" {
+		extended.Message += fmt.Sprintf("; if %s is a metric of its own, query %v", literal.Name, literal.ResolveNodes(nil))
+	}
 	return &extended
 }

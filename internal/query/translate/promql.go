@@ -13,7 +13,12 @@ import (
 // not name a metric. Otherwise Selector and GroupBy of the result are valid.
 //
 // Conditions and groups on "instance" and "node" remain until the caller uses ResolveNodes.
-func PromQL(text string) (Query, bool) {
+func PromQL(text string) (Query, bool) { return translateText(text, false) }
+
+// LiteralPromQL is PromQL for a metric whose own name ends like a series of a histogram, such as jobs_count.
+func LiteralPromQL(text string) (Query, bool) { return translateText(text, true) }
+
+func translateText(text string, isLiteral bool) (Query, bool) {
 	if len(text) > window.MaxSelectorBytes {
 		return Query{}, false
 	}
@@ -25,12 +30,15 @@ func PromQL(text string) (Query, bool) {
 
 	// Without a call or a range, a text such as page-load is a misspelt name, and not a difference.
 	first := o.selectors[0]
-	if len(o.operators) > 0 && !strings.ContainsAny(text, "([{ ") && !o.isRatio() {
+	isRatio := !isLiteral && o.isRatio()
+	if len(o.operators) > 0 && !strings.ContainsAny(text, "([{ ") && !isRatio {
 		return Query{}, false
 	}
 
-	q := Query{Last: first.length, Offset: first.offset}
-	q.Name, q.Suffix = CutSuffix(first.name)
+	q := Query{Name: first.name, Last: first.length, Offset: first.offset}
+	if !isLiteral {
+		q.Name, q.Suffix = CutSuffix(first.name)
+	}
 	if q.Suffix == "_sum" {
 		q.Stat = "sum"
 	}
@@ -44,7 +52,7 @@ func PromQL(text string) (Query, bool) {
 	q.addGroups(o.groupings)
 
 	switch {
-	case !o.isRatio():
+	case !isRatio:
 		q.Approximate = q.Approximate || len(o.operators) > 0
 	case q.Suffix == "_sum":
 		q.Stat = "mean"

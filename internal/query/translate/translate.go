@@ -38,6 +38,21 @@ type Query struct {
 
 	// Approximate reports that the query leaves out a part of the text, such as arithmetic.
 	Approximate bool
+
+	// Omitted holds the conditions that are left out because no metric meets them.
+	Omitted []Condition
+}
+
+// Omissions describes each part of the text that the query leaves out.
+func (q Query) Omissions() []string {
+	var parts []string
+	for _, c := range q.Omitted {
+		parts = append(parts, c.String())
+	}
+	if q.Approximate {
+		parts = append(parts, "a part of the expression")
+	}
+	return parts
 }
 
 // Condition is a matcher of PromQL.
@@ -84,13 +99,17 @@ func FromSelector(sel window.Selector) Query {
 	return q
 }
 
-// String returns the selector, quoted for a shell, and the parameters.
+// String returns the selector, quoted for a shell, the parameters and the omissions.
 func (q Query) String() string {
 	text := shell.Quote(q.Selector())
 	separator := " with "
 	for _, p := range q.Parameters() {
 		text += separator + p.Name + "=" + p.Value
 		separator = ", "
+	}
+
+	if omissions := q.Omissions(); len(omissions) > 0 {
+		text += ", which leaves out " + strings.Join(omissions, " and ")
 	}
 	return text
 }

@@ -68,8 +68,8 @@ func (c Catalogue) ForSelector(ctx context.Context, sel window.Selector, span wi
 	return Hint{}, false
 }
 
-// ForUnknown is ForSelector for all time. If the conditions of sel have never matched a metric, it offers
-// all metrics of the name.
+// ForUnknown is ForSelector for all time. If the conditions of sel have never matched a metric, it leaves out
+// those that prevent a match, and lists them in Query.Omitted.
 func (c Catalogue) ForUnknown(ctx context.Context, sel window.Selector) (Hint, bool) {
 	if h, ok := c.ForSelector(ctx, sel, window.All()); ok {
 		return h, true
@@ -82,21 +82,47 @@ func (c Catalogue) ForUnknown(ctx context.Context, sel window.Selector) (Hint, b
 	}
 
 	for _, h := range readingsOf(sel) {
-		conditions := len(h.Query.Conditions)
-		h.Query.Conditions = slices.DeleteFunc(h.Query.Conditions, func(c translate.Condition) bool {
-			return c.Label != api.ClusterLabel
-		})
-		if len(h.Query.Conditions) == conditions {
+		all := h.Query
+		all.Conditions = slices.DeleteFunc(slices.Clone(all.Conditions), isLabelCondition)
+		if len(all.Conditions) == len(h.Query.Conditions) {
 			continue
 		}
 
-		if labels, found := c.list(ctx, h.Query, window.All()); found {
-			h.Reason = fmt.Sprintf("%s exists, and has %s", h.Query.Name, describeLabels(labels))
-			return h, true
+		labels, found := c.list(ctx, all, window.All())
+		if !found {
+			continue
 		}
+
+		h.Query = c.omitUnmetConditions(ctx, h.Query.ResolveNodes(labels))
+		h.Reason = fmt.Sprintf("%s exists, and has %s", h.Query.Name, describeLabels(labels))
+		return h, len(h.Query.Omitted) > 0 && ctx.Err() == nil
 	}
 	return Hint{}, false
 }
+
+// omitUnmetConditions keeps each condition of q that some metric meets together with those kept before it.
+// It always keeps the conditions on clusters.
+func (c Catalogue) omitUnmetConditions(ctx context.Context, q translate.Query) translate.Query {
+	given := q.Conditions
+	q.Conditions = slices.DeleteFunc(slices.Clone(given), isLabelCondition)
+
+	for _, condition := range given {
+		if !isLabelCondition(condition) {
+			continue
+		}
+
+		narrower := q
+		narrower.Conditions = append(slices.Clone(q.Conditions), condition)
+		if _, found := c.list(ctx, narrower, window.All()); found {
+			q = narrower
+		} else {
+			q.Omitted = append(q.Omitted, condition)
+		}
+	}
+	return q
+}
+
+func isLabelCondition(c translate.Condition) bool { return c.Label != api.ClusterLabel }
 
 // readingsOf returns the queries that sel may stand for in PromQL, with the literal one first.
 func readingsOf(sel window.Selector) []Hint {

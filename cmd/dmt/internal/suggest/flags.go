@@ -40,11 +40,12 @@ func (l *commandLine) correctFlags() {
 	l.flags = nil
 
 	for _, f := range given {
-		if l.isReadOnly() && !l.accepts(f.name) && l.addCondition(f) {
+		if l.isReadOnly() && l.takesSelector() && !l.accepts(f.name) && l.addCondition(f) {
 			continue
 		}
 		if !l.accepts(f.name) || f.name == "range" && !hasStep {
 			f = l.correctName(f)
+			l.isSourceGuessed = l.isSourceGuessed || isSourceFlag(f.name)
 			l.isCorrected = true
 		}
 
@@ -90,6 +91,10 @@ var percentileFlag = regexp.MustCompile(`^p[\d.]+$`)
 func (l *commandLine) correctName(f flagArg) flagArg {
 	if percentileFlag.MatchString(f.name) && !f.hasValue {
 		return flagArg{"quantile", f.name, true}
+	}
+	if _, err := window.ParseDuration(f.value); err != nil && f.name == "since" {
+		f.name = "from"
+		return f
 	}
 	if name := synonyms[f.name]; name != "" {
 		f.name = name

@@ -19,6 +19,8 @@ type commandLine struct {
 	isCorrected bool
 	reason      string   // explains the correction, if the error does not
 	omitted     []string // the parts of the user's request that are left out
+
+	isSourceGuessed bool // a flag that chooses the cluster or the credentials was misspelt
 }
 
 // flagArg is one occurrence of a flag.

@@ -4,6 +4,7 @@ package suggest
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"io"
 	"regexp"
@@ -23,18 +24,24 @@ import (
 // takesSelector matches the usage line of a command whose first argument is a selector.
 var takesSelector = regexp.MustCompile(`^\w+ \[?(METRIC|SELECTOR)`)
 
+// takesPatterns is takesSelector for patterns of names.
+var takesPatterns = regexp.MustCompile(`^\w+ \[?PATTERN`)
+
 // Report prints a command to try after cmd has failed with err, if it finds one. words is the command line
 // without the program's name.
-func Report(w io.Writer, cmd *cobra.Command, words []string, err error) {
-	if !takesSelector.MatchString(cmd.Use) || cli.KindOf(cmd) == cli.Runs {
-		return
-	}
-
+func Report(ctx context.Context, w io.Writer, cmd *cobra.Command, words []string, err error) {
 	l := parseLine(cmd, words)
-	if hinted, ok := errors.AsType[cli.HintedError](err); ok {
+	hinted, isHinted := errors.AsType[cli.HintedError](err)
+	isUsage := cli.ExitCode(err) == cli.ExitUsage
+
+	switch {
+	case cli.KindOf(cmd) == cli.Runs:
+	case l.takesSelector() && isHinted:
 		l.applyHints(hinted)
-	} else if cli.ExitCode(err) == cli.ExitUsage {
-		l.correctUsage()
+	case l.takesSelector() && isUsage:
+		l.correctUsage(ctx)
+	case takesPatterns.MatchString(cmd.Use) && l.accepts("last") && isUsage:
+		l.correctFlags()
 	}
 	isFit := l.isCorrected && l.fitCommand()
 
@@ -59,7 +66,12 @@ func Sentence(h hint.Hint) string {
 	for _, node := range h.Query.Nodes {
 		words = append(words, "--node", node)
 	}
-	return h.Reason + "; write " + shell.Join(words...)
+
+	text := h.Reason + "; write " + shell.Join(words...)
+	if omissions := h.Query.Omissions(); len(omissions) > 0 {
+		text += ", which leaves out " + strings.Join(omissions, " and ")
+	}
+	return text
 }
 
 // applyHints replaces the arguments that have a hint.
@@ -85,19 +97,19 @@ func (l *commandLine) applyHints(err cli.HintedError) {
 	}
 }
 
-func (l *commandLine) correctUsage() {
+func (l *commandLine) correctUsage(ctx context.Context) {
 	l.correctFlags()
 	if l.cmd.ValidateArgs(l.args) != nil {
 		l.isCorrected = false
 		return
 	}
 
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+
 	for i, arg := range l.args {
-		sel, err := window.ParseSelector(arg)
-		if _, isExact := sel.Metric(); isExact && l.isCorrected && l.has("group-by") {
-			l.args[i] = translate.FromSelector(sel).Selector() // one metric has only one group
-		}
-		if err == nil {
+		if sel, err := window.ParseSelector(arg); err == nil {
+			l.correctSelector(ctx, i, sel)
 			continue
 		}
 
@@ -108,7 +120,25 @@ func (l *commandLine) correctUsage() {
 			l.isCorrected = false
 			return
 		}
+
+		if literal, ok := translate.LiteralPromQL(arg); ok && q.Suffix != "" && l.nameExists(ctx, literal.Name) {
+			q = literal
+		}
 		l.setQuery(i, q.ResolveNodes(nil))
+	}
+}
+
+// correctSelector replaces a valid argument with which the corrected command would fail again.
+func (l *commandLine) correctSelector(ctx context.Context, i int, sel window.Selector) {
+	if !l.isCorrected {
+		return
+	}
+
+	if h, ok := l.findHint(ctx, sel); ok {
+		l.setQuery(i, h.Query)
+		l.reason = cmp.Or(l.reason, h.Reason)
+	} else if _, isExact := sel.Metric(); isExact && l.has("group-by") {
+		l.args[i] = translate.FromSelector(sel).Selector() // one metric has only one group
 	}
 }
 
@@ -124,8 +154,8 @@ var overriddenBy = map[string][]string{"last": {"from", "to"}, "at-most": {"belo
 func (l *commandLine) setQuery(i int, q translate.Query) {
 	l.args[i] = q.Selector()
 	l.isCorrected = true
-	if q.Approximate {
-		l.omit("a part of the expression")
+	for _, part := range q.Omissions() {
+		l.omit(part)
 	}
 
 	parameters := q.Parameters()
@@ -157,6 +187,8 @@ func (l *commandLine) setQuery(i int, q translate.Query) {
 	}
 }
 
+func (l *commandLine) takesSelector() bool { return takesSelector.MatchString(l.cmd.Use) }
+
 func (l *commandLine) isReadOnly() bool { return cli.KindOf(l.cmd) == cli.ReadOnly }
 
 // fitCommand changes to "dmt query" if only that has one of the flags. It reports whether the result is fit
@@ -173,6 +205,9 @@ func (l *commandLine) fitCommand() bool {
 	unknown := slices.DeleteFunc(slices.Clone(l.flags), func(f flagArg) bool { return !isUnknown(f) })
 	if len(unknown) == 0 {
 		return true
+	}
+	if !l.takesSelector() {
+		return false
 	}
 
 	l.cmd = queryCommand(l.cmd)
