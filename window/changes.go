@@ -116,7 +116,7 @@ type MetricChange struct {
 	// After starts with the step of the change. Before ends at least a step earlier, so that it has none of the
 	// changed values.
 	Before, After Period
-	// HasEnded is true if the values have returned to their earlier range, at the end of After.
+	// HasEnded is true if the values have returned to their earlier range at the end of After, or have stopped.
 	HasEnded bool
 
 	// Q is the quantile to explain, and Causes and Movers are those of its Explanation. Only the first three

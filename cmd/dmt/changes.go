@@ -18,6 +18,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -112,8 +113,12 @@ func nothingToJudgeError(patterns []string, c window.Changes) error {
 			"a shorter window has shorter steps, and a longer one has more values", window.FormatDuration(c.Step))
 	case len(patterns) == 0:
 		text = fmt.Sprintf("no metric has values in %v", c.Span)
-	case len(patterns) == 1 && !strings.ContainsAny(patterns[0], "*?["):
-		text += "; to match a part of a name, run: " + shell.Join("dmt", "changes", "*"+patterns[0]+"*")
+	case len(patterns) == 1 && !strings.ContainsAny(strings.TrimSuffix(patterns[0], "{*}"), "*?["):
+		part := strings.TrimSuffix(patterns[0], "{*}")
+		if q, ok := translate.PromQL(part); ok { // it drops a suffix such as _bucket
+			part = q.Name
+		}
+		text += "; to match a part of a name, run: " + shell.Join("dmt", "changes", "*"+part+"*")
 	}
 	return cli.NoDataError(text)
 }
@@ -154,6 +159,10 @@ func (a *changesArgs) writeText(to io.Writer, changes window.Changes) error {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s\nsearched: %s to %s, in steps of %s\n",
 		display.ChangesSummary(changes), a.Time(changes.Span.From), a.Time(changes.Span.To), window.FormatDuration(changes.Step))
+
+	if len(changes.Changes) == 0 {
+		b.WriteString("A change that began before that needs a longer window, such as --last 1d.\n")
+	}
 
 	for i, c := range changes.Changes {
 		when := "since " + a.Time(c.Since())

@@ -205,6 +205,41 @@ func TestChanges_NamesTheLabelOfAFewTimeouts(t *testing.T) {
 	})
 }
 
+func TestChanges_CountsFurtherCauses(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+		for i, factor := range []float64{1, 1, 1, 1, 1, 1, 20, 10} {
+			addPast(t, cluster, pastSeries{metric: "lat", node: fmt.Sprint("web-", i), sigma: 0.3, median: slowerSince(10, 20, factor)})
+		}
+
+		wantChanges(t, cluster.Client(), window.ChangesQuery{},
+			"lat{*} p99 slower 10 node web-6 about 20 times slower; 1 more in the explanation")
+	})
+}
+
+func TestChanges_IgnoresTheMaximumOfMoreTraffic(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		// Two values in 150 are slow, so a step of 25 values mostly has none, and one of 500 always has some.
+		cluster := startCluster(t, 1)
+		sent := 0
+		for age := 90; age > 0; age-- {
+			values := make([]int64, int(slowerSince(20, 25, 20)(age)))
+			for i := range values {
+				values[i] = 10
+				sent++
+				if sent%150 < 2 {
+					values[i] = 1000
+				}
+			}
+			addAt(t, cluster, "lat", "web-1", minutesAgo(age).Unix(), values...)
+		}
+
+		wantChanges(t, cluster.Client(), window.ChangesQuery{})
+	})
+}
+
 func TestChanges_ClassicHistograms(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {

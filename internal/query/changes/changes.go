@@ -26,8 +26,8 @@ type statistic struct {
 	name  window.Statistic
 	index int // in Quantiles, unless it is the mean
 
-	// minCount is the number of values that a step needs. With fewer, a high quantile is the maximum, and follows
-	// the traffic.
+	// minCount is the number of values that a step needs. A high quantile of so few is about their maximum. With
+	// fewer, it would only repeat the next lower one.
 	minCount float64
 
 	// weight is that of the score. A few values can move a tail or the mean, so with equal weights, their bursts
@@ -37,9 +37,9 @@ type statistic struct {
 
 var statistics = []statistic{
 	{window.StatisticMedian, medianIndex, 1, 1},
-	{window.StatisticP90, p90Index, 10, 0.5},
-	{window.StatisticP99, p99Index, 100, 0.5},
-	{window.StatisticP999, p999Index, 1000, 0.4},
+	{window.StatisticP90, p90Index, 4, 0.5},
+	{window.StatisticP99, p99Index, 20, 0.5},
+	{window.StatisticP999, p999Index, 200, 0.4},
 	{window.StatisticMean, -1, 1, 0.5},
 }
 
@@ -68,7 +68,7 @@ type Shift struct {
 	Kind      Kind
 	// After starts with the change. Before ends a step earlier, because that step may have the first changed values.
 	Before, After window.Span
-	// Factor is the ratio of a typical step of After to one of Before. It is 0 unless both are positive.
+	// Factor is the ratio of a typical step of After to one of Before. It is 0 unless all steps are positive.
 	Factor float64
 	// Score ranks the shifts of one kind. It grows with their size and length, and falls with the usual variation.
 	Score float64
@@ -86,8 +86,6 @@ const (
 	LastingFall
 )
 
-var kinds = []Kind{LastingRise, EndedRise, LastingFall}
-
 // Change returns the direction of the kind.
 func (k Kind) Change() window.Change {
 	if k == LastingFall {
@@ -101,19 +99,27 @@ func Compare(a, b Shift) int {
 	return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(b.Score, a.Score))
 }
 
-// Detect returns the shifts that begin at the Unix time from or later, in the order of Compare. The steps are
-// ascending, and have values. Those before from are the history, against which a shift is judged.
-func Detect(steps []Step, from int64) []Shift {
+// Detect returns the shifts that begin in a window, in the order of Compare. The steps are ascending, and have values.
+// Those before the window are the history, against which a shift is judged.
+func Detect(steps []Step, searched window.Span) []Shift {
 	var shifts []Shift
 	for _, statistic := range statistics {
-		t := newTrack(steps, statistic, from)
-		for _, kind := range kinds {
-			if s, isFound := t.findShift(kind); isFound {
-				s.Statistic = statistic.name
-				s.index = statistic.index
-				s.Score *= statistic.weight
-				shifts = append(shifts, s)
+		t := newTrack(steps, statistic, searched.From)
+		if t == nil {
+			continue
+		}
+
+		for _, s := range t.findSegments() {
+			score := statistic.weight * t.score(s)
+			if score == 0 || t.isRecovery(s) {
+				continue
 			}
+
+			shift := t.shiftOf(s, searched)
+			shift.Statistic = statistic.name
+			shift.index = statistic.index
+			shift.Score = score
+			shifts = append(shifts, shift)
 		}
 	}
 
@@ -121,28 +127,41 @@ func Detect(steps []Step, from int64) []Shift {
 	return shifts
 }
 
+// shiftOf returns the kind, the times and the factor of a segment.
+func (t *track) shiftOf(s segment, searched window.Span) Shift {
+	shift := Shift{Kind: s.kind, Before: t.span(s.base, s.from-1), After: t.span(s.from, s.to)}
+
+	factor := math.Exp(s.kind.direction() * s.size)
+	if t.areLogarithms && !math.IsInf(factor, 0) {
+		shift.Factor = factor
+	}
+
+	// A rise has also ended if its values have. Rare values get as much time as their steps usually are apart.
+	silence := searched.To - shift.After.To
+	spacing := shift.After.Seconds() / int64(s.to-s.from)
+	if s.kind == LastingRise && silence > max(searched.Seconds()/4, minEnded*spacing) {
+		shift.Kind = EndedRise
+	}
+	return shift
+}
+
 // CanJudge reports whether there are enough steps for Detect to find a shift that begins at from or later.
 func CanJudge(steps []Step, from int64) bool {
-	return len(steps) >= minBefore+minLasting && steps[len(steps)-minLasting].Span.From >= from
+	return len(steps) >= minBefore+minPhase && steps[len(steps)-minPhase].Span.From >= from
 }
 
 // NeedsHistory reports whether Detect might find a shift if the steps began earlier. It is a quick and lenient test,
 // which lets the caller read only a few steps before from of most metrics.
 func NeedsHistory(steps []Step, from int64) bool {
-	if len(steps) < minLasting || steps[len(steps)-minLasting].Span.From < from {
+	if len(steps) < minPhase || steps[len(steps)-minPhase].Span.From < from {
 		return false
 	}
-	if len(steps) <= minBefore || steps[minBefore-1].Span.From >= from {
+	if !CanJudge(steps, from) || steps[minBefore-1].Span.From >= from {
 		return true
 	}
 
-	for _, statistic := range statistics {
+	return slices.ContainsFunc(statistics, func(statistic statistic) bool {
 		t := newTrack(steps, statistic, from)
-		for _, kind := range kinds {
-			if s, size := t.findSegment(kind); size > 0 && t.exceedsNoise(s, kind, size) {
-				return true
-			}
-		}
-	}
-	return false
+		return t != nil && slices.ContainsFunc(t.findSegments(), t.exceedsNoise)
+	})
 }

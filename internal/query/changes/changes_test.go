@@ -17,6 +17,8 @@ const (
 	leadMinutes    = 8
 )
 
+var hour = minuteSpan(0, windowMinutes)
+
 func minuteSpan(from, to int) window.Span {
 	return window.Span{From: int64(60 * from), To: int64(60 * to)}
 }
@@ -74,7 +76,7 @@ func detectAsRead(steps []Step) []Shift {
 	if !NeedsHistory(steps[lead:], 0) {
 		return nil
 	}
-	return Detect(steps, 0)
+	return Detect(steps, hour)
 }
 
 // during returns factor for the minutes in [from, to), and 1 for all others.
@@ -122,6 +124,35 @@ func TestDetect_Shapes(t *testing.T) {
 			"after an earlier incident", -240,
 			scaled(func(m int) float64 { return during(m, -150, -130, 10) * during(m, 30, 60, 2) }), want{median, LastingRise, 30, 60},
 		},
+		{
+			"relapse", -240,
+			scaled(func(m int) float64 { return during(m, 10, 25, 10) * during(m, 50, 60, 3) }), want{median, LastingRise, 50, 60},
+		},
+		{
+			"relapse of an incident from before the window", -240,
+			scaled(func(m int) float64 { return during(m, -20, 20, 10) * during(m, 50, 60, 3) }), want{median, LastingRise, 50, 60},
+		},
+		{
+			"eased", -240,
+			scaled(func(m int) float64 { return during(m, 30, 50, 25) * during(m, 30, 60, 4) }), want{median, LastingRise, 30, 60},
+		},
+		{"flapping", -240, scaled(func(m int) float64 { return during(m, 40, 60, during(m%4, 0, 2, 10)) }), want{median, LastingRise, 40, 60}},
+		{"end of a dip", -240, scaled(func(m int) float64 { return during(m, 10, 55, 0.1) }), want{}},
+		{
+			"beyond the end of a dip", -240,
+			scaled(func(m int) float64 { return during(m, 10, 50, 0.3) * during(m, 50, 60, 4) }), want{median, LastingRise, 50, 60},
+		},
+		{"then silent", -240, func(m int, s Step) Step {
+			if m >= 20 {
+				return Step{}
+			}
+			return s.times(during(m, 10, 20, 5))
+		}, want{median, EndedRise, 10, 20}},
+		{"tail of less traffic", -240, func(m int, s Step) Step {
+			s.Count *= during(m, 40, 60, 0.2)
+			s.Quantiles[p99Index] *= during(m, 40, 60, 40)
+			return s
+		}, want{p99, LastingRise, 40, 60}},
 		{"hourly job", -240, scaled(func(m int) float64 { return during((m+240)%60, 20, 30, 3) }), want{}},
 		{"running hourly job", -240, scaled(func(m int) float64 { return during((m+240)%60, 50, 60, 3) }), want{}},
 		{"slow cycle", -240, scaled(func(m int) float64 { return math.Exp(math.Sin(float64(m) / 40)) }), want{}},
@@ -141,7 +172,7 @@ func TestDetect_Shapes(t *testing.T) {
 			return s
 		}, want{window.StatisticP999, LastingRise, 40, 60}},
 		{"maximum of few values", -240, func(m int, s Step) Step {
-			s.Count = during(m, 40, 60, 20) * 4
+			s.Count = during(m, 40, 60, 4) * 4
 			s.Quantiles[p99Index] *= during(m, 40, 60, 5)
 			return s
 		}, want{}},
@@ -234,7 +265,7 @@ func TestCompare_RanksByUrgency(t *testing.T) {
 
 	var previous Shift
 	for i, c := range ranking {
-		shifts := Detect(stepsFrom(-historyMinutes, c.at), 0)
+		shifts := Detect(stepsFrom(-historyMinutes, c.at), hour)
 		if len(shifts) == 0 {
 			t.Fatalf("%s: no shift", c.name)
 		}
@@ -263,7 +294,7 @@ func TestDetect_AcceptsAnyValues(t *testing.T) {
 		from := int64(60 * (first + rng.IntN(25)))
 
 		NeedsHistory(steps, from)
-		for _, s := range Detect(steps, from) {
+		for _, s := range Detect(steps, window.Span{From: from, To: hour.To}) {
 			isFinite := !math.IsNaN(s.Score+s.Factor) && !math.IsInf(s.Score, 0) && !math.IsInf(s.Factor, 0)
 			if !isFinite || s.After.From < from || s.Before.Empty() || !CanJudge(steps, from) {
 				t.Fatalf("Detect(%v, %d) returned %+v", steps, from, s)
@@ -290,6 +321,8 @@ func TestShift_IsConfirmed(t *testing.T) {
 	low, next, far := periodBetween(t, 1, 2), periodBetween(t, 2, 5), periodBetween(t, 5, 10)
 	open := low
 	open.Quantiles[medianIndex].OpenAbove = true
+	thin := far
+	thin.Count = 299
 	tail := low
 	tail.Quantiles[p99Index] = next.Quantiles[p99Index]
 
@@ -297,6 +330,10 @@ func TestShift_IsConfirmed(t *testing.T) {
 	p99 := Shift{Statistic: window.StatisticP99, index: p99Index, After: median.After}
 	mean := Shift{Statistic: window.StatisticMean, After: median.After}
 	fall := Shift{Statistic: window.StatisticMedian, Kind: LastingFall, After: median.After}
+	withFactor := func(s Shift, factor float64) Shift {
+		s.Factor = factor
+		return s
+	}
 	earlierMean := Shift{Statistic: window.StatisticMean, After: minuteSpan(10, 20)}
 
 	for _, c := range []struct {
@@ -316,6 +353,9 @@ func TestShift_IsConfirmed(t *testing.T) {
 		{"all values in adjacent buckets", []Shift{p99}, low, next, false},
 		{"all values in distant buckets", []Shift{p99}, low, far, true},
 		{"tail in other bucket edges", []Shift{p99}, periodBetween(t, 1, 10), far, false},
+		{"tail of too few values", []Shift{p99}, low, thin, false},
+		{"tail that moved as far as its steps", []Shift{withFactor(p99, 20)}, low, far, true},
+		{"tail that moved much less than its steps", []Shift{withFactor(p99, 30)}, low, far, false},
 		{"mean within a bucket", []Shift{mean}, low, low, true},
 	} {
 		if got := c.shifts[0].IsConfirmed(c.before, c.after, c.shifts); got != c.want {

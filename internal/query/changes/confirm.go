@@ -8,8 +8,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// minExplainedTail is the number of values that each period needs for an explanation of its p99.
-const minExplainedTail = 300
+// minBeyond is the number of values that each period needs beyond a high quantile, as an explanation does.
+const minBeyond = 3
 
 // Period describes the merged values before or after a shift.
 type Period struct {
@@ -24,10 +24,21 @@ func (p Period) Summary() window.Period {
 }
 
 // IsConfirmed reports whether the merged values of both periods support a shift. all are the shifts of the metric.
-//
-// A quantile of a histogram is interpolated within its bucket. It therefore jumps if the bucket edges change, or if
-// a narrow distribution crosses an edge. So it needs the support of its certified intervals, or that of the mean.
 func (s Shift) IsConfirmed(before, after Period, all []Shift) bool {
+	if s.Statistic == window.StatisticMean {
+		return true
+	}
+
+	// The high quantiles of small steps rise with the traffic, and those of the periods do not.
+	if s.index != medianIndex {
+		isTooSmall := s.Factor != 0 && movement(s.index, before, after)/math.Log(s.Factor) < 0.5
+		if isTooSmall || !hasTail(s.index, before, after) {
+			return false
+		}
+	}
+
+	// A quantile of a histogram is interpolated within its bucket. It therefore jumps if the bucket edges change, or
+	// if a narrow distribution crosses an edge. So it needs the support of the mean, or of its certified intervals.
 	hasMeanMoved := slices.ContainsFunc(all, func(other Shift) bool {
 		return other.Statistic == window.StatisticMean && other.Kind == s.Kind && other.After.Overlaps(s.After)
 	})
@@ -46,6 +57,16 @@ func (s Shift) IsConfirmed(before, after Period, all []Shift) bool {
 	return distance > 0 || distance == 0 && isTail
 }
 
+// hasTail reports whether both periods have enough values to locate a quantile.
+func hasTail(index int, before, after Period) bool {
+	return float64(min(before.Count, after.Count))*(1-Quantiles[index]) >= minBeyond
+}
+
+// movement returns the logarithm of the ratio of a quantile in both periods. It is NaN if their signs differ.
+func movement(index int, before, after Period) float64 {
+	return math.Log(after.Quantiles[index].Float64() / before.Quantiles[index].Float64())
+}
+
 // gap returns the distance from the interval of low up to that of high. It is negative if they overlap.
 func gap(low, high sketch.Estimate) float64 {
 	if low.OpenAbove || high.OpenBelow {
@@ -61,11 +82,8 @@ func (s Shift) QuantileToExplain(before, after Period) float64 {
 		return Quantiles[s.index]
 	}
 
-	movement := func(index int) float64 {
-		return math.Abs(math.Log(after.Quantiles[index].Float64() / before.Quantiles[index].Float64()))
-	}
-	isInTail := movement(p99Index) > movement(medianIndex)+math.Log(minFactor)
-	if isInTail && min(before.Count, after.Count) >= minExplainedTail {
+	isInTail := math.Abs(movement(p99Index, before, after)) > math.Abs(movement(medianIndex, before, after))+math.Log(minFactor)
+	if isInTail && hasTail(p99Index, before, after) {
 		return Quantiles[p99Index]
 	}
 	return Quantiles[medianIndex]

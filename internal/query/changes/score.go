@@ -35,9 +35,9 @@ func (k Kind) isUnusual(height, usual float64) bool {
 }
 
 // score compares a segment with the history of the track. It returns 0 if the segment is not unusual.
-func (t *track) score(s segment, kind Kind, size float64) float64 {
-	direction := kind.direction()
-	noise := t.noise(s)
+func (t *track) score(s segment) float64 {
+	direction := s.kind.direction()
+	noise := t.noise(s.base, s.to)
 	length := float64(s.to - s.from)
 	best := 0.0
 
@@ -54,9 +54,9 @@ func (t *track) score(s segment, kind Kind, size float64) float64 {
 		if s.from+j.after < s.to {
 			height = max(height, direction*j.height(t, s.from+1))
 		}
-		height = min(height, size)
+		height = min(height, s.size)
 
-		if kind.isUnusual(height, usual) {
+		if s.kind.isUnusual(height, usual) {
 			best = max(best, height/(usual+baseVariation))
 		}
 	}
@@ -64,23 +64,22 @@ func (t *track) score(s segment, kind Kind, size float64) float64 {
 }
 
 // exceedsNoise reports whether the size of a segment could be unusual, as far as the noise of its steps tells.
-func (t *track) exceedsNoise(s segment, kind Kind, size float64) bool {
+func (t *track) exceedsNoise(s segment) bool {
 	whole := jump{before: s.from - s.base, after: s.to - s.from}
-	return kind.isUnusual(size, usualErrors*whole.standardError(t.noise(s)))
+	return s.kind.isUnusual(s.size, usualErrors*whole.standardError(t.noise(s.base, s.to)))
 }
 
-// noise estimates the standard deviation of single steps around a segment, from the differences of neighbours.
-func (t *track) noise(s segment) float64 {
-	differences := make([]float64, 0, s.to-s.base)
-	for i := s.base + 1; i < s.to; i++ {
-		if i != s.from {
-			differences = append(differences, math.Abs(t.levels[i]-t.levels[i-1]))
-		}
+// isRecovery reports whether a rise only ends a dip: its base began with an unusual fall, and its level is the usual
+// one of the time before.
+func (t *track) isRecovery(s segment) bool {
+	dip := s.similarFrom
+	if s.kind == LastingFall || dip < minBefore {
+		return false
 	}
 
-	// For normal noise, three quarters of the differences are below this many standard deviations.
-	const upperQuartile = 1.63
-	return quantile(differences, 0.75) / upperQuartile
+	fall := segment{base: dip - minBefore, from: dip, to: s.from, kind: LastingFall, size: s.size}
+	aboveUsual := t.mean(s.from, s.to) - median(t.levels[:dip])
+	return aboveUsual < s.size/2 && t.score(fall) > 0
 }
 
 // jump compares some steps with some earlier ones. One step between them belongs to neither.

@@ -18,23 +18,29 @@ func MetricChange(c window.MetricChange) string {
 	return fmt.Sprintf("%s %.6g times %s", c.Statistic, twoDigits, c.Change)
 }
 
-// MovedMost returns the conditions of the first cause of a change, or else of its first mover, and how their series
-// have changed. Both are empty if there is neither.
-func MovedMost(c window.MetricChange) (conditions, change string) {
-	if len(c.Causes) == 0 && len(c.Movers) == 0 {
-		return "", ""
-	}
-	if len(c.Causes) == 0 {
-		return MoverConditions(c.Movers[0]), MoverChange(c.Movers[0])
+// MovedMost returns the conditions of the first cause of a change, or else of its first mover. The text describes how
+// their series have changed, and counts the further ones. Both are empty if there is neither.
+func MovedMost(c window.MetricChange) (conditions, text string) {
+	further := len(c.Causes) - 1
+	switch {
+	case len(c.Causes) > 0:
+		conditions = Conditions(c.Causes[0])
+		text = string(c.Causes[0].Change)
+	case len(c.Movers) > 0:
+		conditions = MoverConditions(c.Movers[0])
+		text = string(c.Movers[0].Change)
+		further = len(c.Movers) - 1
 	}
 
-	conditions = Conditions(c.Causes[0])
 	for _, m := range c.Movers { // only a mover has a factor
-		if MoverConditions(m) == conditions && m.Change == c.Causes[0].Change {
-			return conditions, MoverChange(m)
+		if MoverConditions(m) == conditions && string(m.Change) == text {
+			text = MoverChange(m)
 		}
 	}
-	return conditions, string(c.Causes[0].Change)
+	if further > 0 {
+		text += fmt.Sprintf("; %d more in the explanation", further)
+	}
+	return conditions, text
 }
 
 // ChangesSummary states in sentences how many names have changed, and how many could not be judged.

@@ -50,7 +50,7 @@ func (e examiner) examine(ctx context.Context, x *examination) error {
 		}
 		steps = append(earlier, steps...)
 
-		if err := e.chooseChange(ctx, x, changes.Detect(steps, from)); err != nil {
+		if err := e.chooseChange(ctx, x, changes.Detect(steps, e.searched)); err != nil {
 			return err
 		}
 	}

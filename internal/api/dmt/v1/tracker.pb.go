@@ -12319,7 +12319,7 @@ type MetricChange struct {
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The start of the step in which the change began.
 	Since *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=since,proto3" json:"since,omitempty"`
-	// The values have returned to their earlier range, at the end of after.
+	// At the end of after, the values have returned to their earlier range, or have stopped.
 	Ended bool `protobuf:"varint,3,opt,name=ended,proto3" json:"ended,omitempty"`
 	// "slower" or "faster".
 	Change string `protobuf:"bytes,4,opt,name=change,proto3" json:"change,omitempty"`
