@@ -261,7 +261,7 @@ func TestChanges_ClassicHistograms(t *testing.T) {
 		)
 
 		wantChanges(t, cluster.Client(), window.ChangesQuery{},
-			"beyond_the_edges{*} mean slower 33", "doubled{*} median slower 12", "within_a_bucket{*} mean slower 25")
+			"beyond_the_edges{*} mean slower 33", "within_a_bucket{*} mean slower 25", "doubled{*} mean slower 12")
 
 		status, body := dial(t, cluster.Addr(0)).post("Changes", `{"top":1}`)
 		wantOpenEnds(t, "Changes", status, body, `"lower":1000,"upper":"inf"`, `"since":"2026-03-04T12:01:00Z"`)

@@ -30,8 +30,8 @@ type statistic struct {
 	// fewer, it would only repeat the next lower one.
 	minCount float64
 
-	// weight is that of the score. A few values can move a tail or the mean, so with equal weights, their bursts
-	// would rank above a slowdown of all values.
+	// weight is that of the score. A few values can move a tail, so with equal weights, its bursts would rank
+	// above a slowdown of all values.
 	weight float64
 }
 
@@ -40,7 +40,7 @@ var statistics = []statistic{
 	{window.StatisticP90, p90Index, 4, 0.5},
 	{window.StatisticP99, p99Index, 20, 0.5},
 	{window.StatisticP999, p999Index, 200, 0.4},
-	{window.StatisticMean, -1, 1, 0.5},
+	{window.StatisticMean, -1, 1, 1},
 }
 
 // Step describes the values of a metric in a short span. A statistic is NaN if it is unknown.

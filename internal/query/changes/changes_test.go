@@ -326,39 +326,35 @@ func TestShift_IsConfirmed(t *testing.T) {
 	tail := low
 	tail.Quantiles[p99Index] = next.Quantiles[p99Index]
 
-	median := Shift{Statistic: window.StatisticMedian, After: minuteSpan(30, 60)}
-	p99 := Shift{Statistic: window.StatisticP99, index: p99Index, After: median.After}
-	mean := Shift{Statistic: window.StatisticMean, After: median.After}
-	fall := Shift{Statistic: window.StatisticMedian, Kind: LastingFall, After: median.After}
+	median := Shift{Statistic: window.StatisticMedian}
+	p99 := Shift{Statistic: window.StatisticP99, index: p99Index}
+	mean := Shift{Statistic: window.StatisticMean}
+	fall := Shift{Statistic: window.StatisticMedian, Kind: LastingFall}
 	withFactor := func(s Shift, factor float64) Shift {
 		s.Factor = factor
 		return s
 	}
-	earlierMean := Shift{Statistic: window.StatisticMean, After: minuteSpan(10, 20)}
 
 	for _, c := range []struct {
 		name          string
-		shifts        []Shift
+		shift         Shift
 		before, after Period
 		want          bool
 	}{
-		{"distant buckets", []Shift{median}, low, far, true},
-		{"adjacent buckets", []Shift{median}, low, next, false},
-		{"adjacent buckets, with the mean", []Shift{median, mean}, low, next, true},
-		{"with the mean at another time", []Shift{median, earlierMean}, low, next, false},
-		{"with the mean in the other direction", []Shift{fall, mean}, next, low, false},
-		{"from an open bucket", []Shift{median}, open, far, false},
-		{"fall", []Shift{fall}, far, low, true},
-		{"tail in adjacent buckets", []Shift{p99}, low, tail, true},
-		{"all values in adjacent buckets", []Shift{p99}, low, next, false},
-		{"all values in distant buckets", []Shift{p99}, low, far, true},
-		{"tail in other bucket edges", []Shift{p99}, periodBetween(t, 1, 10), far, false},
-		{"tail of too few values", []Shift{p99}, low, thin, false},
-		{"tail that moved as far as its steps", []Shift{withFactor(p99, 20)}, low, far, true},
-		{"tail that moved much less than its steps", []Shift{withFactor(p99, 30)}, low, far, false},
-		{"mean within a bucket", []Shift{mean}, low, low, true},
+		{"distant buckets", median, low, far, true},
+		{"adjacent buckets", median, low, next, false},
+		{"from an open bucket", median, open, far, false},
+		{"fall", fall, far, low, true},
+		{"tail in adjacent buckets", p99, low, tail, true},
+		{"all values in adjacent buckets", p99, low, next, false},
+		{"all values in distant buckets", p99, low, far, true},
+		{"tail in other bucket edges", p99, periodBetween(t, 1, 10), far, false},
+		{"tail of too few values", p99, low, thin, false},
+		{"tail that moved as far as its steps", withFactor(p99, 20), low, far, true},
+		{"tail that moved much less than its steps", withFactor(p99, 30), low, far, false},
+		{"mean within a bucket", mean, low, low, true},
 	} {
-		if got := c.shifts[0].IsConfirmed(c.before, c.after, c.shifts); got != c.want {
+		if got := c.shift.IsConfirmed(c.before, c.after); got != c.want {
 			t.Errorf("%s: IsConfirmed = %v, want %v", c.name, got, c.want)
 		}
 	}

@@ -2,7 +2,6 @@ package changes
 
 import (
 	"math"
-	"slices"
 
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -23,8 +22,8 @@ func (p Period) Summary() window.Period {
 	return window.Period{Span: p.Span, Count: p.Count, Median: p.Quantiles[medianIndex], P99: p.Quantiles[p99Index]}
 }
 
-// IsConfirmed reports whether the merged values of both periods support a shift. all are the shifts of the metric.
-func (s Shift) IsConfirmed(before, after Period, all []Shift) bool {
+// IsConfirmed reports whether the merged values of both periods support a shift.
+func (s Shift) IsConfirmed(before, after Period) bool {
 	if s.Statistic == window.StatisticMean {
 		return true
 	}
@@ -38,20 +37,13 @@ func (s Shift) IsConfirmed(before, after Period, all []Shift) bool {
 	}
 
 	// A quantile of a histogram is interpolated within its bucket. It therefore jumps if the bucket edges change, or
-	// if a narrow distribution crosses an edge. So it needs the support of the mean, or of its certified intervals.
-	hasMeanMoved := slices.ContainsFunc(all, func(other Shift) bool {
-		return other.Statistic == window.StatisticMean && other.Kind == s.Kind && other.After.Overlaps(s.After)
-	})
-	if hasMeanMoved {
-		return true
-	}
-
+	// if a narrow distribution crosses an edge. So its certified intervals must differ too.
 	low, high := before, after
 	if s.Kind == LastingFall {
 		low, high = after, before
 	}
 
-	// Adjacent buckets suffice for a tail beyond the median's bucket, because a few slow values need not move the mean.
+	// Adjacent buckets suffice for a tail beyond the median's bucket, where the mean may show too little.
 	isTail := s.index != medianIndex && gap(high.Quantiles[medianIndex], high.Quantiles[s.index]) >= 0
 	distance := gap(low.Quantiles[s.index], high.Quantiles[s.index])
 	return distance > 0 || distance == 0 && isTail

@@ -106,7 +106,7 @@ func (e examiner) chooseChange(ctx context.Context, x *examination, shifts []cha
 		if before.Count == 0 || after.Count == 0 { // they have been deleted meanwhile
 			return nil
 		}
-		if !shift.IsConfirmed(before, after, shifts) {
+		if !shift.IsConfirmed(before, after) {
 			continue
 		}
 
