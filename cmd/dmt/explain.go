@@ -191,7 +191,7 @@ func writeExplanation(to io.Writer, o *cli.Output, q window.ExplainQuery, e wind
 	}
 	for _, m := range e.Movers {
 		detail := withUnit(display.MoverDetail(e.Q, m), m.Selected)
-		fmt.Fprintf(&b, "- %s: These series are %s. %s\n", cli.Printable(display.MoverConditions(m)), display.MoverChange(m), detail)
+		fmt.Fprintf(&b, "- %s: Their typical value is %s. %s\n", cli.Printable(display.MoverConditions(m)), display.MoverChange(m), detail)
 	}
 	if len(e.Movers) > 0 && len(e.Causes) == 0 {
 		m := e.Movers[0]

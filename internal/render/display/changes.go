@@ -2,7 +2,6 @@ package display
 
 import (
 	"fmt"
-	"strconv"
 
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -12,10 +11,7 @@ func MetricChange(c window.MetricChange) string {
 	if c.Factor == 0 {
 		return fmt.Sprintf("%s %s", c.Statistic, c.Change)
 	}
-	factor := max(c.Factor, 1/c.Factor)
-
-	twoDigits, _ := strconv.ParseFloat(strconv.FormatFloat(factor, 'g', 2, 64), 64) // cannot fail: it is a formatted number
-	return fmt.Sprintf("%s %.6g times %s", c.Statistic, twoDigits, c.Change)
+	return string(c.Statistic) + " " + timesChanged(c.Factor, c.Change)
 }
 
 // MovedMost returns the conditions of the first cause of a change, or else of its first mover. The text describes how

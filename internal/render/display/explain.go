@@ -38,10 +38,14 @@ func MoverChange(m window.Mover) string {
 	if m.Factor == 0 {
 		return string(m.Change)
 	}
-	factor := max(m.Factor, 1/m.Factor)
+	return "about " + timesChanged(m.Factor, m.Change)
+}
 
-	twoDigits, _ := strconv.ParseFloat(strconv.FormatFloat(factor, 'g', 2, 64), 64) // cannot fail: it is a formatted number
-	return fmt.Sprintf("about %.6g times %s", twoDigits, m.Change)
+// timesChanged formats the positive ratio of a change with two digits, such as "12 times faster" for 0.083.
+func timesChanged(factor float64, change window.Change) string {
+	text := strconv.FormatFloat(max(factor, 1/factor), 'g', 2, 64)
+	twoDigits, _ := strconv.ParseFloat(text, 64) // cannot fail: it is a formatted number
+	return fmt.Sprintf("%.6g times %s", twoDigits, change)
 }
 
 // MoverDetail describes the quantile q of a mover, its share of the values and its aliases, in sentences.
@@ -92,7 +96,9 @@ func Verdict(e window.Explanation) string {
 	}
 	text := verdictTexts[string(e.Verdict)] + verdictTexts[string(e.Doubt)]
 	n := len(e.Causes)
-	if e.Verdict == window.Everywhere && e.Series == 1 {
+	if e.Verdict == window.Everywhere && e.Series == 1 && string(e.Current.Metric) == e.Current.Metric.Name()+"{*}" {
+		text = "Only one series is selected, so there are no labels to compare."
+	} else if e.Verdict == window.Everywhere && e.Series == 1 {
 		text = "Only one series is selected; " + e.Current.Metric.Name() + "{*} selects all label sets."
 	} else if e.Verdict == window.Unchanged && len(e.Movers) > 0 {
 		text = "Any change of it is too small to explain, but some series have moved."
