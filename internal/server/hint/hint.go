@@ -93,16 +93,16 @@ func (c Catalogue) ForUnknown(ctx context.Context, sel window.Selector) (Hint, b
 			continue
 		}
 
-		h.Query = c.omitUnmetConditions(ctx, h.Query.ResolveNodes(labels))
+		h.Query = c.OmitUnmetConditions(ctx, h.Query.ResolveNodes(labels))
 		h.Reason = fmt.Sprintf("%s exists, and has %s", h.Query.Name, describeLabels(labels))
 		return h, len(h.Query.Omitted) > 0 && ctx.Err() == nil
 	}
 	return Hint{}, false
 }
 
-// omitUnmetConditions keeps each condition of q that some metric meets together with those kept before it.
+// OmitUnmetConditions keeps each condition of q that some metric meets together with those kept before it.
 // It always keeps the conditions on clusters.
-func (c Catalogue) omitUnmetConditions(ctx context.Context, q translate.Query) translate.Query {
+func (c Catalogue) OmitUnmetConditions(ctx context.Context, q translate.Query) translate.Query {
 	given := q.Conditions
 	q.Conditions = slices.DeleteFunc(slices.Clone(given), isLabelCondition)
 

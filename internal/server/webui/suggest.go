@@ -5,15 +5,15 @@ import (
 	"net/url"
 	"strings"
 
-	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
+	"github.com/distributed-median-tracker/dmt/internal/server/hint"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 // suggestPage returns a link to the values that a user probably meant by a text that selects nothing. It
-// reads the text as PromQL, in which a selector allows further labels. If that finds nothing, it offers
-// all label sets of the name. It returns nil if the name has no values either.
+// reads the text as PromQL, in which a selector allows further labels. It leaves out the conditions
+// that prevent a match. It returns nil if the name has no values either.
 //
 // The link keeps the parameters in form.
 func (ui *UI) suggestPage(ctx context.Context, form url.Values, text string) *pageLink {
@@ -23,9 +23,9 @@ func (ui *UI) suggestPage(ctx context.Context, form url.Values, text string) *pa
 	}
 
 	// A name may end like a series of a classic histogram without being one.
-	if literal := q.Name + q.Suffix; q.Suffix != "" && ui.selectsValues(ctx, literal+"{*}") {
+	if literal := q.Name + q.Suffix; q.Suffix != "" && ui.hasValues(ctx, literal) {
 		q.Name, q.Suffix = literal, ""
-	} else if !ui.selectsValues(ctx, q.Name+"{*}") {
+	} else if !ui.hasValues(ctx, q.Name) {
 		return nil
 	}
 
@@ -33,12 +33,9 @@ func (ui *UI) suggestPage(ctx context.Context, form url.Values, text string) *pa
 	if err != nil {
 		return nil
 	}
-	q = q.ResolveNodes(labels)
+	q = hint.CatalogueOf(ui.Reader).OmitUnmetConditions(ctx, q.ResolveNodes(labels))
 
 	selector := q.Selector()
-	if !ui.selectsValues(ctx, selector) {
-		selector = q.Name + "{*}"
-	}
 	return &pageLink{Text: selector, Link: metricLink(withTranslation(form, q), "metric", selector)}
 }
 
@@ -64,18 +61,9 @@ func withTranslation(form url.Values, q translate.Query) url.Values {
 	return form
 }
 
-// selectsValues reports whether a selector matches a metric that the caller may see. It is false after
-// an error, because a page is useful without a suggestion.
-func (ui *UI) selectsValues(ctx context.Context, selector string) bool {
-	sel, err := api.SelectorFromProto(selector)
-	if err != nil {
-		return false
-	}
-
-	search := query.Search{Name: sel.Name()}
-	if len(conditionsOf(sel)) > 0 {
-		search.Selector = &sel
-	}
-	_, names, err := ui.Reader.SearchMetrics(ctx, search, 1)
+// hasValues reports whether a name has a metric that the caller may see. It is false after an error,
+// because a page is useful without a suggestion.
+func (ui *UI) hasValues(ctx context.Context, name string) bool {
+	_, names, err := ui.Reader.SearchMetrics(ctx, query.Search{Name: name}, 1)
 	return err == nil && len(names) > 0
 }

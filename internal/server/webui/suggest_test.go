@@ -25,6 +25,7 @@ func TestSuggestion_LeadsToTheValues(t *testing.T) {
 		f("lat", "lat{*}")
 		f(`lat{route="/pay"}`, `lat{route="/pay",*}`)
 		f(`lat{route="/other"}`, "lat{*}")
+		f(`lat{job="api",route="/pay"}`, `lat{route="/pay",*}`)
 		f("lat_bucket", "lat{*}")
 		f("retry_count", "retry_count{*}", "!graph=rate")
 		f(`sum by (instance) (rate(lat_count[5m]))`, "lat{*}", "by=node&graph=rate&")
