@@ -2,6 +2,7 @@ package changes
 
 import (
 	"maps"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -54,7 +55,7 @@ func roundTrips(b *testing.B) driftSource {
 // systemMetrics gives a metric log-normal values whose median follows a stretch of a recorded series, one point for
 // each step. The recordings have real incidents, so it uses only stretches whose highest point is less than maxRatio
 // times the lowest.
-func systemMetrics(b *testing.B, maxRatio float64) driftSource {
+func systemMetrics(b *testing.B, maxRatio float64, valuesPerStep ...int) driftSource {
 	const length = historyMinutes + windowMinutes
 	var stretches [][]float64
 	for _, groups := range readNodes(b, "nab_system") {
@@ -68,8 +69,8 @@ func systemMetrics(b *testing.B, maxRatio float64) driftSource {
 	}
 
 	var pools [][]Step
-	for _, valuesPerStep := range []int{30, 120, 600} {
-		pools = append(pools, sampleSteps(rand.New(rand.NewPCG(1, 2)), 2000, valuesPerStep, 0.5))
+	for _, values := range valuesPerStep {
+		pools = append(pools, sampleSteps(rand.New(rand.NewPCG(1, 2)), 2000, values, 0.5))
 	}
 
 	return func(rng *rand.Rand) func(int) Step {
@@ -88,9 +89,10 @@ func BenchmarkDetect_RealDrift(b *testing.B) {
 		draw driftSource
 	}{
 		{"round trips", roundTrips(b)},
-		{"systems within 2x", systemMetrics(b, 2)},
-		{"systems within 3x", systemMetrics(b, 3)},
-		{"systems with incidents", systemMetrics(b, 1e300)},
+		{"systems within 2x", systemMetrics(b, 2, 30, 120, 600)},
+		{"systems within 2x, few values", systemMetrics(b, 2, 5)},
+		{"systems within 3x", systemMetrics(b, 3, 30, 120, 600)},
+		{"systems with incidents", systemMetrics(b, math.Inf(1), 30, 120, 600)},
 	} {
 		b.Run(c.name, func(b *testing.B) {
 			type row struct {
