@@ -109,7 +109,10 @@ func (l *commandLine) correctName(f flagArg) flagArg {
 
 	var names []string
 	l.cmd.Flags().VisitAll(func(flag *pflag.Flag) { names = append(names, flag.Name) })
-	if similar := cli.SimilarNames(f.name, names); len(similar) == 1 {
+	similar := cli.SimilarNames(f.name, names)
+
+	// The value of a flag such as --token is a secret, which a suggestion must not repeat.
+	if len(similar) == 1 && (similar[0] != "token-file" || strings.HasSuffix(f.name, "file")) {
 		f.name = similar[0]
 	}
 	return f
