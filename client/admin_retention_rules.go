@@ -81,5 +81,5 @@ func retentionRulesFromResponse(r *dmtv1.RetentionRulesResponse, err error) (Ret
 			KeptFrom: timeFromProto(n.GetKeptFrom()), DropsValues: n.GetDropsValues(),
 		})
 	}
-	return rules, err
+	return rules, reportOldMember(err)
 }

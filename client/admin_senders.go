@@ -46,7 +46,7 @@ func (c *Client) Senders(ctx context.Context, name string) (*Senders, error) {
 	name = string([]rune(name)) // replaces invalid UTF-8 in the same way as the members do
 	r, err := callUnary(ctx, c, (*member).Senders, &dmtv1.SendersRequest{Name: name, Partial: c.allowPartial()})
 	if err != nil {
-		return nil, err
+		return nil, reportOldMember(err)
 	}
 	s := &Senders{}
 	for _, o := range r.GetOutcomes() {

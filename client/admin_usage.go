@@ -65,7 +65,7 @@ func (c *Client) Usage(ctx context.Context, o UsageOptions) (*Usage, error) {
 	pattern := string([]rune(o.Pattern)) // protobuf rejects invalid UTF-8
 	r, err := callUnary(ctx, c, (*member).Usage, &dmtv1.UsageRequest{Pattern: pattern, Limit: o.Limit})
 	if err != nil {
-		return nil, err
+		return nil, reportOldMember(err)
 	}
 
 	u := &Usage{ID: r.GetId(), NameCount: int(r.GetNameCount())}

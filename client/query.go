@@ -186,7 +186,7 @@ func (c *Client) AddValues(ctx context.Context, metric, node string, ints []int6
 func callUnaryFunc[R any](ctx context.Context, c *Client, f func(context.Context, *member) (*connect.Response[R], error)) (*R, error) {
 	res, err := callQueryOrCommand(ctx, c, f)
 	if err != nil {
-		return nil, reportOldMember[R](err)
+		return nil, err
 	}
 	api.KeepRawResponse(ctx, res.Msg)
 	c.reportPartial(res.Msg)
@@ -195,19 +195,13 @@ func callUnaryFunc[R any](ctx context.Context, c *Client, f func(context.Context
 
 const missingMethodMessage = "the member is too old for this request: upgrade all members"
 
-// reportOldMember changes the reason to api.ReasonMemberTooOld if a member lacks the method whose response is
-// R. It returns other errors unchanged.
-func reportOldMember[R any](err error) error {
-	refused, ok := errors.AsType[*RefusedError](err)
-	if !ok || refused.Reason != api.ReasonUnknownMethod {
-		return err
+// reportOldMember changes the reason to api.ReasonMemberTooOld if a member lacks a method, and returns other errors
+// unchanged. Methods that were released with the member's reason must keep that.
+func reportOldMember(err error) error {
+	if refused, ok := errors.AsType[*RefusedError](err); ok && refused.Reason == api.ReasonUnknownMethod {
+		return &RefusedError{Reason: api.ReasonMemberTooOld, Message: missingMethodMessage}
 	}
-
-	switch any((*R)(nil)).(type) {
-	case *dmtv1.ExplainResponse, *dmtv1.SharedSeriesResponse, *dmtv1.TokensResponse, *dmtv1.Token, *dmtv1.RevokeTokenResponse:
-		return err // these methods were released with the member's reason, which callers may test for
-	}
-	return &RefusedError{Reason: api.ReasonMemberTooOld, Message: missingMethodMessage}
+	return err
 }
 
 // callUnary calls a unary RPC method with retries and returns its response message. The method must
@@ -313,7 +307,7 @@ func (c *Client) Changes(ctx context.Context, q window.ChangesQuery) (window.Cha
 	request.Partial = c.allowPartial()
 	res, err := callUnary(ctx, c, (*member).Changes, request)
 	if err != nil {
-		return window.Changes{}, err
+		return window.Changes{}, reportOldMember(err)
 	}
 
 	changes, err := api.ChangesFromProto(res)
