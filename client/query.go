@@ -296,7 +296,7 @@ func (c *Client) Outliers(ctx context.Context, q window.OutliersQuery) (window.O
 }
 
 // Changes ranks the metric names whose distribution has changed, and finds the time of each change. The list is
-// empty for a quiet system. Retries and errors are as for Query. If no name has enough values to be judged, it
+// empty for a quiet system. Retries and errors are as for Query. If no matching name has values in the window, it
 // returns the response and ErrNoData.
 func (c *Client) Changes(ctx context.Context, q window.ChangesQuery) (window.Changes, error) {
 	if _, err := q.Check(time.Now()); err != nil {
@@ -314,7 +314,7 @@ func (c *Client) Changes(ctx context.Context, q window.ChangesQuery) (window.Cha
 	if err != nil {
 		return window.Changes{}, fmt.Errorf("decode response: %w", err)
 	}
-	if changes.Examined == 0 {
+	if changes.Names == 0 {
 		return changes, ErrNoData
 	}
 	return changes, nil

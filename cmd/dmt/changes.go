@@ -47,7 +47,7 @@ Lasting rises come first, then those that have ended, then falls. Each has its t
 median and p99 before and after, and the "dmt explain" command for those windows. The first
 three also name the label or node that moved most.
 
-The exit code is 0 with or without changes, and 3 if no name has enough values.
+The exit code is 0 with or without changes, and 3 if no name has values in the window.
 docs/changes.md describes the output.`,
 		Example: `  dmt changes
   dmt changes 'latency_*' --last 15m
@@ -95,8 +95,8 @@ func runChanges(ctx context.Context, s cli.Streams, a *changesArgs) error {
 		switch {
 		case err != nil && !errors.Is(err, client.ErrNoData):
 			return err
-		case changes.Examined == 0:
-			return nothingToJudgeError(q.Names, changes)
+		case changes.Names == 0:
+			return noNamesError(q.Names, changes)
 		case changes.Omitted > 0:
 			cli.Notef(s.Err, "%d more left out: raise --top", changes.Omitted)
 		}
@@ -104,13 +104,10 @@ func runChanges(ctx context.Context, s cli.Streams, a *changesArgs) error {
 	})
 }
 
-// nothingToJudgeError explains why no name was examined.
-func nothingToJudgeError(patterns []string, c window.Changes) error {
+// noNamesError reports that no matching name has values, and offers a wider pattern.
+func noNamesError(patterns []string, c window.Changes) error {
 	text := fmt.Sprintf("no matching metric has values in %v", c.Span)
 	switch {
-	case c.Names > 0:
-		text = fmt.Sprintf("no metric has values in enough steps of %s to find a change: "+
-			"a shorter window has shorter steps, and a longer one has more values", window.FormatDuration(c.Step))
 	case len(patterns) == 0:
 		text = fmt.Sprintf("no metric has values in %v", c.Span)
 	case len(patterns) == 1 && !strings.ContainsAny(strings.TrimSuffix(patterns[0], "{*}"), "*?["):
@@ -160,7 +157,9 @@ func (a *changesArgs) writeText(to io.Writer, changes window.Changes) error {
 	fmt.Fprintf(&b, "%s\nsearched: %s to %s, in steps of %s\n",
 		display.ChangesSummary(changes), a.Time(changes.Span.From), a.Time(changes.Span.To), window.FormatDuration(changes.Step))
 
-	if len(changes.Changes) == 0 {
+	if changes.Examined == 0 {
+		b.WriteString("A shorter window has shorter steps, and a longer one has more values.\n")
+	} else if len(changes.Changes) == 0 {
 		b.WriteString("A change that began before that needs a longer window, such as --last 1d.\n")
 	}
 
