@@ -153,6 +153,23 @@ func TestDetect_Shapes(t *testing.T) {
 			s.Quantiles[p99Index] *= during(m, 40, 60, 40)
 			return s
 		}, want{p99, LastingRise, 40, 60}},
+		{"two slow steps", -240, scaled(func(m int) float64 { return during(m, 30, 32, 100) }), want{}},
+		{"short dip", -240, scaled(func(m int) float64 { return during(m, 30, 40, 0.1) }), want{}},
+		{"a fifth without noise", -240, func(m int, _ Step) Step {
+			return histogramStep(during(m, 25, 60, 1.22)*during(m, 5, 6, 2), math.NaN())
+		}, want{}},
+		{"doubling after a slow decline", -240, scaled(func(m int) float64 {
+			return math.Exp(-0.01*float64(m)) * during(m, 45, 60, 2)
+		}), want{median, LastingRise, 45, 60}},
+		{"silent for a few steps", -240, func(m int, s Step) Step {
+			s.Count *= during(m, 52, 60, 0)
+			return s.times(during(m, 30, 60, 2))
+		}, want{median, LastingRise, 30, 52}},
+		{"every twenty minutes", -240, func(m int, s Step) Step {
+			s.Count *= during(m%20, -20, 0, 0) * during(m%20, 1, 20, 0)
+			return s.times(during(m, 10, 60, 3))
+		}, want{median, LastingRise, 20, 41}},
+		{"slow drift of a new metric", 0, scaled(func(m int) float64 { return math.Exp(0.02 * float64(m)) }), want{}},
 		{"hourly job", -240, scaled(func(m int) float64 { return during((m+240)%60, 20, 30, 3) }), want{}},
 		{"running hourly job", -240, scaled(func(m int) float64 { return during((m+240)%60, 50, 60, 3) }), want{}},
 		{"slow cycle", -240, scaled(func(m int) float64 { return math.Exp(math.Sin(float64(m) / 40)) }), want{}},
@@ -213,17 +230,37 @@ func TestDetect_Shapes(t *testing.T) {
 	}
 }
 
+func TestDetect_BaseAndFactor(t *testing.T) {
+	for _, c := range []struct {
+		name       string
+		value      func(minute int) float64
+		wantBefore window.Span
+		wantFactor float64
+	}{
+		{"steady base", func(m int) float64 { return during(m, 40, 60, 3) }, minuteSpan(10, 39), 3},
+		{"drifting base", func(m int) float64 { return during(m, 10, 25, 1.2) * during(m, 25, 40, 1/1.2) * during(m, 40, 60, 9) }, minuteSpan(10, 39), 9},
+		{"earlier incident", func(m int) float64 { return during(m, 15, 25, 9) * during(m, 40, 60, 3) }, minuteSpan(25, 39), 3},
+		{"from zero", func(m int) float64 { return during(m, -240, 40, 0) }, minuteSpan(10, 39), 0},
+	} {
+		shifts := Detect(stepsFrom(-historyMinutes, func(m int) Step { return histogramStep(c.value(m), math.NaN()) }), hour)
+		if len(shifts) == 0 || shifts[0].Before != c.wantBefore || math.Abs(shifts[0].Factor-c.wantFactor) > 1e-9 {
+			t.Errorf("%s: shifts = %+v, want the base %v and the factor %v", c.name, shifts, c.wantBefore, c.wantFactor)
+		}
+	}
+}
+
 func TestDetect_ListsFewStationaryMetrics(t *testing.T) {
 	rng := rand.New(rand.NewPCG(3, 4))
-	listed, examined, withHistory := 0, 0, 0
+	var examined, listed, listedIfNew, withHistory int
 
 	for _, valuesPerStep := range []int{1, 5, 30, 120} {
 		for _, sigma := range []float64{0.3, 1, 2} {
 			pool := sampleSteps(rng, 2000, valuesPerStep, sigma)
-			for range 100 {
+			for range 200 {
 				steps := stepsFrom(-historyMinutes, func(int) Step { return pool[rng.IntN(len(pool))] })
 				examined++
 				listed += min(1, len(detectAsRead(steps)))
+				listedIfNew += min(1, len(detectAsRead(steps[historyMinutes:])))
 				if NeedsHistory(steps[historyMinutes-leadMinutes:], 0) {
 					withHistory++
 				}
@@ -233,6 +270,9 @@ func TestDetect_ListsFewStationaryMetrics(t *testing.T) {
 
 	if listed > examined/400 {
 		t.Errorf("%d of %d stationary metrics are listed, want at most 0.25 %%", listed, examined)
+	}
+	if listedIfNew > examined/400 {
+		t.Errorf("%d of %d stationary metrics without a history are listed, want at most 0.25 %%", listedIfNew, examined)
 	}
 	if withHistory > examined/20 {
 		t.Errorf("%d of %d stationary metrics need their history, want at most 5 %%", withHistory, examined)

@@ -36,7 +36,6 @@ func (k Kind) isUnusual(height, usual float64) bool {
 
 // score compares a segment with the history of the track. It returns 0 if the segment is not unusual.
 func (t *track) score(s segment) float64 {
-	direction := s.kind.direction()
 	noise := t.noise(s.base, s.to)
 	length := float64(s.to - s.from)
 	best := 0.0
@@ -49,13 +48,7 @@ func (t *track) score(s segment) float64 {
 		j := jump{before: min(width, s.from-1), after: min(width, s.to-s.from)}
 		usual := max(t.usualJump(j, s.from), usualErrors*j.standardError(noise))
 
-		// The change may have begun within the first step of the segment.
-		height := direction * j.height(t, s.from)
-		if s.from+j.after < s.to {
-			height = max(height, direction*j.height(t, s.from+1))
-		}
-		height = min(height, s.size)
-
+		height := min(s.size, s.kind.direction()*j.height(t, s.from))
 		if s.kind.isUnusual(height, usual) {
 			best = max(best, height/(usual+baseVariation))
 		}

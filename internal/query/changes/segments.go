@@ -106,6 +106,10 @@ func (t *track) segmentFrom(edges []int, phase int) segment {
 		oldest--
 	}
 	s.similarFrom = edges[oldest]
+	if s.kind == LastingFall && s.from-s.similarFrom < minBefore {
+		return segment{} // it is the end of a burst
+	}
+
 	s.base = max(s.similarFrom, s.from-t.length()/2)
 	s.base = min(s.base, s.from-minBefore)
 	base := t.mean(s.base, s.from)
