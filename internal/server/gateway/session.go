@@ -107,6 +107,12 @@ func (s *session) CatchUp(ctx context.Context, level string, zone *time.Location
 	return strings.Join(notices, "; "), err
 }
 
+// concurrentReads hides the distance of the clusters. More would take more of their cores from ingestion.
+const concurrentReads = 16
+
+// Concurrency implements query.Source.
+func (s *session) Concurrency() int { return concurrentReads }
+
 // Await implements query.Source.
 func (s *session) Await(ctx context.Context, f query.Freshness) error {
 	return s.beginOnce(ctx, nil, f)

@@ -7,8 +7,6 @@ import (
 	"maps"
 	"slices"
 	"strconv"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/query/changes"
@@ -25,10 +23,6 @@ const (
 
 	// explainedChanges is the number of changes that are explained. Each reads all series of its name.
 	explainedChanges = 3
-
-	// remoteConcurrency is the number of names that a gateway reads at once, to hide the distance of its clusters.
-	// A member reads one at a time, which leaves its other cores to ingestion.
-	remoteConcurrency = 16
 
 	// examinationBytes estimates the memory of an examination after its steps have been dropped.
 	examinationBytes = 600
@@ -136,30 +130,14 @@ func listExaminations(ctx context.Context, source Source, q window.ChangesQuery)
 
 // examineAll completes the examinations. It stops at the first error that is not about one metric.
 func (e examiner) examineAll(ctx context.Context, list []examination) error {
-	concurrency := remoteConcurrency
-	if _, isMember := e.source.(*Reader); isMember {
-		concurrency = 1
-	}
-
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-
-	var next atomic.Int64
-	var workers sync.WaitGroup
-	for range min(concurrency, len(list)) {
-		workers.Go(func() {
-			for i := int(next.Add(1)) - 1; i < len(list) && ctx.Err() == nil; i = int(next.Add(1)) - 1 {
-				err := e.examine(ctx, &list[i])
-				if isAboutOneMetric(err) {
-					list[i].skipped = err
-				} else if err != nil {
-					cancel(err)
-				}
-			}
-		})
-	}
-	workers.Wait()
-	return context.Cause(ctx)
+	return ReadEach(ctx, e.source, len(list), func(ctx context.Context, i int) error {
+		err := e.examine(ctx, &list[i])
+		if isAboutOneMetric(err) {
+			list[i].skipped = err
+			return nil
+		}
+		return err
+	})
 }
 
 // rankChanges collects the results of examinations that are sorted by name.

@@ -69,6 +69,7 @@ type Source interface {
 	Await(context.Context, Freshness) error
 	MayReadAll(context.Context) bool
 	Notices() Notices
+	Concurrency() int // the number of metrics that a request should read at once
 
 	Query(context.Context, window.Query, time.Time) (window.Answer, error)
 	QueryStream(context.Context, window.Query, time.Time, func(window.Query, window.Answer) error) error

@@ -6,13 +6,13 @@ import (
 	"errors"
 	"html/template"
 	"slices"
-	"sync"
 	"time"
 
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -34,10 +34,6 @@ const (
 	// figuresWindow is the time that the figures describe, in at most sparklineSteps steps.
 	figuresWindow  = time.Hour
 	sparklineSteps = 61
-
-	// gatewayFigureReaders is the number of rows that a gateway reads at once, to overlap round trips.
-	// A member reads one, and so leaves its other cores to ingestion.
-	gatewayFigureReaders = 8
 )
 
 // figures describe the recent values of one row of the first page.
@@ -134,25 +130,12 @@ func (ui *UI) newFigureReader(ctx context.Context) (*figureReader, error) {
 	return r, err
 }
 
-// readAll sets the figures of rows until ctx ends. It fails only if the caller has lost access.
+// readAll sets the figures of rows. It fails only when ctx ends, or if the caller has lost access.
 func (r *figureReader) readAll(ctx context.Context, rows []metricSummary) error {
-	readers := 1
-	if r.ui.IsGateway {
-		readers = gatewayFigureReaders
-	}
-
-	errs := make([]error, readers)
-	var running sync.WaitGroup
-	for first := range readers {
-		running.Go(func() {
-			for i := first; i < len(rows) && ctx.Err() == nil && errs[first] == nil; i += readers {
-				rows[i].figures, errs[first] = r.readOrExplain(ctx, rows[i])
-			}
-		})
-	}
-	running.Wait()
-
-	return cmp.Or(errs...)
+	return query.ReadEach(ctx, r.ui.Reader, len(rows), func(ctx context.Context, i int) (err error) {
+		rows[i].figures, err = r.readOrExplain(ctx, rows[i])
+		return err
+	})
 }
 
 // readOrExplain is like read, but puts an error that concerns only this row into its figures. It returns

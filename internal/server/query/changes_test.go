@@ -1,0 +1,94 @@
+package query
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/query/explain"
+	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// failingSource fails one kind of read of the name "b".
+type failingSource struct {
+	Source
+	stepsErr, seriesErr error
+	isEmptied           bool // its values are deleted after its steps were read
+
+	examined []string
+}
+
+func (s *failingSource) QueryNumbers(ctx context.Context, q storage.WindowsQuery, n evaluate.Numbers) (storage.WindowsPart, error) {
+	s.examined = append(s.examined, q.Name)
+	if q.Name == "b" && s.stepsErr != nil {
+		return storage.WindowsPart{}, s.stepsErr
+	}
+	return s.Source.QueryNumbers(ctx, q, n)
+}
+
+func (s *failingSource) QueryWindows(ctx context.Context, q storage.WindowsQuery, send func(storage.WindowsPart) error) error {
+	if q.Name == "b" && s.isEmptied {
+		q.Windows = q.Windows[1:]
+	}
+	return s.Source.QueryWindows(ctx, q, send)
+}
+
+func (s *failingSource) EachSeries(
+	ctx context.Context, q window.Query, now time.Time, visit func(explain.Series) error,
+) (window.Answer, error) {
+	if q.Metric.Name() == "b" && s.seriesErr != nil {
+		return window.Answer{}, s.seriesErr
+	}
+	return s.Source.EachSeries(ctx, q, now, visit)
+}
+
+func TestChanges_ContinuesOnlyAfterAnErrorOfOneName(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, forwarder := nodetest.Open(t)
+		reader := NewReader(node, forwarder, nodetest.NoOutcomes{}, func(window.Read, int, time.Duration) {})
+		for _, value := range []int64{10, 10, 10, 10, 10, 10, 90, 90, 90} {
+			time.Sleep(time.Minute)
+			for _, name := range []string{"a", "b", "c"} {
+				nodetest.Add(t, node, name, "n", value)
+			}
+		}
+
+		f := func(s failingSource, wantNames []string, wantWarning string) {
+			t.Helper()
+			s.Source = reader
+			got, err := Changes(t.Context(), &s, window.ChangesQuery{}, reader.Now())
+
+			var names []string
+			for _, c := range got.Changes {
+				names = append(names, c.Name)
+			}
+			warning, _, _ := strings.Cut(strings.Join(got.Warnings, "\n"), ":")
+			if err != nil || !slices.Equal(names, wantNames) || warning != wantWarning {
+				t.Errorf("Changes = %q with the warnings %q, %v; want %q and %q", names, got.Warnings, err, wantNames, wantWarning)
+			}
+		}
+		tooLarge := &window.InputError{Field: "metric", Reason: window.ReasonTooMany}
+		f(failingSource{}, []string{"a", "b", "c"}, "")
+		f(failingSource{stepsErr: tooLarge}, []string{"a", "c"}, "b was not examined")
+		f(failingSource{stepsErr: window.ErrUnknownMetric}, []string{"a", "c"}, "b was not examined")
+		f(failingSource{seriesErr: tooLarge}, []string{"a", "b", "c"}, "the labels of b were not searched")
+		f(failingSource{isEmptied: true}, []string{"a", "c"}, "")
+
+		broken := errors.New("broken")
+		for _, s := range []*failingSource{{Source: reader, stepsErr: broken}, {Source: reader, seriesErr: broken}} {
+			if _, err := Changes(t.Context(), s, window.ChangesQuery{}, reader.Now()); !errors.Is(err, broken) {
+				t.Errorf("Changes = %v, want %v", err, broken)
+			}
+			if s.stepsErr != nil && slices.Contains(s.examined, "c") {
+				t.Errorf("Changes read %q, want nothing after the error of b", s.examined)
+			}
+		}
+	})
+}
