@@ -201,10 +201,7 @@ func (ui *UI) measuredSpan(ctx context.Context, a window.Answer) window.Span {
 		span.To = min(span.To, ui.Reader.Now().Add(tiers.Base().Duration()).Unix())
 	}
 
-	// Listing the label sets is costly, and unnecessary if nodes reported before the window.
-	if a.Completeness == nil || a.Completeness.Expected == 0 {
-		span.From = max(span.From, ui.firstValueTime(ctx, a.Metric))
-	}
+	span.From = max(span.From, ui.firstValueTime(ctx, a.Metric))
 
 	if span.Empty() { // a sender's clock is ahead
 		return a.Span
@@ -219,11 +216,12 @@ func (ui *UI) firstValueTime(ctx context.Context, selector window.Metric) int64 
 	if err != nil {
 		return window.MinTime
 	}
-	metrics, _, err := ui.Reader.Metrics(ctx, query.Stale, &sel)
-	if err != nil || len(metrics) == 0 {
+
+	first, err := ui.Reader.FirstValue(ctx, storageFilter(sel.Name(), conditionsOf(sel), window.Span{}))
+	if err != nil {
 		return window.MinTime
 	}
-	return slices.Min(lists.Map(metrics, func(m query.MetricInfo) int64 { return m.Span.From }))
+	return first
 }
 
 // unknownLabels returns the group-by labels that are empty in every group.
