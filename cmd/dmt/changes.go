@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -56,7 +55,7 @@ docs/changes.md describes the output.`,
 			a.request.Names = args
 			a.request.Top = &a.top
 			a.sharedFlags = cli.GivenFlags(cmd, func(name string) bool {
-				return slices.Contains([]string{"addr", "ca", "cert", "key", "token-file", "partial", "read"}, name)
+				return cli.IsConnectionFlag(name) || name == "partial" || name == "read"
 			})
 			return runChanges(cmd.Context(), s, a)
 		},

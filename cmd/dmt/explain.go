@@ -56,7 +56,7 @@ The verdict is "localised", "everywhere", "unchanged" or "undecided", and the ex
 				Vote: a.current.Vote, MaxShare: a.current.MaxShare,
 			}
 			shared := cli.GivenFlags(cmd, func(name string) bool {
-				return slices.Contains([]string{"addr", "ca", "cert", "key", "token-file", "partial", "read", "vote", "max-share"}, name)
+				return cli.IsConnectionFlag(name) || slices.Contains([]string{"partial", "read", "vote", "max-share"}, name)
 			})
 			a.warnOldOffset(s.Err)
 			return runExplain(cmd.Context(), s, &a.RequestFlags, r, shared)
@@ -145,7 +145,7 @@ func noteMovers(to io.Writer, e window.Explanation) {
 func explanationUnit(e window.Explanation) plot.Unit {
 	unit := plot.UnitOf(e.Current.Metric.Name(), e.Unit)
 	baseUnit := plot.UnitOf(e.Base.Metric.Name(), e.Unit)
-	if len(e.Units) > 0 || unit.Format("1") != baseUnit.Format("1") {
+	if len(e.Units) > 0 || unit.String() != baseUnit.String() {
 		return plot.Unit{}
 	}
 	return unit

@@ -121,6 +121,11 @@ func commandWithoutAddr(cmd *cobra.Command, args []string) string {
 	return shell.Join(slices.Concat(strings.Fields(cmd.CommandPath()), args, flags)...)
 }
 
+// IsConnectionFlag reports whether a flag chooses the cluster or the credentials.
+func IsConnectionFlag(name string) bool {
+	return slices.Contains([]string{"addr", "ca", "cert", "key", "token-file"}, name)
+}
+
 // GivenFlags returns the flags on the command line of cmd whose names meet a condition, as arguments.
 func GivenFlags(cmd *cobra.Command, includes func(name string) bool) (words []string) {
 	cmd.Flags().Visit(func(f *pflag.Flag) {

@@ -3,7 +3,6 @@ package suggest
 import (
 	"context"
 	"io"
-	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -21,7 +20,7 @@ const lookupTimeout = time.Second
 
 // isSourceFlag reports whether a flag determines where a command reads, or with which credentials.
 func isSourceFlag(name string) bool {
-	return slices.Contains([]string{"addr", "ca", "cert", "key", "token-file", "file"}, name)
+	return cli.IsConnectionFlag(name) || name == "file"
 }
 
 // findHint returns a hint if the cluster has no metric for sel.
