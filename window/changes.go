@@ -111,7 +111,7 @@ type MetricChange struct {
 	Change    Change    // Slower or Faster
 	Statistic Statistic // the one with the clearest change
 	// Factor estimates the ratio of Statistic in a typical step after the change to that before. It is not
-	// certified. It is 0 unless both are positive.
+	// certified. It is 0 unless the statistic is positive in every step that was read.
 	Factor float64
 	// After starts with the step of the change. Before ends at least a step earlier, so that it has none of the
 	// changed values.

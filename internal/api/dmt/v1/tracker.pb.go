@@ -12325,7 +12325,7 @@ type MetricChange struct {
 	Change string `protobuf:"bytes,4,opt,name=change,proto3" json:"change,omitempty"`
 	// The statistic with the clearest change: "median", "p90", "p99", "p99.9", or for wide buckets "mean".
 	Statistic string `protobuf:"bytes,5,opt,name=statistic,proto3" json:"statistic,omitempty"`
-	// Estimates its ratio in a typical step after the change to that before. Absent unless both are positive.
+	// Estimates its ratio in a typical step after the change to that before. Absent unless all steps are positive.
 	Factor *float64 `protobuf:"fixed64,6,opt,name=factor,proto3,oneof" json:"factor,omitempty"`
 	// The selector that was examined, and the unit that its senders state.
 	Metric string  `protobuf:"bytes,7,opt,name=metric,proto3" json:"metric,omitempty"`
