@@ -113,6 +113,7 @@ func (s *state) dedupCutoffMs() int64 {
 
 // noteLostProducers moves dedupCutoffMs past the log clock, because damage has removed producers from the
 // deduplication table. A rewind never leaves the peak of the expiry clock above that of the log clock.
+// Members without ClusterFormat7 lack the rule for that state in classifyBatch, so a restore enables the format.
 func (s *state) noteLostProducers() {
 	s.peakClockMs = max(s.peakClockMs, s.clockMs)
 	s.peakExpiryClockMs = max(s.peakExpiryClockMs, s.clockMs+1+dedup.SeenHorizon.Milliseconds())

@@ -42,18 +42,14 @@ type logReplay struct {
 // replayLog applies the source member's log to the state file at path. An unreadable log is a loss,
 // and not an error.
 func (r *restoreJob) replayLog(ctx context.Context, path string) error {
-	// Apply and Close return any fatal error. Only the member knows whether it may change the layout.
-	db, err := storage.Open(path, storage.Options{FlushEvery: -1, HoldUpgrade: true, OnFatal: func(error) {}})
+	db, err := openStagedFile(path)
 	if err != nil {
 		return err
 	}
 	r.Losses = slices.DeleteFunc(r.Losses, func(l storage.Loss) bool { return l.Kind == storage.LossOfWrites })
-	hasLost := func(kind storage.LossKind) bool {
-		return slices.ContainsFunc(r.Losses, func(l storage.Loss) bool { return l.Kind == kind })
-	}
 	replay := logReplay{
 		db: db, skipped: make(map[string]spanset.Set),
-		lacksCheckpoints: hasLost(storage.LossOfCheckpoints), lacksProducers: hasLost(storage.LossOfDeduplication),
+		lacksCheckpoints: r.hasLost(storage.LossOfCheckpoints), lacksProducers: r.hasLost(storage.LossOfDeduplication),
 	}
 	replay.start, _ = db.FlushedState()
 	if r.LogErr = raftlog.CheckPages(GroupDir(r.sourceDir)); r.LogErr == nil {
