@@ -129,7 +129,7 @@ func (n *Node) Stats() Stats {
 //   - halted: such damage keeps a member from applying entries;
 //   - acknowledged_missing: acknowledged batches are missing;
 //   - old_member: a member does not support the format of this version;
-//   - needs_upgrade: a member needs a snapshot that it is too old to read, and stores
+//   - needs_upgrade: a member needs a snapshot that its version or its hold excludes, and stores
 //     nothing until it is upgraded;
 //   - no_leader: no leader is known;
 //   - removed: this member was removed from the cluster;
@@ -257,6 +257,9 @@ func (n *Node) checkVoterHealth(s *Status) (alarms []Alarm, tolerated int) {
 		voter := server.Suffrage == raft.Voter
 		shortage := n.memberHealth.diskShortageOf(server.ID)
 		switch {
+		case responding && n.needsUpgrade(server.ID) && h.Formats[holdsUpgradeKey] > 0:
+			raise(alarmNeedsUpgrade, "needs a snapshot, which would end its way back to version 0.4.0: "+
+				`start it without --hold-upgrade, or "dmt transfer" to a member that holds the upgrade; until then it stores no new values`)
 		case responding && n.needsUpgrade(server.ID):
 			raise(alarmNeedsUpgrade, fmt.Sprintf("needs a snapshot, which its version %q cannot read: upgrade this member first; until then it stores no new values", h.Version))
 		case responding && h.DiskStalled:

@@ -76,6 +76,25 @@ func TestWithhold_ArchiveWaitsForTheUpgrade(t *testing.T) {
 	})
 }
 
+// The snapshot would end the member's way back to version 0.4.0.
+func TestWithhold_ArchiveWaitsWhileTheUpgradeIsHeld(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startAgedMixedCluster(t)
+		c.leader().wantArchive(true)
+
+		c.old.start(holdUpgrade)
+		c.awaitVoter(c.old, "needs_upgrade c", 0, true)
+		c.old.wantArchive(false)
+		if got := c.leader().running().Status().AlarmDetails; !strings.Contains(fmt.Sprint(got), "without --hold-upgrade") {
+			t.Errorf("alarms = %v, want the flag and the next step", got)
+		}
+
+		c.old.restartAs()
+		c.awaitCounts(map[string]uint64{"n": 5})
+		c.old.wantArchive(true)
+	})
+}
+
 func TestWithhold_HeldLayoutIsSentToTheOldMember(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startAgedMixedCluster(t, holdUpgrade)

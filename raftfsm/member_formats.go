@@ -98,6 +98,9 @@ func (n *Node) reportedFormats() map[string]uint32 {
 	if n.holdsUpgrade() {
 		formats[clusterFormatKey] = uint32(heldClusterFormat)
 		formats[holdsUpgradeKey] = 1
+		if !n.db.HasArchive() {
+			delete(formats, archiveKey) // a snapshot with an archive would end the way back
+		}
 	}
 	return formats
 }

@@ -166,7 +166,7 @@ func (m EntryMark) String() string { return transport.Fingerprint(m).String() }
 const (
 	clusterFormatKey = "cluster_format"
 	stateFileKey     = "state_file"
-	archiveKey       = "archive"       // 1 if the member can read a state file with an archive
+	archiveKey       = "archive"       // 1 if the member accepts a state file with an archive
 	holdsUpgradeKey  = "holds_upgrade" // 1 if the member reports an older cluster format than it supports
 )
 
