@@ -330,7 +330,7 @@ func (s *state) readOptionalSections(r *binread.Reader) {
 	}
 	if has("retention rules") {
 		s.retentionRules = retention.ReadRules(r)
-		s.sweptRules = s.retentionRules.ReadVersion(r)
+		s.sweptRules = retention.ReadVersion(r, s.retentionRules)
 	}
 	if last != nil && isUnusedSection(last) {
 		r.Fail("%s: section is present but empty", lastName)

@@ -250,7 +250,7 @@ func (v Version) Append(b []byte) []byte {
 }
 
 // ReadVersion decodes the output of Version.Append, which must be a version of r.
-func (r Rules) ReadVersion(in *binread.Reader) Version {
+func ReadVersion(in *binread.Reader, r Rules) Version {
 	changeCount := int(in.Number("version of retention rules", uint64(len(r.changes))))
 	return Version{changeCount, in.Varint("clock")}
 }
