@@ -22,6 +22,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -109,6 +110,33 @@ func (s sample) checkVersion4(t *testing.T, addr string) {
 	s.checkCount(t, addr, "jump", 90_200)
 }
 
+func (s sample) checkRetentionRules(t *testing.T, addr string, wantRules ...client.RetentionRule) {
+	t.Helper()
+	c, err := client.New([]string{addr}, client.Options{Token: s.token, HTTPClient: inMemoryHTTP()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close(t.Context())
+
+	if got, err := c.RetentionRules(t.Context(), nil); err != nil || !slices.Equal(got.Rules, wantRules) {
+		t.Errorf("RetentionRules = %+v, %v, want %+v", got.Rules, err, wantRules)
+	}
+}
+
+func (s sample) checkBackupHasArchive(t *testing.T) {
+	t.Helper()
+	db, err := storage.OpenReadOnly(s.path("backup.db"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !db.HasArchive() {
+		t.Error("HasArchive = false, want true")
+	}
+	if err := db.Close(); err != nil {
+		t.Error(err)
+	}
+}
+
 func readText(t *testing.T, file string) string {
 	t.Helper()
 	text, err := os.ReadFile(file)
@@ -120,10 +148,10 @@ func readText(t *testing.T, file string) string {
 
 // The files of each release can be opened and give the same results as in that release. The
 // archives are named by commit: f6bf85f is version 0.1.0, 0ed33a2 is 0.2.0, b4e226e5 is 0.3.0, and
-// 11b410ee is 0.4.0.
+// 11b410ee is 0.4.0. The files of 0.5.0 were written shortly before that release.
 func TestReleased_OpensWhole(t *testing.T) {
 	t.Parallel()
-	for release, version := range map[string]int{"f6bf85f": 1, "0ed33a2": 2, "b4e226e5": 3, "11b410ee": 4} {
+	for release, version := range map[string]int{"f6bf85f": 1, "0ed33a2": 2, "b4e226e5": 3, "11b410ee": 4, "0.5.0": 5} {
 		t.Run(release, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := openSample(t, release, version)
@@ -156,6 +184,13 @@ func TestReleased_OpensWhole(t *testing.T) {
 				if version >= 4 {
 					s.checkVersion4(t, killed)
 					s.checkVersion4(t, restored)
+				}
+				if version >= 5 {
+					flushed := client.RetentionRule{Pattern: "agin?", MaxAge: "7d"}
+					logged := client.RetentionRule{Pattern: "late", MaxAge: "30d"}
+					s.checkRetentionRules(t, killed, flushed, logged)
+					s.checkRetentionRules(t, restored, flushed)
+					s.checkBackupHasArchive(t)
 				}
 			})
 		})

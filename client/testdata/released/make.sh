@@ -4,6 +4,7 @@
 # client whose cluster was down. Builds with format version 2 also store a token, a coarse
 # span and an OTLP stream. Builds with version 3 add histograms with explicit buckets, in enough
 # label sets for totals. Builds with version 4 add a stream whose checkpoint holds a jump.
+# Builds with version 5 add an archive of past label sets and nodes, and retention rules.
 set -eu
 dmt=$(realpath "$1")
 out=$(realpath -m "$2")
@@ -11,15 +12,21 @@ questions=$(realpath "$(dirname "$0")")/questions.txt
 work=$(mktemp -d)
 cd "$work"
 cp "$questions" queries
-"$dmt" serve --dir member --id m1 --addr 127.0.0.1:0 --retention forever >ready 2>log &
-pid=$!
 trap 'kill -9 $pid 2>/dev/null || true; rm -r "$work"' EXIT
-for _ in $(seq 200); do
-	[ "$(wc -l <ready)" = 2 ] && break
-	sleep 0.1
-done
-DMT_ADDR=$(tail -n 1 ready)
-export DMT_ADDR
+
+# serve starts the member, and waits for its address.
+serve() {
+	: >ready
+	"$dmt" serve --dir member --id m1 --addr 127.0.0.1:0 --retention forever >ready 2>log &
+	pid=$!
+	for _ in $(seq 200); do
+		[ "$(wc -l <ready)" = 2 ] && break
+		sleep 0.1
+	done
+	DMT_ADDR=$(tail -n 1 ready)
+	export DMT_ADDR="${DMT_ADDR:?the member is not ready}"
+}
+serve
 
 # post PATH BODY sends JSON and prints the response on one line.
 post() {
@@ -82,6 +89,27 @@ if "$dmt" serve --help 2>&1 | grep -q prometheus-upstream; then
 	echo '{"metric":"explicit{*}"}' >>queries
 	sleep 12 # two flushes build the totals
 fi
+if "$dmt" serve --help 2>&1 | grep -q hold-upgrade; then
+	awk 'BEGIN {
+		print "timestamp,node,pod,value"
+		for (i = 0; i < 1100; i++)
+			printf "%d,p%d,%d,%d\n", 1795428000 + i % 10, i % 130, i, i % 50
+	}' >past.csv
+	"$dmt" load past.csv --metric past --label-column pod
+	printf 'timestamp,node,value\n1795428000,a,1\n%d,a,2\n' "$start" >aging.csv
+	"$dmt" load aging.csv --metric aging
+	"$dmt" retention limit 'agin?' 7d --yes
+	kill $pid
+	wait $pid
+	serve # a start archives the label sets without recent values
+	cat >>queries <<-'JSON'
+		{"metric":"past{*}"}
+		{"metric":"past{pod=\"7\"}","by":"node"}
+		{"metric":"past{*}","nodes":["p10?"],"group_by":["pod"]}
+		{"metric":"aging"}
+	JSON
+	has_archive=yes
+fi
 if "$dmt" explain --help >/dev/null 2>&1; then
 	# total N COUNT prints point N of a stream without a start time.
 	total() { point "$1" | sed -e 's/"stream"/"jump"/' -e 's/"startTimeUnixNano":"[0-9]*",//' -e "s/\"${1}0\"/\"$2\"/g"; }
@@ -94,10 +122,14 @@ if "$dmt" explain --help >/dev/null 2>&1; then
 fi
 answers backup.answers
 "$dmt" backup backup.db
-printf '5\n6\n7\n' | "$dmt" agent --metric spooled --node away --spool spool --addr 127.0.0.1:9 --timeout 1s || true
 "$dmt" add late 7 8 9 --node c # in the log, and not in the state file yet
+if [ "${has_archive:-}" ]; then
+	"$dmt" add 'past{pod="7"}' 70 --node p7 # recalls the label set and the node
+	"$dmt" retention limit late 30d --yes
+fi
 answers member.answers
 kill -9 $pid
+printf '5\n6\n7\n' | "$dmt" agent --metric spooled --node away --spool spool --timeout 1s || true
 date +%s >time
 tar -cf - member backup.db spool ./*.answers time $extras | gzip -9 >"$out"
 ls -l "$out"
