@@ -137,6 +137,24 @@ func TestSenders_ReportsRunsThatReplaceEachOther(t *testing.T) {
 	})
 }
 
+// A sparse series, such as one of errors, may restart with about as many values as it had before.
+func TestSenders_OneRestartIsNoReplacedRun(t *testing.T) {
+	forEachForm(t, func(d *doubtfulTarget) {
+		idleAt := func(total uint64) {
+			for range 12 {
+				d.scrape(total, 0, 0)
+			}
+		}
+
+		idleAt(8)
+		idleAt(6)
+		d.want(6)
+
+		idleAt(5)
+		d.want(11, "suspect:replaced:5")
+	})
+}
+
 func TestSenders_ReportsRestartsThatWereHeld(t *testing.T) {
 	forEachForm(t, func(d *doubtfulTarget) {
 		for _, total := range []uint64{900_000, 50_000, 40_000, 30_000, 20_000, 40_000} {

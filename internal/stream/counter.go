@@ -271,7 +271,7 @@ func (c *comparison) acceptRestart() decision {
 
 	d := decision{move: restart, verdict: Counted, reason: &ReasonRestart, added: c.histogram}
 	if c.replacesRun() {
-		d.reason = &reasonReplacedRun
+		d.reason = &ReasonReplacedRun
 	}
 	return d
 }

@@ -18,8 +18,9 @@ var (
 		Remedy: "the series restarts again and again, and each restart counts in full. In a crash loop, only the values after " +
 			"the last scrape of each process are missing. Otherwise the count may be wrong: give each process its own labels, " +
 			"update an SDK that moves its start time, and send short jobs by OTLP instead of a Pushgateway"}
-	reasonReplacedRun = outcome.Reason{Kind: outcome.Counted, Effect: outcome.Suspect, Code: ReasonReplaced.Code,
-		Remedy: "the histogram was replaced by a similar one, which counts in full only if a bucket falls. " + pushgatewayRemedy}
+	ReasonReplacedRun = outcome.Reason{Kind: outcome.Counted, Effect: outcome.Suspect, Code: ReasonReplaced.Code,
+		Remedy: "the histogram was again replaced by a similar one, which counts in full only if a bucket falls. " +
+			"If its process has merely restarted, this point is counted correctly. " + pushgatewayRemedy}
 	ReasonUnexplainedJump = outcome.Reason{Kind: outcome.Counted, Effect: outcome.Suspect, Code: "unexplained_jump",
 		Remedy: "one point had far more values than those before and after it, and counts as a burst. " +
 			"If another process has taken over these labels instead, its old values were counted: give each process its own labels. " +

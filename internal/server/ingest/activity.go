@@ -19,6 +19,7 @@ const (
 	maxWaiting  = 1 << 13
 	maxRestarts = 1 << 16
 	maxSums     = 1 << 16
+	maxReplaced = 1 << 16
 
 	// A stream keeps restarting if its start is followed by suspectRestarts others, each within
 	// restartInterval of the one before.
@@ -36,6 +37,7 @@ type streamActivity struct {
 	numWaiting int
 	restarts   recentMap[stream.Key, restartStreak]
 	otherSums  recentMap[stream.Key, stream.Summary]
+	replaced   recentMap[stream.Key, bool] // the stream has restarted with a similar histogram
 }
 
 type waitingStream struct {
@@ -134,6 +136,18 @@ func (a *streamActivity) observeOtherSum(key stream.Key, now stream.Summary) boo
 	before := a.otherSums.get(key)
 	a.otherSums.set(key, now, maxSums)
 	return before.Count == now.Count && before.Sum != now.Sum
+}
+
+// observeReplacedRun records a restart that looks like the next run of a job, and reports whether the
+// stream has had one before. A single one proves nothing, because a sparse series may restart with
+// about as many values as it had.
+func (a *streamActivity) observeReplacedRun(key stream.Key) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+
+	recurs := a.replaced.get(key)
+	a.replaced.set(key, true, maxReplaced)
+	return recurs
 }
 
 // recentMap is a map that keeps the most recently set entries.

@@ -307,6 +307,8 @@ func (c *pointCommitter) reportVerdict(p *intake.Point, o *pointOutcome) {
 		o.reason = stream.ReasonKeepsRestarting
 	case o.otherSum != nil && c.ingester.activity.observeOtherSum(p.Stream.Key, *o.otherSum):
 		o.reason = stream.ReasonReplaced
+	case o.reason == stream.ReasonReplacedRun && !c.ingester.activity.observeReplacedRun(p.Stream.Key):
+		o.reason = stream.ReasonRestart
 	}
 
 	if o.reason.Kind == outcome.Counted && o.reason.Effect == outcome.Expected && intake.ContradictsItself(&p.Point) {
