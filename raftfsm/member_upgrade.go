@@ -157,7 +157,8 @@ func (n *Node) checkSnapshotReceiver(s raft.Server, term uint64) bool {
 	}
 	if _, logged := n.peersTooOldForSnapshot.LoadOrStore(peerInTerm{s.ID, term}, nil); !logged {
 		n.log.Warn("member needs a snapshot that it is too old to read: upgrade it",
-			"id", roster.MemberID(s.ID), "address", string(s.Address), "version", h.Version)
+			"id", roster.MemberID(s.ID), "address", string(s.Address), "version", h.Version,
+			"holds_upgrade", h.Formats[holdsUpgradeKey] > 0)
 	}
 	return false
 }

@@ -72,7 +72,10 @@ otherwise stand still until real time catches up.
 
 Correct the members' clocks first: TIME must be within ten minutes of them. No value is
 lost or counted twice, but data that has already expired is not restored. After a jump
-of more than an hour, expiry is suspended for a day.`,
+of more than an hour, expiry is suspended for a day.
+
+If the clock was ahead by more than the age of a retention rule, the present may have
+expired for its names. They reject current values until that time has passed.`,
 		Example: "  dmt clock set now\n  dmt clock set 2026-11-23T10:00Z",
 		Args:    cli.ExactArgs("TIME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
