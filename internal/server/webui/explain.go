@@ -152,7 +152,7 @@ func (ui *UI) fillExplanation(ctx context.Context, v *metricView, form url.Value
 	v.Warnings, v.Unmatched = e.Warnings, e.Current.Unmatched
 	v.Unit = ui.unitOf(ctx, window.Answer{Metric: q.Metric, Span: e.Current.Span, Units: e.Units})
 	if len(e.Units) > 0 {
-		v.Units = &pageLink{Text: strings.Join(e.Units, ", "), Link: metricLink(withoutBase(form), "quantile", "", "by", "unit")}
+		v.Units = &pageLink{Text: strings.Join(e.Units, ", "), Link: metricLink(withoutBase(form), "quantile", "", "by", unitLabel)}
 	}
 	x, name := v.Explanation, display.QuantileName(e.Q)
 	x.Verdict = display.WithUnit(display.Verdict(e), e.All, v.Unit.Format)

@@ -11,7 +11,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -201,7 +200,7 @@ func (ui *UI) queryLines(
 // queryPoints returns s in each step, for the values that the parameters of a metric page select.
 func (ui *UI) queryPoints(ctx context.Context, form url.Values, s statistic, step, base window.Width) ([]plot.LinePoint, error) {
 	now := ui.Reader.Now()
-	q, err := api.QueryFromProto(queryFromForm(form), now)
+	q, err := ui.parseGraphQuery(ctx, form, now)
 	if err != nil {
 		return nil, err
 	}

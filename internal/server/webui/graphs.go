@@ -27,7 +27,7 @@ type metricGraphs struct {
 // default it uses the smallest step that gives at most plot.MaxPoints points.
 func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeatmap bool) (g metricGraphs, err error) {
 	now := ui.Reader.Now()
-	q, err := api.QueryFromProto(queryFromForm(form), now)
+	q, err := ui.parseGraphQuery(ctx, form, now)
 	if err != nil {
 		return g, err
 	}
@@ -71,33 +71,55 @@ func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeatmap bool
 	return g, nil
 }
 
+// parseGraphQuery returns the query that the parameters of a metric page describe. A window with only an end
+// begins with the first value, as one of all time does.
+func (ui *UI) parseGraphQuery(ctx context.Context, form url.Values, now time.Time) (window.Query, error) {
+	q, err := api.QueryFromProto(queryFromForm(form), now)
+	if err != nil || q.Span.From != window.MinTime || q.Span.IsAll() {
+		return q, err
+	}
+
+	if first := ui.firstValueTime(ctx, q.Metric); first < q.Span.To {
+		q.Span.From = first
+	}
+	return q, nil
+}
+
 // unitOf returns the unit of the values in a. It returns the unknown unit if the selected metrics
 // have different units.
 func (ui *UI) unitOf(ctx context.Context, a window.Answer) plot.Unit {
-	sel, err := window.ParseSelector(string(a.Metric))
-	if err != nil || len(a.Units) > 0 {
+	if len(a.Units) > 0 {
 		return plot.Unit{}
 	}
-	var units []string
+
+	switch units, err := ui.statedUnits(ctx, a); {
+	case err != nil || len(units) > 1:
+		return plot.Unit{}
+	case len(units) == 1:
+		return plot.UnitOf(a.Metric.Name(), units[0])
+	}
+	return plot.UnitOf(a.Metric.Name(), "")
+}
+
+// statedUnits returns the distinct units that the senders of a.Metric have stated in a.Span.
+func (ui *UI) statedUnits(ctx context.Context, a window.Answer) (units []string, _ error) {
+	sel, err := window.ParseSelector(string(a.Metric))
+	if err != nil {
+		return nil, err
+	}
+
 	if _, isSingleMetric := sel.Metric(); isSingleMetric {
-		variants, _, err := ui.Reader.Metrics(ctx, query.Stale, &sel)
-		if err != nil {
-			return plot.Unit{}
-		}
+		var variants []query.MetricInfo
+		variants, _, err = ui.Reader.Metrics(ctx, query.Stale, &sel)
 		for _, m := range variants {
-			if !m.Span.Intersect(a.Span).Empty() {
+			if m.Span.Overlaps(a.Span) {
 				units = append(units, m.Metric.Unit())
 			}
 		}
-	} else if units, err = ui.Reader.LabelValues(ctx, storageFilter(sel.Name(), conditionsOf(sel), a.Span), window.UnitLabel); err != nil {
-		return plot.Unit{}
+	} else {
+		units, err = ui.Reader.LabelValues(ctx, storageFilter(sel.Name(), conditionsOf(sel), a.Span), window.UnitLabel)
 	}
+
 	slices.Sort(units)
-	switch units = slices.DeleteFunc(slices.Compact(units), func(u string) bool { return u == "" }); len(units) {
-	case 0:
-		return plot.UnitOf(sel.Name(), "")
-	case 1:
-		return plot.UnitOf(sel.Name(), units[0])
-	}
-	return plot.Unit{}
+	return slices.DeleteFunc(slices.Compact(units), func(u string) bool { return u == "" }), err
 }

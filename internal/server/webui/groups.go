@@ -27,7 +27,18 @@ const (
 
 	// nodeLabel stands for the node among the group-by labels.
 	nodeLabel = "node"
+
+	// unitLabel is the short name of window.UnitLabel.
+	unitLabel = "unit"
 )
+
+func isUnitLabel(name string) bool { return name == unitLabel || name == window.UnitLabel }
+
+// group is the result of one group, with the unit of its values.
+type group struct {
+	window.Result
+	unit plot.Unit
+}
 
 // groupByLinks returns a group-by link for each label of the selected metrics, and for the node. The link of the
 // active label removes the grouping.
@@ -133,12 +144,32 @@ func (ui *UI) queryGroups(
 	if err != nil {
 		return nil, err
 	}
-	groups := res.Results
 
-	v := &groupsView{By: strings.Join(by, ", "), Unknown: unknownLabels(groups), Total: len(groups)}
+	v := &groupsView{By: strings.Join(by, ", "), Unknown: unknownLabels(res.Results)}
 	if len(v.Unknown) == len(by) {
 		return v, nil
 	}
+
+	// Values in different units can be ranked only if each group has one.
+	var units []string
+	if unit.String() == "" {
+		units, _ = ui.statedUnits(ctx, res) // without them, the page still warns of the mix
+	}
+	if len(units) > 1 && !slices.ContainsFunc(by, isUnitLabel) {
+		if res, err = ui.runGroupedQuery(ctx, q, append(by, unitLabel), shown); err != nil {
+			return nil, err
+		}
+	}
+
+	groups := lists.Map(res.Results, func(r window.Result) group {
+		for _, l := range r.Labels {
+			if isUnitLabel(l.Name) && slices.Contains(units, l.Value) {
+				return group{r, plot.UnitOf(res.Metric.Name(), l.Value)}
+			}
+		}
+		return group{r, unit}
+	})
+	v.Total = len(groups)
 
 	slices.SortStableFunc(groups, s.compareGroups)
 	for _, r := range groups[:min(len(groups), plot.MaxLines)] {
@@ -157,7 +188,7 @@ func (ui *UI) queryGroups(
 	for _, r := range groups[:len(groups)-v.Omitted] {
 		v.Widths.Add(r.Resolutions)
 
-		line := groupRow{pageLink{Text: groupName(r)}, groupCells(r, shown, s, unit, measured)}
+		line := groupRow{pageLink{Text: groupName(r)}, groupCells(r, shown, s, measured)}
 		if own := groupForm(form, r); own != nil {
 			line.Link = metricLink(own)
 		}
@@ -217,7 +248,17 @@ func (ui *UI) firstValueTime(ctx context.Context, selector window.Metric) int64 
 		return window.MinTime
 	}
 
-	first, err := ui.Reader.FirstValue(ctx, storageFilter(sel.Name(), conditionsOf(sel), window.Span{}))
+	first := window.MaxTime
+	if _, isSingleMetric := sel.Metric(); isSingleMetric { // a filter would also select metrics with further labels
+		var variants []query.MetricInfo
+		variants, _, err = ui.Reader.Metrics(ctx, query.Stale, &sel)
+		for _, m := range variants {
+			first = min(first, m.Span.From)
+		}
+	} else {
+		first, err = ui.Reader.FirstValue(ctx, storageFilter(sel.Name(), conditionsOf(sel), window.Span{}))
+	}
+
 	if err != nil {
 		return window.MinTime
 	}
@@ -238,38 +279,40 @@ func unknownLabels(groups []window.Result) (names []string) {
 	return names
 }
 
-// compareGroups orders groups by s, the highest first.
-func (s statistic) compareGroups(a, b window.Result) int {
+// compareGroups orders groups by s, the highest first. Durations come first, and are compared across their units.
+func (s statistic) compareGroups(a, b group) int {
 	if s.isRate {
 		return cmp.Compare(b.Count, a.Count)
 	}
 
 	x, _ := a.Quantile(s.q)
 	y, _ := b.Quantile(s.q)
-	return cmp.Or(y.Value.Cmp(x.Value), trueFirst(x.OpenAbove, y.OpenAbove))
+	first, aIsTime := a.unit.Normalise(x.Float64())
+	second, bIsTime := b.unit.Normalise(y.Float64())
+	return cmp.Or(trueFirst(aIsTime, bIsTime), cmp.Compare(second, first), y.Value.Cmp(x.Value), trueFirst(x.OpenAbove, y.OpenAbove))
 }
 
 // groupColumns returns the name of a group, and the columns of groupCells.
-func groupColumns(quantiles []statistic, graphed statistic) []columnSpec[window.Result] {
-	compareNames := func(a, b window.Result) int { return strings.Compare(groupName(a), groupName(b)) }
-	columns := []columnSpec[window.Result]{{"name", "Group", false, compareNames}}
+func groupColumns(quantiles []statistic, graphed statistic) []columnSpec[group] {
+	compareNames := func(a, b group) int { return strings.Compare(groupName(a), groupName(b)) }
+	columns := []columnSpec[group]{{"name", "Group", false, compareNames}}
 
 	for _, s := range append(slices.Clip(quantiles), rateStatistic) {
 		title := strings.NewReplacer("median", "Median", "rate", "Rate").Replace(s.String())
-		columns = append(columns, columnSpec[window.Result]{s.String(), title, true, s.compareGroups})
+		columns = append(columns, columnSpec[group]{s.String(), title, true, s.compareGroups})
 	}
 
-	return append(columns, []columnSpec[window.Result]{
+	return append(columns, []columnSpec[group]{
 		{"values", "Values", true, rateStatistic.compareGroups},
-		{"nodes", "Nodes", true, func(a, b window.Result) int { return cmp.Compare(b.Nodes, a.Nodes) }},
+		{"nodes", "Nodes", true, func(a, b group) int { return cmp.Compare(b.Nodes, a.Nodes) }},
 		{title: "Interval of " + graphed.quantileOrMedian().String(), isNumeric: true},
 	}...)
 }
 
-func groupCells(r window.Result, quantiles []statistic, graphed statistic, unit plot.Unit, span window.Span) (cells []string) {
+func groupCells(r group, quantiles []statistic, graphed statistic, span window.Span) (cells []string) {
 	for _, s := range quantiles {
 		e, _ := r.Quantile(s.q)
-		cells = append(cells, unit.Format(display.Value(e)))
+		cells = append(cells, r.unit.Format(display.Value(e)))
 	}
 
 	e, _ := r.Quantile(graphed.quantileOrMedian().q)
@@ -277,11 +320,11 @@ func groupCells(r window.Result, quantiles []statistic, graphed statistic, unit 
 		formatRate(float64(r.Count)/float64(span.Seconds())),
 		strconv.FormatUint(r.Count, 10),
 		formatNodeCount(r.Nodes, r.NodesUpperBound),
-		unit.Format(display.Range(e)),
+		r.unit.Format(display.Range(e)),
 	)
 }
 
-func groupName(r window.Result) string {
+func groupName(r group) string {
 	if r.Node == window.AllNodes {
 		return display.Labels(r.Labels)
 	}
@@ -290,7 +333,7 @@ func groupName(r window.Result) string {
 
 // groupForm returns the parameters of the metric page for one group, or nil if the page's selector cannot
 // be extended with the group's labels.
-func groupForm(form url.Values, r window.Result) url.Values {
+func groupForm(form url.Values, r group) url.Values {
 	form = withParams(form, "by", "", groupSortParam, "")
 	if r.Node != window.AllNodes {
 		form.Set("node", nodeParameter(r.Node))

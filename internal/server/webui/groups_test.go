@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -149,5 +150,48 @@ func TestExplainLinks_FollowTheQuantileOnScreen(t *testing.T) {
 		const causeSelector = "&metric=lat%7Broute"
 		wantPage(t, get, explain+"&graph=median", "graph=p90"+causeSelector, "!graph=median"+causeSelector)
 		wantPage(t, get, explain, causeSelector, "!graph=")
+	})
+}
+
+func TestGroups_RateOfOneMetricIgnoresOlderLabelSets(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t)
+		nodetest.Add(t, node, `lat{route="/a"}`, "n", 1)
+		time.Sleep(10 * time.Minute)
+		nodetest.Add(t, node, "lat", "n", 1)
+
+		wantPage(t, get, "/metric?metric=lat&by=node", ">0.0143 /s<")
+	})
+}
+
+func TestGroups_AreRankedAcrossUnits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t)
+		nodetest.Add(t, node, `lat{__res_unit="s",route="/a"}`, "n", 2)
+		nodetest.Add(t, node, `lat{__res_unit="ms",route="/b"}`, "n", 30)
+		nodetest.Add(t, node, `lat{__res_unit="us",route="/a"}`, "n", 100)
+
+		f := func(parameters string, want ...string) {
+			t.Helper()
+			rows := tableRows(wantPage(t, get, "/metric?metric=lat{*}&"+parameters), 2)
+			if len(rows) < len(want) || !slices.Equal(rows[:len(want)], want) {
+				t.Errorf("groups with %s = %q, want %q first", parameters, rows, want)
+			}
+		}
+		f("by=unit", `unit="s" | 2 s`, `unit="ms" | 30 ms`, `unit="us" | 100 µs`)
+		f("by=route", `route="/a",unit="s" | 2 s`, `route="/b",unit="ms" | 30 ms`, `route="/a",unit="us" | 100 µs`)
+		f("by=route&group_sort=-median", `route="/a",unit="us" | 100 µs`)
+		wantPage(t, get, "/metric?metric=lat{*}&by=rout", "has the label <code>rout</code>", `!id="groups"`)
+	})
+}
+
+func TestMetricPage_WindowWithoutStartBeginsWithTheFirstValue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t)
+		nodetest.Add(t, node, "lat", "n", 7)
+
+		const selection = "?metric=lat&to=2000-01-01T00:10Z"
+		wantPage(t, get, "/metric"+selection+"&graph=p99", "p99, in steps of 10s.", "from=1999-12-31T23%3A48%3A00Z")
+		wantPage(t, get, "/metric?metric=lat&to=1999-01-01", "No data in this window.")
 	})
 }

@@ -224,7 +224,7 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	if err != nil {
 		return err
 	}
-	if !span.IsAll() {
+	if span.From != window.MinTime {
 		v.PanAndZoom = panAndZoomLinks(form, span, marked, now.Unix())
 	}
 	if v.Unmatched, err = ui.Reader.Unmatched(ctx, parsed, false); err != nil {
@@ -235,7 +235,7 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	if err != nil {
 		return err
 	}
-	if span.IsAll() {
+	if span.From == window.MinTime {
 		v.PanAndZoom = panAndZoomLinks(form, g.series.Span, marked, now.Unix())
 	}
 	v.Unit = g.series.Unit
@@ -323,7 +323,7 @@ func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, t
 
 	v.Missing, v.Warnings = newMissingNodesView(res.Completeness, v.zone), res.Warnings
 	if len(res.Units) > 0 {
-		v.Units = &pageLink{Text: strings.Join(res.Units, ", "), Link: metricLink(form, "by", "unit")}
+		v.Units = &pageLink{Text: strings.Join(res.Units, ", "), Link: metricLink(form, "by", unitLabel)}
 	}
 	v.Labels = ui.groupByLinks(ctx, form)
 	if v.Groups, err = ui.queryGroups(ctx, form, tableQuery, v.statistic, v.Unit); err != nil {
