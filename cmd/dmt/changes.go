@@ -139,7 +139,7 @@ func (a *changesArgs) csvTable(changes window.Changes) cli.Table {
 		if c.Factor != 0 {
 			factor = strconv.FormatFloat(c.Factor, 'g', 4, 64)
 		}
-		conditions, _ := display.MovedMost(c)
+		conditions, _ := display.MovedMost(c, false)
 
 		row := []string{c.Name, a.Time(c.Since()), until, string(c.Change), string(c.Statistic), factor}
 		for _, e := range []sketch.Estimate{c.Before.Median, c.After.Median, c.Before.P99, c.After.P99} {
@@ -167,15 +167,15 @@ func (a *changesArgs) writeText(to io.Writer, changes window.Changes) error {
 		if c.HasEnded {
 			when = "from " + a.Time(c.Since()) + " until " + a.Time(c.After.Span.To)
 		}
-		fmt.Fprintf(&b, "\n%d. %s: %s %s\n", i+1, c.Name, display.MetricChange(c), when)
-
 		unit := plot.UnitOf(c.Name, c.Unit)
+		fmt.Fprintf(&b, "\n%d. %s: %s %s\n", i+1, c.Name, display.MetricChange(c, unit.IsTime()), when)
+
 		movement := func(before, after sketch.Estimate) string {
 			return unit.Format(display.Value(before) + " → " + display.Value(after))
 		}
 		fmt.Fprintf(&b, "   median %s, p99 %s\n", movement(c.Before.Median, c.After.Median), movement(c.Before.P99, c.After.P99))
 
-		if conditions, change := display.MovedMost(c); conditions != "" {
+		if conditions, change := display.MovedMost(c, unit.IsTime()); conditions != "" {
 			fmt.Fprintf(&b, "   moved most: %s (%s)\n", cli.Printable(conditions), change)
 		}
 		fmt.Fprintf(&b, "   %s\n", a.explainCommand(c))

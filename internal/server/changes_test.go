@@ -19,6 +19,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -107,7 +108,7 @@ func describeChanges(c window.Changes) []string {
 		if m.HasEnded {
 			text += " ended"
 		}
-		if conditions, change := display.MovedMost(m); conditions != "" {
+		if conditions, change := display.MovedMost(m, true); conditions != "" {
 			text += " " + conditions + " " + change
 		}
 		return text
@@ -311,6 +312,42 @@ func TestChanges_ThroughGatewayWithLimitedToken(t *testing.T) {
 			if got.Names != 1 || strings.Contains(fmt.Sprint(got), "salary") {
 				t.Errorf("Changes with a limited token = %+v, want only lat", got)
 			}
+		}
+	})
+}
+
+func TestChanges_DoesNotClearANameThatRoseAfterItsFirstSteps(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+		addPast(t, cluster,
+			pastSeries{metric: "early_ms", minutes: 20, median: slowerSince(17, 5, 10)},
+			pastSeries{metric: "steady_ms", minutes: 20, median: steadyAt(5)},
+		)
+
+		if got := wantChanges(t, cluster.Client(), window.ChangesQuery{}); got.Names != 2 || got.Examined != 1 {
+			t.Errorf("Changes examined %d of %d names, want 1 of 2", got.Examined, got.Names)
+		}
+	})
+}
+
+func TestChanges_BaseEndsBeforeTheWideBucketOfNodes(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		tiers := window.Tiers{{Width: window.TenSeconds, KeepNode: 1200}, {Width: 10 * window.Minute}}
+		cluster := startCluster(t, 1, clustertest.Options{Raft: raftfsm.Options{Tiers: tiers}})
+		c := cluster.Client()
+
+		time.Sleep(time.Until(time.Now().Truncate(10 * time.Minute).Add(10 * time.Minute)))
+		addPast(t, cluster, pastSeries{metric: "lat_ms", minutes: 15, median: slowerSince(5, 5, 10)})
+		searched := window.Between(minutesAgo(60), minutesAgo(0))
+		time.Sleep(30 * time.Minute)
+
+		got := wantChanges(t, c, window.ChangesQuery{Span: searched}, "lat_ms{*} median slower 35")
+		q := got.Changes[0].ExplainQuery()
+		e, err := c.Explain(t.Context(), q)
+		if err != nil || e.Base.Span.Overlaps(e.Current.Span) || e.All.Base.Count != got.Changes[0].Before.Count {
+			t.Errorf("Explain(%+v) = %+v, %v; want separate windows, and the base %+v", q, e, err, got.Changes[0].Before)
 		}
 	})
 }

@@ -150,6 +150,20 @@ func CanJudge(steps []Step, from int64) bool {
 	return len(steps) >= minBefore+minPhase && steps[len(steps)-minPhase].Span.From >= from
 }
 
+// RisesTooEarly reports whether the values rise at from or later, but after too few steps for Detect to judge the rise.
+func RisesTooEarly(steps []Step, from int64) bool {
+	return slices.ContainsFunc(statistics, func(statistic statistic) bool {
+		t := newTrack(steps, statistic, from)
+		if t == nil || t.first >= minBefore {
+			return false
+		}
+
+		edges := t.findPhases(0)
+		edge := edges[1]
+		return edge >= t.first && edge < minBefore && t.mean(edge, edges[2])-t.mean(0, edge) >= math.Log(minFactor)
+	})
+}
+
 // NeedsHistory reports whether Detect might find a shift if the steps began earlier. It is a quick and lenient test,
 // which lets the caller read only a few steps before from of most metrics.
 func NeedsHistory(steps []Step, from int64) bool {

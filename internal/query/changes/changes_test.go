@@ -425,3 +425,21 @@ func TestShift_QuantileToExplain(t *testing.T) {
 		}
 	}
 }
+
+func TestRisesTooEarly(t *testing.T) {
+	f := func(first, changed int, factor float64, want bool) {
+		t.Helper()
+		steps := stepsFrom(first, func(m int) Step { return histogramStep(during(m, changed, windowMinutes, factor), math.NaN()) })
+		if got := RisesTooEarly(steps, 0); got != want {
+			t.Errorf("RisesTooEarly with values from minute %d, times %v from minute %d = %v, want %v", first, factor, changed, got, want)
+		}
+	}
+	f(20, 22, 5, true)
+	f(20, 23, 5, true)
+	f(-2, 1, 5, true)
+
+	f(20, 24, 5, false)
+	f(20, 23, 1.2, false)
+	f(20, 23, 0.2, false) // a warm-up
+	f(-8, -6, 5, false)   // before the window
+}

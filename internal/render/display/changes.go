@@ -6,29 +6,43 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// MetricChange describes the size of a change, such as "median 2.1 times slower".
-func MetricChange(c window.MetricChange) string {
-	if c.Factor == 0 {
-		return fmt.Sprintf("%s %s", c.Statistic, c.Change)
+// describeDirection returns the word for a change. Only durations become slower or faster.
+func describeDirection(c window.Change, isTime bool) window.Change {
+	switch {
+	case !isTime && c == window.Slower:
+		return "higher"
+	case !isTime && c == window.Faster:
+		return "lower"
 	}
-	return string(c.Statistic) + " " + timesChanged(c.Factor, c.Change)
+	return c
+}
+
+// MetricChange describes the size of a change, such as "median 2.1 times slower". Unless the values are known to be
+// durations, it says "higher" or "lower".
+func MetricChange(c window.MetricChange, isTime bool) string {
+	direction := describeDirection(c.Change, isTime)
+	if c.Factor == 0 {
+		return fmt.Sprintf("%s %s", c.Statistic, direction)
+	}
+	return string(c.Statistic) + " " + timesChanged(c.Factor, direction)
 }
 
 // MovedMost returns the conditions of the first cause of a change, or else of its first mover. The text describes how
-// their series have changed, and counts the further ones. Both are empty if there is neither.
-func MovedMost(c window.MetricChange) (conditions, text string) {
+// their series have changed, in the words of MetricChange, and counts the further ones. Both are empty if there is neither.
+func MovedMost(c window.MetricChange, isTime bool) (conditions, text string) {
 	further := len(c.Causes) - 1
 	switch {
 	case len(c.Causes) > 0:
 		conditions = Conditions(c.Causes[0])
-		text = string(c.Causes[0].Change)
+		text = string(describeDirection(c.Causes[0].Change, isTime))
 	case len(c.Movers) > 0:
 		conditions = MoverConditions(c.Movers[0])
-		text = string(c.Movers[0].Change)
+		text = string(describeDirection(c.Movers[0].Change, isTime))
 		further = len(c.Movers) - 1
 	}
 
 	for _, m := range c.Movers { // only a mover has a factor
+		m.Change = describeDirection(m.Change, isTime)
 		if MoverConditions(m) == conditions && string(m.Change) == text {
 			text = MoverChange(m)
 		}

@@ -63,8 +63,11 @@ func UnitOf(name, stated string) Unit {
 // Normalise converts v to the smallest multiple of its unit, so that values in seconds and in milliseconds
 // can be compared. isTime reports whether that is nanoseconds.
 func (u Unit) Normalise(v float64) (converted float64, isTime bool) {
-	return v * math.Pow10(3*u.symbolIndex), slices.Equal(u.symbolsWithSIPrefix, timeSymbols)
+	return v * math.Pow10(3*u.symbolIndex), u.IsTime()
 }
+
+// IsTime reports whether u is known to be a unit of time.
+func (u Unit) IsTime() bool { return slices.Equal(u.symbolsWithSIPrefix, timeSymbols) }
 
 var numberPattern = regexp.MustCompile(`-?\d+(,\d{3})*(\.\d+)?(e[-+]?\d+)?`)
 

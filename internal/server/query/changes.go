@@ -50,7 +50,8 @@ func Changes(ctx context.Context, source Source, q window.ChangesQuery, now time
 	if err != nil {
 		return window.Changes{}, err
 	}
-	e := examiner{source: source, searched: searched, step: step}
+	e := examiner{source: source, searched: searched, step: step, tiers: tiers}
+	e.nodeCutoffs, _ = tiers.Horizons(now.Unix())
 	if err := e.examineAll(ctx, list); err != nil {
 		return window.Changes{}, err
 	}

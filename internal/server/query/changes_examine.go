@@ -26,6 +26,9 @@ type examiner struct {
 	source   Source
 	searched window.Span // starts at a multiple of step
 	step     window.Width
+
+	tiers       window.Tiers
+	nodeCutoffs []int64 // the retention cutoff of node rows in each tier
 }
 
 // examine sets the results of x.
@@ -55,7 +58,7 @@ func (e examiner) examine(ctx context.Context, x *examination) error {
 		}
 	}
 
-	x.isJudged = changes.CanJudge(steps, from)
+	x.isJudged = x.change != nil || changes.CanJudge(steps, from) && !changes.RisesTooEarly(steps, from)
 	return nil
 }
 
@@ -99,7 +102,7 @@ func (e examiner) readSteps(ctx context.Context, selector window.Selector, span 
 // chooseChange describes the first of the shifts that the merged values confirm.
 func (e examiner) chooseChange(ctx context.Context, x *examination, shifts []changes.Shift) error {
 	for _, shift := range shifts {
-		before, after, err := e.readPeriods(ctx, x.selector, shift)
+		before, after, err := e.readPeriods(ctx, x.selector, shift.Before, shift.After)
 		if err != nil {
 			return err
 		}
@@ -108,6 +111,11 @@ func (e examiner) chooseChange(ctx context.Context, x *examination, shifts []cha
 		}
 		if !shift.IsConfirmed(before, after) {
 			continue
+		}
+
+		q := shift.QuantileToExplain(before, after)
+		if before, err = e.separateBase(ctx, x.selector, before, after); err != nil {
+			return err
 		}
 
 		x.shift = shift
@@ -121,16 +129,36 @@ func (e examiner) chooseChange(ctx context.Context, x *examination, shifts []cha
 			Before:    before.Summary(),
 			After:     after.Summary(),
 			HasEnded:  shift.Kind == changes.EndedRise,
-			Q:         shift.QuantileToExplain(before, after),
+			Q:         q,
 		}
 		return nil
 	}
 	return nil
 }
 
-// readPeriods merges the values before a shift, and those after it.
-func (e examiner) readPeriods(ctx context.Context, selector window.Selector, shift changes.Shift) (before, after changes.Period, _ error) {
-	q := windowsQuery(selector, []window.Span{shift.Before, shift.After})
+// separateBase moves the period before a change out of the bucket of node rows in which the change began. Old node rows
+// are wider than the steps, so an explanation would otherwise have that bucket in both windows. The period stays if
+// there are no earlier values.
+func (e examiner) separateBase(ctx context.Context, selector window.Selector, before, after changes.Period) (changes.Period, error) {
+	width := e.tiers[e.tiers.Finest(before.Span.To-1, e.nodeCutoffs)].Width
+	end := width.Floor(after.Span.From)
+	if end >= before.Span.To {
+		return before, nil
+	}
+
+	span := window.Span{From: width.Floor(min(before.Span.From, end-1)), To: end}
+	earlier, _, err := e.readPeriods(ctx, selector, span, after.Span)
+	if earlier.Count == 0 {
+		return before, err
+	}
+	return earlier, err
+}
+
+// readPeriods merges the values of two successive spans.
+func (e examiner) readPeriods(
+	ctx context.Context, selector window.Selector, first, second window.Span,
+) (before, after changes.Period, _ error) {
+	q := windowsQuery(selector, []window.Span{first, second})
 	err := e.source.QueryWindows(ctx, q, func(part storage.WindowsPart) error {
 		for _, r := range part.Results {
 			period := changes.Period{Span: r.Span, Count: r.Count}
@@ -138,7 +166,7 @@ func (e examiner) readPeriods(ctx context.Context, selector window.Selector, shi
 				period.Quantiles[i] = estimate.Estimate
 			}
 
-			if r.Span.To < shift.After.To {
+			if r.Span.To < second.To {
 				before = period
 			} else {
 				after = period

@@ -92,3 +92,42 @@ func TestChanges_ContinuesOnlyAfterAnErrorOfOneName(t *testing.T) {
 		}
 	})
 }
+
+// hourlySource has one bucket for each hour before a time, and records the spans of its reads.
+type hourlySource struct {
+	Source
+	until int64
+	reads []window.Span
+}
+
+func (s *hourlySource) QueryNumbers(_ context.Context, q storage.WindowsQuery, n evaluate.Numbers) (storage.WindowsPart, error) {
+	read := window.Span{From: q.Windows[0].From, To: q.Windows[len(q.Windows)-1].To}
+	s.reads = append(s.reads, read)
+
+	var series evaluate.Series
+	for _, w := range q.Windows {
+		if w.From < s.until {
+			w = w.Outward(window.Hour)
+		}
+		if !slices.Contains(series.Spans, w) {
+			series.Windows = append(series.Windows, int32(len(series.Spans)))
+			series.Spans = append(series.Spans, w)
+			series.Values = append(series.Values, 1, 1, 1, 1, 1, 1)
+		}
+	}
+	return storage.WindowsPart{}, n.OnSeries(series)
+}
+
+func TestExamine_HistoryEndsBeforeAWidenedFirstStep(t *testing.T) {
+	const hour = int64(window.Hour)
+	source := &hourlySource{until: 10 * hour}
+	e := examiner{source: source, searched: window.Span{From: 10 * hour, To: 11 * hour}, step: window.Minute}
+	if err := e.examine(t.Context(), new(examination)); err != nil {
+		t.Fatal(err)
+	}
+
+	// Otherwise both reads would return the bucket that starts at 9 h.
+	if len(source.reads) != 2 || source.reads[1].To != 9*hour {
+		t.Errorf("examine read %v, want a history that ends at 9 h", source.reads)
+	}
+}

@@ -171,8 +171,9 @@ func (ui *UI) fillChanges(ctx context.Context, v *changesView, form url.Values) 
 // newChangeRow describes a change in the time zone of now. Its links keep the parameters in form.
 func newChangeRow(c window.MetricChange, form url.Values, now time.Time) changeRow {
 	before, after := c.Before.Span, c.After.Span
+	unit := plot.UnitOf(c.Name, c.Unit)
 	row := changeRow{
-		Change:     display.MetricChange(c),
+		Change:     display.MetricChange(c, unit.IsTime()),
 		When:       "since " + formatRecentTime(after.From, now),
 		IsOngoing:  c.Change == window.Slower && !c.HasEnded,
 		TrendTitle: "The " + display.QuantileName(c.Q) + " over time",
@@ -180,11 +181,10 @@ func newChangeRow(c window.MetricChange, form url.Values, now time.Time) changeR
 	if c.HasEnded {
 		row.When = formatRecentTime(after.From, now) + " to " + formatRecentTime(after.To, now) + ", ended"
 	}
-	if conditions, change := display.MovedMost(c); conditions != "" {
+	if conditions, change := display.MovedMost(c, unit.IsTime()); conditions != "" {
 		row.Mover = conditions + " (" + change + ")"
 	}
 
-	unit := plot.UnitOf(c.Name, c.Unit)
 	row.Median.Before = unit.Format(display.Brief(c.Before.Median))
 	row.Median.After = unit.Format(display.Brief(c.After.Median))
 	row.P99.Before = unit.Format(display.Brief(c.Before.P99))

@@ -80,7 +80,7 @@ func (in incident) find(ctx context.Context, c *client.Client, s *screen) error 
 
 	first := changes.Changes[0]
 	since := time.Unix(first.Since(), 0)
-	s.printf("changes: %s: %s since %s\n", first.Name, display.MetricChange(first), since.Format("15:04"))
+	s.printf("changes: %s: %s since %s\n", first.Name, display.MetricChange(first, true), since.Format("15:04"))
 	if !since.Equal(in.start) {
 		return errors.New("changes did not find the time of the incident")
 	}
