@@ -78,7 +78,7 @@ func runOutliers(ctx context.Context, s cli.Streams, a *outliersArgs) error {
 			return werr
 		}
 		if a.Format == "table" && len(o.List) > 0 {
-			unit := querycmd.ListerOf(c, window.Stale).Unit(ctx, o.Metric, o.Span)
+			unit := querycmd.UnitFinder(c.Query).Unit(ctx, o.Metric, o.Span)
 			if err := querycmd.WriteUnit(s.Out, "Medians and shifts", unit); err != nil {
 				return err
 			}

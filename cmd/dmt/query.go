@@ -14,7 +14,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/internal/server/hint"
@@ -104,7 +103,7 @@ func runQuery(ctx context.Context, s cli.Streams, a *queryArgs) error {
 			}
 			return onePart(c.Query(ctx, q))
 		}
-		return a.queryAndShow(ctx, s, q, source, querycmd.ListerOf(c, window.Stale))
+		return a.queryAndShow(ctx, s, q, source, c.Query)
 	})
 }
 
@@ -123,7 +122,7 @@ func onePart(answer window.Answer, err error) iter.Seq2[window.Answer, error] {
 
 // queryAndShow runs q and prints its result. Without a ranking, the source must yield one part.
 func (a *queryArgs) queryAndShow(
-	ctx context.Context, s cli.Streams, q window.Query, source querycmd.Source, list querycmd.MetricLister,
+	ctx context.Context, s cli.Streams, q window.Query, source querycmd.Source, units querycmd.UnitFinder,
 ) (err error) {
 	var answer window.Answer
 	groups := 0
@@ -138,7 +137,7 @@ func (a *queryArgs) queryAndShow(
 		return err
 	}
 
-	err = a.show(s, answer, func() plot.Unit { return list.Unit(ctx, answer.Metric, answer.Span) })
+	err = a.show(s, answer, func() plot.Unit { return units.Unit(ctx, answer.Metric, answer.Span) })
 	if note := a.ranking.Note(q, groups); note != "" {
 		cli.Notef(s.Err, "%s", note)
 	}
@@ -232,8 +231,8 @@ func queryFile(ctx context.Context, s cli.Streams, a *queryArgs) (err error) {
 	// consistency options do not apply to a file
 	a.request.Read, a.request.MaxStaleness = window.Stale.String(), ""
 
-	list := backupLister(db)
-	if err := list.ConvertThresholds(ctx, &a.Output, &a.request, now); err != nil {
+	units := backupUnitFinder(db, cluster.Tiers.Base(), now)
+	if err := units.ConvertThresholds(ctx, &a.Output, &a.request, now); err != nil {
 		return err
 	}
 	q, err := a.parseRankedQuery(now)
@@ -245,7 +244,7 @@ func queryFile(ctx context.Context, s cli.Streams, a *queryArgs) (err error) {
 	}
 
 	source := func(q window.Query) iter.Seq2[window.Answer, error] { return onePart(queryBackup(ctx, db, q, now)) }
-	err = a.queryAndShow(ctx, s, q, source, list)
+	err = a.queryAndShow(ctx, s, q, source, units)
 	if q.Quarantined {
 		return backupError(a.backupFile, err)
 	}
@@ -271,11 +270,12 @@ func queryBackup(ctx context.Context, db *storage.DB, q window.Query, now time.T
 	return answer, err
 }
 
-func backupLister(db *storage.DB) querycmd.MetricLister {
-	return func(ctx context.Context, sel window.Selector) ([]client.MetricInfo, error) {
-		stored, _, err := db.MetricsOf(ctx, sel)
-		return lists.Map(stored, func(m storage.MetricInfo) client.MetricInfo {
-			return client.MetricInfo{Metric: m.Metric, First: time.Unix(m.Span.From, 0), Last: time.Unix(m.Span.To, 0)}
-		}), err
+func backupUnitFinder(db *storage.DB, base window.Width, now time.Time) querycmd.UnitFinder {
+	return func(ctx context.Context, q window.Query) (window.Answer, error) {
+		q, err := q.Check(now, base)
+		if err != nil {
+			return window.Answer{}, err
+		}
+		return db.Query(ctx, q)
 	}
 }

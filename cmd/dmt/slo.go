@@ -105,7 +105,7 @@ func runSLO(ctx context.Context, s cli.Streams, a *sloArgs) error {
 			return serr
 		}
 		if a.Format == "table" && err == nil {
-			unit := querycmd.ListerOf(c, window.Stale).Unit(ctx, answer.Metric, answer.Span)
+			unit := querycmd.UnitFinder(c.Query).Unit(ctx, answer.Metric, answer.Span)
 			if err := writeObjective(s.Out, q.Counts[0], objective, unit, v); err != nil {
 				return err
 			}

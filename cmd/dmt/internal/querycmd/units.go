@@ -3,6 +3,7 @@ package querycmd
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -16,41 +17,39 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// MetricLister lists the metrics of a selector, in a cluster or a backup.
-type MetricLister func(context.Context, window.Selector) ([]client.MetricInfo, error)
+// UnitFinder runs the queries that find the units of metrics, in a cluster or a backup. A query is bounded by its
+// window, whereas a list of the metrics grows with every label set that they ever had.
+type UnitFinder func(context.Context, window.Query) (window.Answer, error)
 
-// ListerOf returns the lister of the cluster behind c.
-func ListerOf(c *client.Client, read window.Read) MetricLister {
-	return func(ctx context.Context, sel window.Selector) ([]client.MetricInfo, error) {
-		return c.MetricsOf(ctx, sel.String(), read)
-	}
-}
+// unitsOf returns the distinct units of the values in the selector and span of q. If the span has no values, it
+// tries the last hour, and only then all time, which is slow for a long history. It fails with a cli.NoMatchError if
+// neither a metric nor the name gives a unit.
+func (find UnitFinder) unitsOf(ctx context.Context, q window.Query) ([]plot.Unit, error) {
+	q.GroupBy = []string{window.UnitLabel}
 
-// unitsOf returns the distinct units of the metrics that a selector matches in the span, or at any time if
-// the span has none. It fails with a cli.NoMatchError if neither a metric nor the name gives a unit.
-func (list MetricLister) unitsOf(ctx context.Context, selector window.Metric, span window.Span) ([]plot.Unit, error) {
-	sel, err := window.ParseSelector(string(selector))
-	if err != nil {
-		return nil, err
-	}
-	metrics, err := list(ctx, sel)
-	if err != nil {
-		return nil, err
+	var answer window.Answer
+	for _, q.Span = range []window.Span{q.Span, window.Last(time.Hour), window.All()} {
+		var err error
+		answer, err = find(ctx, q)
+		if len(answer.Results) > 0 || errors.Is(err, window.ErrUnknownMetric) {
+			break
+		}
+		if err != nil && !errors.Is(err, client.ErrNoData) {
+			return nil, err
+		}
 	}
 
-	if len(metrics) == 0 {
-		if unit := plot.UnitOf(sel.Name(), ""); unit.String() != "" {
+	name := q.Metric.Name()
+	if len(answer.Results) == 0 {
+		if unit := plot.UnitOf(name, ""); unit.String() != "" {
 			return []plot.Unit{unit}, nil
 		}
-		return nil, cli.NoMatchError(selector)
-	}
-	if inSpan := cli.MetricsIn(metrics, span); len(inSpan) > 0 {
-		metrics = inSpan
+		return nil, cli.NoMatchError(q.Metric)
 	}
 
 	var units []plot.Unit
-	for _, m := range metrics {
-		unit := plot.UnitOf(sel.Name(), m.Metric.Unit())
+	for _, r := range answer.Results {
+		unit := plot.UnitOf(name, r.Labels[0].Value)
 		if !slices.ContainsFunc(units, func(u plot.Unit) bool { return u.String() == unit.String() }) {
 			units = append(units, unit)
 		}
@@ -58,16 +57,16 @@ func (list MetricLister) unitsOf(ctx context.Context, selector window.Metric, sp
 	return units, nil
 }
 
-// unitTimeout limits the delay that Unit adds to a command. With a smaller value, the sentences about names
-// with very many label sets lack the unit.
+// unitTimeout limits the delay that Unit adds to a command. With a smaller value, the sentences about
+// slow queries lack the unit.
 const unitTimeout = 2 * time.Second
 
 // Unit returns the unit for sentences about a result. It is unknown if the metrics differ, or after an error.
-func (list MetricLister) Unit(ctx context.Context, selector window.Metric, span window.Span) plot.Unit {
+func (find UnitFinder) Unit(ctx context.Context, selector window.Metric, span window.Span) plot.Unit {
 	ctx, cancel := context.WithTimeout(ctx, unitTimeout)
 	defer cancel()
 
-	units, err := list.unitsOf(ctx, selector, span)
+	units, err := find.unitsOf(ctx, window.Query{Metric: selector, Span: span, Read: window.Stale})
 	if err != nil || len(units) != 1 {
 		return plot.Unit{}
 	}
@@ -122,12 +121,12 @@ func ConvertThresholds(ctx context.Context, a *cli.RequestFlags, r *dmtv1.QueryR
 	}
 
 	return a.Prepare(ctx, func(ctx context.Context, c *client.Client) error {
-		return ListerOf(c, q.Read).convert(ctx, q, r)
+		return UnitFinder(c.Query).convert(ctx, q, r)
 	})
 }
 
-// ConvertThresholds is the function of that name for any lister.
-func (list MetricLister) ConvertThresholds(ctx context.Context, o *cli.Output, r *dmtv1.QueryRequest, now time.Time) error {
+// ConvertThresholds is the function of that name for any finder.
+func (find UnitFinder) ConvertThresholds(ctx context.Context, o *cli.Output, r *dmtv1.QueryRequest, now time.Time) error {
 	if !hasUnits(r) {
 		return nil
 	}
@@ -135,13 +134,13 @@ func (list MetricLister) ConvertThresholds(ctx context.Context, o *cli.Output, r
 	if err != nil {
 		return err
 	}
-	return list.convert(ctx, q, r)
+	return find.convert(ctx, q, r)
 }
 
 // readSelection parses the selector, the read level and the absolute span that r reads.
 func readSelection(o *cli.Output, r *dmtv1.QueryRequest, now time.Time) (window.Query, error) {
 	selection := &dmtv1.QueryRequest{
-		Metric: r.Metric, Last: r.Last, From: r.From, To: r.To, Offset: r.Offset, Read: r.Read,
+		Metric: r.Metric, Last: r.Last, From: r.From, To: r.To, Offset: r.Offset, Read: r.Read, Quarantined: r.Quarantined,
 	}
 	q, err := o.ReadQuery(selection, now)
 	if err != nil {
@@ -150,8 +149,8 @@ func readSelection(o *cli.Output, r *dmtv1.QueryRequest, now time.Time) (window.
 	return q.Check(now, 1)
 }
 
-func (list MetricLister) convert(ctx context.Context, q window.Query, r *dmtv1.QueryRequest) error {
-	units, err := list.unitsOf(ctx, q.Metric, q.Span)
+func (find UnitFinder) convert(ctx context.Context, q window.Query, r *dmtv1.QueryRequest) error {
+	units, err := find.unitsOf(ctx, q)
 	if err != nil {
 		return err
 	}
