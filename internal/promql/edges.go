@@ -85,13 +85,14 @@ func (v *evaluation) findGroupEdges(r *sketchQuery, isRoot bool) (groupEdges, er
 	for _, edges := range e.byLabels {
 		isComplete = isComplete && len(edges) > 0
 	}
-	if r.warningForOtherEdges != "" && err == nil && fewestEdges == len(e.all) && len(plan.nodeLabelNames) == 0 {
-		// The edges of a metric are the union over its nodes, which may still differ.
-		filter.Labels = append(filter.Labels, match.Present(match.Node))
-		err = v.Source.BucketEdges(v.ctx, filter, func(_ storage.Series, edges []float64) { fewestEdges = min(fewestEdges, len(edges)) })
-	}
-	if r.warningForOtherEdges != "" && (!isComplete || fewestEdges < len(e.all)) {
-		v.Warn("%s", r.warningForOtherEdges)
+	if r.warningForOtherEdges != "" && err == nil {
+		differ := !isComplete || fewestEdges < len(e.all)
+		if !differ {
+			differ, err = v.hasNodeWithFewerEdges(filter, len(e.all))
+		}
+		if differ {
+			v.Warn("%s", r.warningForOtherEdges)
+		}
 	}
 	if err != nil || isComplete {
 		e.chosen = e.all // a widened window may include a series from outside the span
@@ -118,6 +119,23 @@ func (v *evaluation) findGroupEdges(r *sketchQuery, isRoot bool) (groupEdges, er
 		e.byLabels, e.all = nil, e.chosen
 	}
 	return e, err
+}
+
+// hasNodeWithFewerEdges reports whether a series has fewer than n edges in f.Span, or at one of its ends. The edges of
+// a metric are the union over its nodes and over the span, so they hide both kinds of difference.
+func (v *evaluation) hasNodeWithFewerEdges(f storage.Filter, n int) (found bool, _ error) {
+	f.Labels = append(slices.Clip(f.Labels), match.Present(match.Node))
+
+	whole := f.Span
+	for _, f.Span = range []window.Span{whole, {From: whole.From, To: whole.From + 1}, {From: whole.To - 1, To: whole.To}} {
+		err := v.Source.BucketEdges(v.ctx, f, func(_ storage.Series, edges []float64) {
+			found = found || len(edges) > 0 && len(edges) < n // an idle series has none
+		})
+		if found || err != nil {
+			return found, err
+		}
+	}
+	return false, nil
 }
 
 // selectBuckets returns the indexes of the buckets that the result with the given labels has.

@@ -49,3 +49,16 @@ func TestBuckets_AggregateOverLeWarnsIfTheNodesOfOneMetricDisagree(t *testing.T)
 	// In Prometheus, le 2 and le 5 have the value of one node each, so the result is 1.
 	s.wantNoted("min(sum by (le) (increase(lat_bucket[1m])))", instant(60), "{} 2", "differs from the result of Prometheus")
 }
+
+func TestBuckets_AggregateOverLeWarnsIfANodeChangesItsEdges(t *testing.T) {
+	s := newStore(t, window.ForeverTiers())
+	var record layout.Record
+	record.Add("a", begin, []float64{1, 2})
+	record.Add("a", begin+3600, []float64{1, 5})
+	s.add("lat", "a", begin, 1)
+	s.add("lat", "a", begin+3600, 1)
+	s.pending.Marks = []storage.Mark{{Key: layout.Key("lat"), Value: record.Encode()}}
+
+	s.wantNoted("count(sum by (le) (increase(lat_bucket[1m])))", instant(3660), "{} 3", "")
+	s.wantNoted("min(sum by (le) (increase(lat_bucket[2h])))", instant(7200), "{} 2", "differs from the result of Prometheus")
+}
