@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -134,6 +135,7 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 			return err
 		}
 		d.warnUnmatchedNodes(s.Err)
+		d.warnUnequalClusters(s.Err)
 		querycmd.WarnSenders(s.Err, d.current.result.Warnings)
 		if !slices.Equal(d.base.result.Warnings, d.current.result.Warnings) {
 			querycmd.WarnSenders(s.Err, d.base.result.Warnings)
@@ -170,6 +172,16 @@ func (c *diffResult) warnUnmatchedNodes(to io.Writer) {
 	querycmd.WarnUnmatched(to, c.current.result.Unmatched)
 	if !slices.Equal(c.base.nodes, c.current.nodes) || c.base.result.Metric != c.current.result.Metric {
 		querycmd.NoteMatches(to, "--base-node", c.base.result.Unmatched)
+	}
+}
+
+// warnUnequalClusters reports that the sides lack different clusters, as when one fails between the two requests.
+func (c *diffResult) warnUnequalClusters(to io.Writer) {
+	current := strings.Join(c.current.result.MissingClusters, ", ")
+	base := strings.Join(c.base.result.MissingClusters, ", ")
+	if current != base {
+		cli.Notef(to, "warning: the sides lack different clusters, which alone can explain a difference (current: %s; base: %s)",
+			cmp.Or(current, "none"), cmp.Or(base, "none"))
 	}
 }
 
