@@ -3,6 +3,8 @@ package client_test
 import (
 	"context"
 	"errors"
+	"regexp"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -67,5 +69,35 @@ func TestClient_Quarantine(t *testing.T) {
 		if _, err := c.Quarantine(ctx, client.Quarantine{}); !errors.As(err, &refused) || refused.Field != "metric" {
 			t.Errorf("Quarantine of nothing = %v", err)
 		}
+	})
+}
+
+func TestClient_WarnsOfIgnoredQueryFields(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 1).Client()
+		if _, err := c.AddValues(t.Context(), "latency", "n", []int64{1}, nil, ""); err != nil {
+			t.Fatal(err)
+		}
+
+		f := func(q window.Query, wantOutliers, wantExplain string) {
+			t.Helper()
+			q.Metric = "latency"
+			fields := func(warnings []string) string {
+				return strings.Join(regexp.MustCompile(`Query\.\w+`).FindAllString(strings.Join(warnings, " "), -1), " ")
+			}
+
+			o, err := c.Outliers(t.Context(), window.OutliersQuery{Query: q})
+			if err != nil || fields(o.Warnings) != wantOutliers {
+				t.Errorf("Outliers(%+v) warns %q, %v; want %q", q, o.Warnings, err, wantOutliers)
+			}
+			e, err := c.Explain(t.Context(), window.ExplainQuery{Query: q, BaseNodes: []string{"n"}})
+			if err != nil || fields(e.Warnings) != wantExplain {
+				t.Errorf("Explain(%+v) warns %q, %v; want %q", q, e.Warnings, err, wantExplain)
+			}
+		}
+		f(window.Query{}, "", "")
+		f(window.Query{Quarantined: true}, "Query.Quarantined", "Query.Quarantined")
+		f(window.Query{Method: window.NearestRank, Align: window.Strict}, "Query.Method", "Query.Method Query.Align")
 	})
 }

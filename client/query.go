@@ -274,7 +274,7 @@ func rpcErrorToClientError(err error) error {
 // Outliers ranks nodes by how much they shift the overall median, and returns the median without
 // each of them. Retries and errors are as for Query, including ErrNoData.
 //
-// It ignores these fields of q: Zone, Quarantined and Method.
+// It ignores these fields of q: Zone, Quarantined and Method. If that can change the result, its Warnings say so.
 func (c *Client) Outliers(ctx context.Context, q window.OutliersQuery) (window.Outliers, error) {
 	if _, err := q.Check(time.Now(), 1); err != nil {
 		return window.Outliers{}, newQueryError(err, q.Metric)
@@ -289,10 +289,23 @@ func (c *Client) Outliers(ctx context.Context, q window.OutliersQuery) (window.O
 	if err != nil {
 		return window.Outliers{}, fmt.Errorf("decode response: %w", err)
 	}
+
+	o.Warnings = append(o.Warnings, warnIgnoredFields(q.Query)...)
 	if o.Nodes == 0 {
 		return o, ErrNoData
 	}
 	return o, nil
+}
+
+// warnIgnoredFields returns a warning for each field of q that is set, but that neither outliers nor explanations support.
+func warnIgnoredFields(q window.Query) (warnings []string) {
+	if q.Quarantined {
+		warnings = append(warnings, "Query.Quarantined was ignored: the result describes the values that are not quarantined")
+	}
+	if q.Method != window.Linear {
+		warnings = append(warnings, "Query.Method was ignored: the quantiles use linear interpolation")
+	}
+	return warnings
 }
 
 // Changes ranks the metric names whose distribution has changed, and finds the time of each change. The list is
@@ -324,7 +337,7 @@ func (c *Client) Changes(ctx context.Context, q window.ChangesQuery) (window.Cha
 // Retries and errors are as for Query. If either side has no data, it returns ErrNoData with an
 // explanation that describes the other.
 //
-// It ignores these fields of q: Zone, Quarantined, Align and Method.
+// It ignores these fields of q: Zone, Quarantined, Align and Method. If that can change the result, its Warnings say so.
 func (c *Client) Explain(ctx context.Context, q window.ExplainQuery) (window.Explanation, error) {
 	if _, err := q.Check(time.Now(), 1); err != nil {
 		return window.Explanation{}, newQueryError(err, q.Metric)
@@ -338,6 +351,11 @@ func (c *Client) Explain(ctx context.Context, q window.ExplainQuery) (window.Exp
 	e, err := api.ExplanationFromProto(res)
 	if err != nil {
 		return window.Explanation{}, fmt.Errorf("decode response: %w", err)
+	}
+
+	e.Warnings = append(e.Warnings, warnIgnoredFields(q.Query)...)
+	if q.Align != window.Outward {
+		e.Warnings = append(e.Warnings, "Query.Align was ignored: the windows were widened to whole buckets")
 	}
 	if e.All.Base.Count == 0 || e.All.Current.Count == 0 {
 		return e, ErrNoData

@@ -145,6 +145,7 @@ func (c *Client) NodesStream(ctx context.Context, metric string, read window.Rea
 				return
 			}
 		}
+		api.KeepRawResponse(ctx, part)
 		c.reportPartial(part)
 	}
 }
@@ -173,8 +174,8 @@ type StoredSketch struct {
 // Sketches yields the stored sketches in parts, sorted by metric, time and node. Use it to export
 // data or to work with the bins; Load.AddSketch imports the sketches again. It uses only these
 // fields of q: Metric, Span, Nodes, Exclude, NodeSyntax, Offset, Align, Read and MaxStaleness. It
-// ignores all others, so it never exports quarantined values. All sketches come from one snapshot,
-// and are never held in memory together.
+// ignores all others, so it never exports quarantined values, and logs a warning if q asks for them.
+// All sketches come from one snapshot, and are never held in memory together.
 //
 // An error ends the sequence and means that sketches are missing. The errors are the same as for
 // QueryStream. The cluster aborts the export if the caller keeps consuming fewer than 1,000
@@ -185,6 +186,10 @@ func (c *Client) Sketches(ctx context.Context, q window.Query) iter.Seq2[[]Store
 			yield(nil, newQueryError(err, q.Metric))
 			return
 		}
+		if q.Quarantined {
+			c.log.Warn("Query.Quarantined is ignored: the export has the values that are not quarantined", "metric", q.Metric)
+		}
+
 		request := api.SketchesToProto(q)
 		r, err := callQueryOrCommand(ctx, c, func(attemptCtx context.Context, m *member) (*responseStream[dmtv1.SketchesResponse], error) {
 			return openStream(ctx, attemptCtx, m, (*member).Sketches, request)

@@ -56,6 +56,7 @@ func runNodes(ctx context.Context, s cli.Streams, a *nodesArgs) error {
 		return err
 	}
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
+		ctx, last := api.WithRawResponse(ctx)
 		parts := c.NodesStream(ctx, string(metric), read)
 		if a.Partial && a.Format == "csv" {
 			parts = joinParts(parts) // every row names the missing clusters, but the stream has them at its end
@@ -64,6 +65,9 @@ func runNodes(ctx context.Context, s cli.Streams, a *nodesArgs) error {
 		found, err := a.writeNodes(out, parts)
 		if werr := out.Close(); werr != nil {
 			return werr
+		}
+		if end, ok := (*last).(*dmtv1.NodesResponse); ok {
+			querycmd.WarnSenders(s.Err, api.StringsFromProto(end.GetWarnings()))
 		}
 		if err == nil && !found {
 			return cli.NoDataError("no data for " + string(metric))

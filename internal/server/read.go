@@ -261,7 +261,8 @@ func (s *readService) Sketches(ctx context.Context, req *connect.Request[dmtv1.S
 			return err
 		}
 
-		warnings := append(hints.SelectorWarnings(ctx, q, now, hasData), source.Notices().Settings...)
+		warnings := query.SpellingWarnings(ctx, source, q)
+		warnings = slices.Concat(warnings, hints.SelectorWarnings(ctx, q, now, hasData), source.Notices().Settings)
 		return send(&dmtv1.SketchesResponse{
 			AppliedIndex: index, Unmatched: api.NodeMatchesToProto(unmatched), Warnings: api.StringsToProto(warnings),
 		})
@@ -373,8 +374,13 @@ func (s *readService) Nodes(ctx context.Context, req *connect.Request[dmtv1.Node
 	}
 	return runRead(ctx, s, requestOf(req.Msg), func(ctx context.Context, source query.Source) (*dmtv1.NodesResponse, error) {
 		nodes, index, err := source.Nodes(ctx, fresh, metric)
-		err = hint.CatalogueOf(source).ExtendError(ctx, window.Query{Metric: metric}, err)
-		return &dmtv1.NodesResponse{AppliedIndex: index, Nodes: nodesToProto(nodes), MissingClusters: missingClusters(source)}, err
+		if err != nil {
+			return nil, hint.CatalogueOf(source).ExtendError(ctx, window.Query{Metric: metric}, err)
+		}
+
+		res := lastNodesResponse(ctx, source, metric, index)
+		res.Nodes = nodesToProto(nodes)
+		return res, nil
 	})
 }
 
@@ -396,8 +402,14 @@ func (s *readService) NodesStream(ctx context.Context, req *connect.Request[dmtv
 				return err
 			}
 		}
-		return send(&dmtv1.NodesResponse{AppliedIndex: index, MissingClusters: missingClusters(source)})
+		return send(lastNodesResponse(ctx, source, metric, index))
 	})
+}
+
+// lastNodesResponse returns the fields that describe a whole list of nodes.
+func lastNodesResponse(ctx context.Context, source query.Source, metric window.Metric, index uint64) *dmtv1.NodesResponse {
+	warnings := query.SpellingWarnings(ctx, source, window.Query{Metric: metric})
+	return &dmtv1.NodesResponse{AppliedIndex: index, Warnings: api.StringsToProto(warnings), MissingClusters: missingClusters(source)}
 }
 
 func parseNodesRequest(req *dmtv1.NodesRequest) (window.Metric, query.Freshness, error) {

@@ -65,6 +65,11 @@ func ResolveOldSpellings(ctx context.Context, source spelling.Source, q *window.
 	return slices.Compact(resolver.Warnings)
 }
 
+// SpellingWarnings returns the warnings of ResolveOldSpellings, for a read whose result has no place for them.
+func SpellingWarnings(ctx context.Context, source Source, q window.Query) []string {
+	return ResolveOldSpellings(ctx, source, &q, source.Now())
+}
+
 // RestoreGroupNames gives the labels of results the names by which the query asked for them.
 func RestoreGroupNames(results []window.Result, groupBy []string) {
 	for i := range results {

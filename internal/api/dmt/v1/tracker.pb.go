@@ -3890,7 +3890,8 @@ type NodesResponse struct {
 	// Sorted by node.
 	Nodes        []*NodeInfo `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	AppliedIndex uint64      `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
-	// As in QueryResponse. A stream has it in the last message.
+	// As in QueryResponse. A stream has these in the last message.
+	Warnings        *structpb.ListValue `protobuf:"bytes,52,opt,name=warnings,proto3" json:"warnings,omitempty"`
 	MissingClusters *structpb.ListValue `protobuf:"bytes,53,opt,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -3938,6 +3939,13 @@ func (x *NodesResponse) GetAppliedIndex() uint64 {
 		return x.AppliedIndex
 	}
 	return 0
+}
+
+func (x *NodesResponse) GetWarnings() *structpb.ListValue {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
 }
 
 func (x *NodesResponse) GetMissingClusters() *structpb.ListValue {
@@ -12898,10 +12906,11 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\rmax_staleness\x18\x03 \x01(\tR\fmaxStaleness\x12\x1d\n" +
 	"\apartial\x18' \x01(\bH\x00R\apartial\x88\x01\x01B\n" +
 	"\n" +
-	"\b_partial\"\xa3\x01\n" +
+	"\b_partial\"\xdb\x01\n" +
 	"\rNodesResponse\x12&\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x10.dmt.v1.NodeInfoR\x05nodes\x12#\n" +
-	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x12E\n" +
+	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x126\n" +
+	"\bwarnings\x184 \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\x12E\n" +
 	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\"\xb0\x01\n" +
 	"\bNodeInfo\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
@@ -14001,254 +14010,255 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	160, // 71: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
 	160, // 72: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
 	49,  // 73: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	161, // 74: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	160, // 75: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	160, // 76: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
-	52,  // 77: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
-	23,  // 78: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	161, // 79: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	160, // 80: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	160, // 81: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	55,  // 82: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	23,  // 83: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	160, // 84: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	160, // 85: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	160, // 86: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	160, // 87: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	55,  // 88: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	23,  // 89: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
-	60,  // 90: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	161, // 91: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	160, // 92: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	160, // 93: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	160, // 94: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	160, // 95: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	160, // 96: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	160, // 97: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	160, // 98: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	160, // 99: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	41,  // 100: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	64,  // 101: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	64,  // 102: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	63,  // 103: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	33,  // 104: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	23,  // 105: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	161, // 106: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	161, // 107: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	161, // 108: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	41,  // 109: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	41,  // 110: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	64,  // 111: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	162, // 112: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	162, // 113: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	162, // 114: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	162, // 115: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	68,  // 116: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
-	67,  // 117: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
-	67,  // 118: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
-	71,  // 119: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
-	71,  // 120: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	161, // 121: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	161, // 122: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
-	161, // 123: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	69,  // 124: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
-	70,  // 125: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	160, // 126: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	160, // 127: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	160, // 128: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	160, // 129: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
-	23,  // 130: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	154, // 131: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	155, // 132: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
-	71,  // 133: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
-	71,  // 134: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	156, // 135: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	157, // 136: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
-	71,  // 137: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
-	71,  // 138: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
-	72,  // 139: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
-	72,  // 140: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
-	41,  // 141: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	160, // 142: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	84,  // 143: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	85,  // 144: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	82,  // 145: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	83,  // 146: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	81,  // 147: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	160, // 148: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	80,  // 149: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	75,  // 150: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	76,  // 151: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	74,  // 152: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	79,  // 153: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	160, // 154: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	158, // 155: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	85,  // 156: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	94,  // 157: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	160, // 158: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	160, // 159: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	160, // 160: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	94,  // 161: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	100, // 162: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	111, // 163: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	106, // 164: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	106, // 165: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	106, // 166: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	110, // 167: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	160, // 168: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	160, // 169: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	160, // 170: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	160, // 171: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	160, // 172: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	160, // 173: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	160, // 174: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	160, // 175: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	85,  // 176: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	120, // 177: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	121, // 178: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	126, // 179: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	127, // 180: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	160, // 181: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	130, // 182: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	131, // 183: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	160, // 184: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	84,  // 185: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	46,  // 186: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	160, // 187: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	160, // 188: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	162, // 189: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	162, // 190: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	134, // 191: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	32,  // 192: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	33,  // 193: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	162, // 194: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	162, // 195: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	138, // 196: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	138, // 197: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	159, // 198: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	138, // 199: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	81,  // 200: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	138, // 201: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	146, // 202: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	147, // 203: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	161, // 204: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	160, // 205: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	160, // 206: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	146, // 207: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	160, // 208: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	152, // 209: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	160, // 210: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	160, // 211: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	161, // 212: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	161, // 213: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	160, // 214: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	153, // 215: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	153, // 216: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	68,  // 217: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	69,  // 218: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	160, // 219: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	160, // 220: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	41,  // 221: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	41,  // 222: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 223: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 224: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 225: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 226: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	42,  // 227: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	44,  // 228: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	47,  // 229: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	47,  // 230: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	50,  // 231: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	53,  // 232: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	56,  // 233: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	25,  // 234: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	58,  // 235: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	144, // 236: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	12,  // 237: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 238: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	61,  // 239: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	65,  // 240: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	150, // 241: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	73,  // 242: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	86,  // 243: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	88,  // 244: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	90,  // 245: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	103, // 246: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	104, // 247: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	107, // 248: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	108, // 249: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	112, // 250: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	114, // 251: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	115, // 252: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	92,  // 253: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	95,  // 254: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	96,  // 255: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	116, // 256: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	118, // 257: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	77,  // 258: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	128, // 259: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	122, // 260: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	124, // 261: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	136, // 262: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	139, // 263: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	141, // 264: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 265: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	135, // 266: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	98,  // 267: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	101, // 268: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	148, // 269: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	9,   // 270: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 271: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 272: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	27,  // 273: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	43,  // 274: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	45,  // 275: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	48,  // 276: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	48,  // 277: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	51,  // 278: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	54,  // 279: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	57,  // 280: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	26,  // 281: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	59,  // 282: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	145, // 283: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	13,  // 284: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 285: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	62,  // 286: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	66,  // 287: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	151, // 288: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	74,  // 289: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	87,  // 290: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	89,  // 291: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	91,  // 292: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	105, // 293: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	105, // 294: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	109, // 295: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	109, // 296: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	113, // 297: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	113, // 298: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	113, // 299: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	93,  // 300: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	94,  // 301: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	97,  // 302: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	117, // 303: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	119, // 304: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	78,  // 305: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	129, // 306: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	123, // 307: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	125, // 308: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	137, // 309: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	140, // 310: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	142, // 311: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 312: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	120, // 313: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	99,  // 314: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	102, // 315: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	149, // 316: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	270, // [270:317] is the sub-list for method output_type
-	223, // [223:270] is the sub-list for method input_type
-	223, // [223:223] is the sub-list for extension type_name
-	223, // [223:223] is the sub-list for extension extendee
-	0,   // [0:223] is the sub-list for field type_name
+	161, // 74: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
+	161, // 75: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	160, // 76: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	160, // 77: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	52,  // 78: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
+	23,  // 79: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	161, // 80: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	160, // 81: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	160, // 82: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	55,  // 83: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	23,  // 84: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
+	160, // 85: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	160, // 86: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	160, // 87: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	160, // 88: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	55,  // 89: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	23,  // 90: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
+	60,  // 91: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	161, // 92: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	160, // 93: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	160, // 94: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	160, // 95: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	160, // 96: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	160, // 97: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	160, // 98: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	160, // 99: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	160, // 100: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	41,  // 101: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	64,  // 102: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	64,  // 103: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	63,  // 104: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	33,  // 105: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	23,  // 106: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	161, // 107: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	161, // 108: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	161, // 109: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	41,  // 110: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	41,  // 111: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	64,  // 112: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	162, // 113: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	162, // 114: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	162, // 115: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	162, // 116: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	68,  // 117: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
+	67,  // 118: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
+	67,  // 119: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
+	71,  // 120: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	71,  // 121: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	161, // 122: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	161, // 123: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
+	161, // 124: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	69,  // 125: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
+	70,  // 126: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
+	160, // 127: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	160, // 128: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	160, // 129: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	160, // 130: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	23,  // 131: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	154, // 132: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	155, // 133: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	71,  // 134: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	71,  // 135: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	156, // 136: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	157, // 137: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	71,  // 138: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
+	71,  // 139: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
+	72,  // 140: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	72,  // 141: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	41,  // 142: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	160, // 143: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	84,  // 144: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	85,  // 145: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	82,  // 146: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	83,  // 147: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	81,  // 148: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	160, // 149: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	80,  // 150: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	75,  // 151: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	76,  // 152: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	74,  // 153: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	79,  // 154: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	160, // 155: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	158, // 156: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	85,  // 157: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	94,  // 158: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	160, // 159: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	160, // 160: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	160, // 161: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	94,  // 162: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	100, // 163: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	111, // 164: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	106, // 165: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	106, // 166: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	106, // 167: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	110, // 168: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	160, // 169: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	160, // 170: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	160, // 171: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	160, // 172: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	160, // 173: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	160, // 174: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	160, // 175: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	160, // 176: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	85,  // 177: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	120, // 178: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	121, // 179: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	126, // 180: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	127, // 181: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	160, // 182: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	130, // 183: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	131, // 184: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	160, // 185: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	84,  // 186: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	46,  // 187: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	160, // 188: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	160, // 189: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	162, // 190: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	162, // 191: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	134, // 192: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	32,  // 193: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	33,  // 194: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	162, // 195: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	162, // 196: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	138, // 197: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	138, // 198: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	159, // 199: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	138, // 200: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	81,  // 201: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	138, // 202: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	146, // 203: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	147, // 204: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	161, // 205: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	160, // 206: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	160, // 207: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	146, // 208: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	160, // 209: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	152, // 210: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	160, // 211: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	160, // 212: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	161, // 213: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	161, // 214: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	160, // 215: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	153, // 216: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	153, // 217: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	68,  // 218: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	69,  // 219: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	160, // 220: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	160, // 221: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	41,  // 222: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	41,  // 223: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 224: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 225: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 226: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 227: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	42,  // 228: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	44,  // 229: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	47,  // 230: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	47,  // 231: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	50,  // 232: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	53,  // 233: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	56,  // 234: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	25,  // 235: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	58,  // 236: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	144, // 237: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	12,  // 238: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 239: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	61,  // 240: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	65,  // 241: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	150, // 242: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	73,  // 243: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	86,  // 244: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	88,  // 245: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	90,  // 246: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	103, // 247: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	104, // 248: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	107, // 249: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	108, // 250: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	112, // 251: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	114, // 252: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	115, // 253: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	92,  // 254: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	95,  // 255: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	96,  // 256: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	116, // 257: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	118, // 258: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	77,  // 259: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	128, // 260: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	122, // 261: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	124, // 262: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	136, // 263: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	139, // 264: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	141, // 265: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 266: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	135, // 267: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	98,  // 268: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	101, // 269: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	148, // 270: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	9,   // 271: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 272: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 273: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	27,  // 274: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	43,  // 275: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	45,  // 276: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	48,  // 277: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	48,  // 278: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	51,  // 279: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	54,  // 280: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	57,  // 281: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	26,  // 282: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	59,  // 283: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	145, // 284: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	13,  // 285: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 286: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	62,  // 287: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	66,  // 288: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	151, // 289: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	74,  // 290: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	87,  // 291: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	89,  // 292: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	91,  // 293: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	105, // 294: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	105, // 295: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	109, // 296: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	109, // 297: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	113, // 298: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	113, // 299: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	113, // 300: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	93,  // 301: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	94,  // 302: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	97,  // 303: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	117, // 304: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	119, // 305: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	78,  // 306: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	129, // 307: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	123, // 308: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	125, // 309: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	137, // 310: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	140, // 311: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	142, // 312: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 313: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	120, // 314: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	99,  // 315: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	102, // 316: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	149, // 317: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	271, // [271:318] is the sub-list for method output_type
+	224, // [224:271] is the sub-list for method input_type
+	224, // [224:224] is the sub-list for extension type_name
+	224, // [224:224] is the sub-list for extension extendee
+	0,   // [0:224] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
