@@ -87,7 +87,8 @@ remote write, and runs the queries of a dashboard. With --local it starts one me
 and with --baseline a second one of another build, which gets the same data and queries.
 --baseline-prometheus compares with a Prometheus server instead. --classic sends classic
 histograms with a pod label, and --victoriametrics then adds that server to the comparison.
---age first gives the servers the history of daily roll-outs, to measure an old database.
+--age first gives the servers the history of daily roll-outs, to measure an old database,
+and --dashboards keeps queries running while data arrives in real time.
 
 docs/benchmarks.md describes the scenarios. Scenarios that kill members need --local.`,
 		Example: `  dmt bench all --local

@@ -47,6 +47,8 @@ type fleetRun struct {
 	options          *fleetOptions
 	servers          []*measuredServer // the build under test, then the servers to compare with, if any
 	sentDataManifest fleetManifest
+	earlierTotals    fleet.Totals // sent before the history, by --age or by the run that --resume continues
+	failedQueries    []string     // on the build under test
 }
 
 // startFleetMembers starts a single-member cluster for the build under test. It also starts the
@@ -177,6 +179,7 @@ func (b *scenarioRun) runFleetScenario(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	failed = append(r.failedQueries, failed...)
 	if err := r.reportServerMemory("peak_resident", "VmHWM", "the most of the whole run, with mapped pages of files"); err != nil {
 		return err
 	}
@@ -196,7 +199,10 @@ func (r *fleetRun) sendOrReuseData(ctx context.Context) (err error) {
 			return err
 		}
 		r.reportAge()
-		return r.waitUntilFlushedAndIdle(ctx)
+		if !o.resumesSending {
+			return r.waitUntilFlushedAndIdle(ctx)
+		}
+		return r.sendScrapes(ctx, r.sentDataManifest.WithNewPods(r.sentDataManifest.End, r.historyBegin()))
 	}
 
 	c := o.config()
@@ -213,11 +219,23 @@ func (r *fleetRun) sendOrReuseData(ctx context.Context) (err error) {
 	}
 
 	c.Begin = r.historyBegin() // the time that the ageing took must not lengthen the history
-	r.sentDataManifest.Begin, r.sentDataManifest.End = c.Begin, c.Begin
-	if err := r.ingest(ctx, fleet.New(c)); err != nil || o.dirToKeepDataIn == "" {
+	return r.sendScrapes(ctx, c)
+}
+
+// sendScrapes sends the history and the live data of a fleet, and saves the manifest if the data is kept.
+func (r *fleetRun) sendScrapes(ctx context.Context, c fleet.Config) error {
+	r.sentDataManifest.Config = c
+	r.sentDataManifest.End = c.Begin
+	r.earlierTotals = r.sentDataManifest.Totals
+	if err := r.ingest(ctx, fleet.New(c)); err != nil {
 		return err
 	}
-	return r.sentDataManifest.write(o.dirToKeepDataIn)
+
+	dir := cmp.Or(r.options.dirToKeepDataIn, r.options.dirWithDataToReuse)
+	if dir == "" {
+		return nil
+	}
+	return r.sentDataManifest.write(dir)
 }
 
 // historyBegin returns the Unix time of the first scrape, for a history that ends now.

@@ -2,9 +2,11 @@ package bench
 
 import (
 	"context"
+	"strconv"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/bench/fleet"
+	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 )
 
 const (
@@ -14,6 +16,10 @@ const (
 	// labelSetsPerCount is the number of past label sets that one query counts, unless a single day has more. A
 	// baseline of version 0.4.0 rejects a query of 262,144. A smaller value takes more queries.
 	labelSetsPerCount = 100_000
+
+	// generationsWithCheckpoints is the number of daily roll-outs whose streams a member remembers: those of a
+	// week, and the live one.
+	generationsWithCheckpoints = 8
 )
 
 // age sends the past roll-outs of --age, and waits until the servers have stored them. It uses remote write rather
@@ -21,6 +27,13 @@ const (
 func (r *fleetRun) age(ctx context.Context) error {
 	if r.options.ageDays == 0 {
 		return nil
+	}
+
+	// Checkpoints expire by the log clock, which does not pass through the past days. A lower limit evicts
+	// them instead.
+	maxStreams := min(generationsWithCheckpoints*r.options.seriesCount, validate.DefaultMaxStreams)
+	if err := r.restartMembers(ctx, "--max-streams", strconv.Itoa(maxStreams)); err != nil {
+		return err
 	}
 
 	r.printProgress("sending %d daily roll-outs", r.options.ageDays)
@@ -35,6 +48,29 @@ func (r *fleetRun) age(ctx context.Context) error {
 	}
 
 	r.reportAge()
+	return r.restartMembers(ctx)
+}
+
+// restartMembers restarts the local dmt members, with extraFlags for this run of their processes only.
+func (r *fleetRun) restartMembers(ctx context.Context, extraFlags ...string) error {
+	for _, s := range r.servers {
+		if s.cluster == nil || s.product() != productDMT {
+			continue
+		}
+
+		m := s.cluster.members[0]
+		if err := m.stop(); err != nil {
+			return err
+		}
+		if err := m.start(extraFlags...); err != nil {
+			return err
+		}
+		s.pid = m.cmd.Process.Pid
+
+		if err := s.cluster.waitForVoters(ctx, 1, max(clusterWaitTimeout, r.opts.maxLoadTime)); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 

@@ -57,7 +57,7 @@ func (r *fleetRun) takeIngestSnapshot(ctx context.Context) (ingestSnapshot, erro
 // servers are idle.
 func (r *fleetRun) ingest(ctx context.Context, f *fleet.Fleet) error {
 	o := r.options
-	r.printProgress("sending %v of history of %s series", o.historyDuration, cli.WithThousands(uint64(o.seriesCount)))
+	r.printProgress("sending %v of history of %s series", o.historyDuration, cli.WithThousands(uint64(r.sentDataManifest.Series)))
 	if err := r.measureIngest(ctx, "history", func() error { return r.sendHistory(ctx, f) }); err != nil {
 		return err
 	}
@@ -87,8 +87,8 @@ func (r *fleetRun) ingest(ctx context.Context, f *fleet.Fleet) error {
 // sending current scrapes while it waits.
 func (r *fleetRun) sendHistory(ctx context.Context, f *fleet.Fleet) error {
 	// Without a pause, most of the history would queue up behind the first scrapes.
-	firstRound := min(r.options.scrapeInterval, r.options.historyDuration)
-	if err := r.sendUntil(ctx, f, r.sentDataManifest.Begin+wholeSeconds(firstRound)); err != nil {
+	firstRound := min(r.sentDataManifest.IntervalSeconds, wholeSeconds(r.options.historyDuration))
+	if err := r.sendUntil(ctx, f, r.sentDataManifest.Begin+firstRound); err != nil {
 		return err
 	}
 	if err := r.awaitFirstScrapes(ctx); err != nil {
@@ -118,13 +118,23 @@ func (r *fleetRun) sendHistory(ctx context.Context, f *fleet.Fleet) error {
 func (r *fleetRun) measureRealTimeIngest(ctx context.Context, f *fleet.Fleet) error {
 	live := r.options.liveDuration
 	r.printProgress("sending in real time for %v", live)
-	return r.runWithProfile(ctx, "live", live, func() error {
-		if err := r.measureIngest(ctx, "live", func() error { return r.sendUntil(ctx, f, r.sentDataManifest.End+wholeSeconds(live)) }); err != nil {
+	send := func() error {
+		if err := r.sendUntil(ctx, f, r.sentDataManifest.End+wholeSeconds(live)); err != nil {
 			return err
 		}
 		r.reportResult("live_lag", r.sendLag().Seconds(), "s", "from the last scrape to its acknowledgement; more than a few mean that ingest did not keep up")
 		return nil
+	}
+
+	stopWatching := r.watchMemory()
+	err := r.runWithProfile(ctx, "live", live, func() error {
+		return r.measureIngest(ctx, "live", func() error { return r.runWithDashboards(ctx, send) })
 	})
+	peak := stopWatching()
+	if err == nil && peak.anonymousBytes > 0 {
+		r.reportResult("live_anonymous", float64(peak.anonymousBytes)/(1<<20), "MiB", "the most in real time, without mapped pages of files")
+	}
+	return err
 }
 
 // sendLag returns the age of the newest scrape that has been sent.
@@ -180,7 +190,7 @@ func (r *fleetRun) sendUntil(ctx context.Context, f *fleet.Fleet, end int64) err
 			return err
 		}
 		r.sentDataManifest.End = to
-		r.sentDataManifest.Totals = f.Totals().Add(r.sentDataManifest.Aged)
+		r.sentDataManifest.Totals = f.Totals().Add(r.earlierTotals)
 		if time.Since(reported) > progressInterval {
 			reported = time.Now()
 			r.printProgress("%s points sent, %v of data to go", cli.WithThousands(r.sentDataManifest.Points), time.Duration(end-to)*time.Second)

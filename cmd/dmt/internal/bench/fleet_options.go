@@ -11,6 +11,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/bench/fleet"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // fleetOptions holds the flags of the fleet scenario.
@@ -26,8 +27,11 @@ type fleetOptions struct {
 	sendsClassic                        bool
 	prometheusBinary, victoriaBinary    string
 	dirToKeepDataIn, dirWithDataToReuse string
+	resumesSending                      bool
+	dashboardTexts                      []string
 
-	queryRegexp *regexp.Regexp // the --queries pattern, compiled by checkFleet
+	queryRegexp     *regexp.Regexp  // the --queries pattern, compiled by checkFleet
+	dashboardRanges []time.Duration // --dashboards, parsed by checkFleet
 }
 
 // noQueries is the value of --queries that selects no query.
@@ -52,6 +56,8 @@ func (o *fleetOptions) declareFlags(cmd *cobra.Command) {
 	f.BoolVar(&o.sendsClassic, "classic", false, "in fleet: send classic histograms with a pod label, and query with several filters")
 	f.StringVar(&o.dirToKeepDataIn, "keep", "", "in fleet, with --local: new `directory` in which the data is kept for --reuse")
 	f.StringVar(&o.dirWithDataToReuse, "reuse", "", "in fleet, with --local: send nothing, and query the data that --keep left in this `directory`")
+	f.BoolVar(&o.resumesSending, "resume", false, "in fleet, with --reuse: replace all pods, and add their history and live data")
+	f.StringSliceVar(&o.dashboardTexts, "dashboards", nil, "in fleet: time `ranges` of dashboards that keep reloading during --live, such as 1h,30d")
 	cli.Must(cmd.MarkFlagFilename("baseline"))
 	cli.Must(cmd.MarkFlagFilename("baseline-prometheus"))
 	cli.Must(cmd.MarkFlagFilename("victoriametrics"))
@@ -74,7 +80,9 @@ func (opts *options) checkFleet() error {
 	case o.dirToKeepDataIn != "" && o.dirWithDataToReuse != "":
 		return cli.Usagef("--keep: is not needed with --reuse, which leaves the data in place")
 	case o.ageDays != 0 && o.dirWithDataToReuse != "":
-		return cli.Usagef("--age: cannot be combined with --reuse, which sends nothing; give it to the run with --keep")
+		return cli.Usagef("--age: cannot be combined with --reuse, whose data is already aged; give it to the run with --keep")
+	case o.resumesSending && o.dirWithDataToReuse == "":
+		return cli.Usagef("--resume: needs --reuse, with the directory of an earlier run")
 	case o.seriesCount%fleet.SeriesPerPod != 0:
 		return cli.Usagef("--series: %d is not a multiple of %d, the number of series per pod", o.seriesCount, fleet.SeriesPerPod)
 	}
@@ -100,7 +108,38 @@ func (opts *options) checkFleet() error {
 		}
 		o.sendsClassic = m.Classic
 	}
+	if err := o.parseDashboards(); err != nil {
+		return err
+	}
 	return o.compileQueries()
+}
+
+func (o *fleetOptions) parseDashboards() error {
+	switch {
+	case len(o.dashboardTexts) == 0:
+		return nil
+	case o.liveDuration == 0, o.dirWithDataToReuse != "" && !o.resumesSending:
+		return cli.Usagef("--dashboards: needs data in real time; give --live, and with --reuse also --resume")
+	case o.baselineBinary+o.prometheusBinary+o.victoriaBinary != "":
+		return cli.Usagef("--dashboards: cannot be combined with a comparison, because only one server would get the queries")
+	case o.queryPattern == noQueries:
+		return cli.Usagef("--dashboards: has no panels with --queries %s", noQueries)
+	}
+
+	for _, text := range o.dashboardTexts {
+		timeRange, err := window.ParseDuration(text)
+		if err != nil {
+			return cli.Usagef("--dashboards: %v", err)
+		}
+		if err := checkSeconds("dashboards", timeRange, fleet.GraphSteps*time.Second, maxAgeDays*24*time.Hour); err != nil {
+			return err
+		}
+		if slices.Contains(o.dashboardRanges, timeRange) {
+			return cli.Usagef("--dashboards: %s occurs twice", text)
+		}
+		o.dashboardRanges = append(o.dashboardRanges, timeRange)
+	}
+	return nil
 }
 
 func (o *fleetOptions) compileQueries() (err error) {

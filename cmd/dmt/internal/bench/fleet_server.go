@@ -154,7 +154,7 @@ func (r *fleetRun) awaitFlushes(ctx context.Context, pause func() error) error {
 
 // awaitFirstScrapes waits until dmt has ingested the classic histograms of new pods.
 func (r *fleetRun) awaitFirstScrapes(ctx context.Context) error {
-	if !r.sentDataManifest.Classic || r.options.dirWithDataToReuse != "" {
+	if !r.sentDataManifest.Classic || r.options.dirWithDataToReuse != "" && !r.options.resumesSending {
 		return nil
 	}
 	return sleepUntil(ctx, time.Now().Add(firstScrapeDelay))

@@ -1,11 +1,14 @@
 package bench
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
+	"path"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -98,5 +101,48 @@ func TestRunQueries_ReportsDifferencesAndFailures(t *testing.T) {
 		if !slices.Contains(got, name) {
 			t.Errorf("with VictoriaMetrics, the figures %v lack %s", got, name)
 		}
+	}
+}
+
+func TestRunWithDashboards_ReportsLoadsAndFailedPanels(t *testing.T) {
+	var mu sync.Mutex
+	var listedLabels []string
+	b := newRunWithHandler(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		mu.Lock()
+		defer mu.Unlock()
+		listedLabels = append(listedLabels, path.Base(path.Dir(r.URL.Path)))
+		if strings.Contains(r.URL.Path, "/instance/") {
+			http.Error(w, "too slow", http.StatusServiceUnavailable)
+		}
+	}))
+	b.results = newResultPrinter(cli.Streams{}, &cli.Output{Format: "json"})
+	o := &fleetOptions{
+		seriesCount: 50, podsPerService: 1, podLifetime: 24 * time.Hour, liveDuration: time.Minute,
+		queryPattern: "list", dashboardTexts: []string{"1h", "30d"},
+	}
+	if err := errors.Join(o.parseDashboards(), o.compileQueries()); err != nil {
+		t.Fatal(err)
+	}
+	r := &fleetRun{scenarioRun: b, options: o, servers: []*measuredServer{{run: b, url: b.addrs[0]}}}
+	r.sentDataManifest.Config = o.config()
+
+	if err := r.runWithDashboards(t.Context(), func() error { return nil }); err != nil {
+		t.Fatal(err)
+	}
+
+	slices.Sort(listedLabels)
+	if want := []string{"instance", "service", "service"}; !slices.Equal(listedLabels, want) {
+		t.Errorf("the dashboards listed %v, want %v: that of 30 days lists no pods", listedLabels, want)
+	}
+	if want := []string{"dashboard_1h_list_pods"}; !slices.Equal(r.failedQueries, want) {
+		t.Errorf("failed queries = %v, want %v", r.failedQueries, want)
+	}
+	var figures []string
+	for _, f := range b.results.results {
+		figures = append(figures, f.Figure)
+	}
+	const want = "dashboard_1h_wall dashboard_1h_slowest dashboard_1h_list_pods_failed dashboard_30d_wall dashboard_30d_slowest"
+	if got := strings.Join(figures, " "); got != want {
+		t.Errorf("figures are\n%s, want\n%s", got, want)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime/pprof"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -70,14 +71,14 @@ type memberProcess struct {
 	stderr          *stderrTail
 }
 
-// start starts the member's process on its data directory.
-func (m *memberProcess) start() error {
+// start starts the member's process on its data directory, with its own flags and extraFlags.
+func (m *memberProcess) start(extraFlags ...string) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
 	m.stderr = &stderrTail{}
-	cmd := exec.Command(cmp.Or(m.binary, self), m.flags...)
+	cmd := exec.Command(cmp.Or(m.binary, self), slices.Concat(m.flags, extraFlags)...)
 	cmd.Args[0] = "dmt" // a test binary acts as dmt only under this name
 	cmd.Stderr = m.stderr
 	for _, v := range os.Environ() {

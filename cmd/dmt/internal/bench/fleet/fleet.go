@@ -55,6 +55,17 @@ type Config struct {
 	Begin           int64  `json:"begin"`            // Unix time of the first scrape
 	Seed            uint64 `json:"seed,string"`
 	Classic         bool   `json:"classic,omitempty"` // send classic histograms with Kubernetes labels, not native ones
+
+	// EarlierRollouts is the number of generations of pods whose names were used before Begin. It may be 0.
+	EarlierRollouts int64 `json:"earlier_rollouts,omitempty"`
+}
+
+// WithNewPods returns a fleet that begins at Unix time begin, and shares no pod with c before Unix time end.
+func (c Config) WithNewPods(end, begin int64) Config {
+	oldest := end - c.Begin + c.LifetimeSeconds + int64(c.Pods)*rolloutGapSeconds
+	c.EarlierRollouts += oldest/c.LifetimeSeconds + 1
+	c.Begin = begin
+	return c
 }
 
 // Service returns the name of a service.
@@ -74,7 +85,7 @@ func (c Config) secondsSinceFirstDeploy(service, replica int, at int64) int64 {
 	// Each service starts at a different fraction of the pod lifetime. Multiples of the golden
 	// ratio spread the pod replacements evenly, for any number of services.
 	head := math.Mod(0.3+math.Phi*float64(service), 1) * float64(c.LifetimeSeconds)
-	return at - c.Begin + int64(head) + int64(replica)*rolloutGapSeconds
+	return at - c.Begin + c.EarlierRollouts*c.LifetimeSeconds + int64(head) + int64(replica)*rolloutGapSeconds
 }
 
 // Totals counts the points and values that a fleet has generated.

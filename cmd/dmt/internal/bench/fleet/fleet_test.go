@@ -144,3 +144,21 @@ func TestResult_SummaryAndDiff(t *testing.T) {
 		t.Error("ParseAnswer accepts a value that is not a number")
 	}
 }
+
+func TestWithNewPods_SharesNoPod(t *testing.T) {
+	for _, lifetime := range []int64{70, secondsPerDay} {
+		old := Config{Series: 100 * SeriesPerPod, Pods: 10, LifetimeSeconds: lifetime, Begin: 1000}
+		const end = 1600
+		next := old.WithNewPods(end, 1200)
+
+		used := map[string]bool{}
+		for i := range old.Series / SeriesPerPod {
+			for at := old.Begin; at < end; at += 10 {
+				used[old.Pod(i/old.Pods, i%old.Pods, at)] = true
+			}
+			if pod := next.Pod(i/old.Pods, i%old.Pods, next.Begin); used[pod] {
+				t.Errorf("with a lifetime of %d s, the new fleet has the earlier pod %s", lifetime, pod)
+			}
+		}
+	}
+}
