@@ -95,6 +95,54 @@ func TestWithhold_ArchiveWaitsWhileTheUpgradeIsHeld(t *testing.T) {
 	})
 }
 
+func TestRepair_HeldMemberRefusesAnArchive(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		r := &repairTest{testCluster: startOldCluster(t, holdUpgrade)}
+		r.addCrowd()
+		r.write(3)
+
+		converted, absent, damaged := r.members[0], r.members[1], r.members[2]
+		converted.restartAs()
+		r.ready()
+		converted.wantArchive(true)
+
+		absent.stop()
+		r.write(1)
+		r.wantHealthy()
+
+		r.damageRow(damaged)
+		r.wantAlarm(damaged, "without --hold-upgrade")
+		r.wantRepairs(damaged, 0)
+
+		absent.start(holdUpgrade)
+		r.wantHealthy()
+		r.wantRepairs(damaged, 1)
+		damaged.wantArchive(false)
+	})
+}
+
+// A member without a state file does not know that the cluster has passed the held format.
+func TestRepair_LateHoldAcceptsAnArchive(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		r := &repairTest{testCluster: startCluster(t, 3, nil)}
+		r.addCrowd()
+		r.write(3)
+		for _, m := range r.members {
+			m.restartAs()
+			r.ready()
+		}
+
+		late := r.followers()[0]
+		r.flip(late, "meta")
+		late.kill()
+		late.start(holdUpgrade)
+
+		r.wantHealthy()
+		r.wantRepairs(late, 1)
+		late.wantArchive(true)
+	})
+}
+
 func TestWithhold_HeldLayoutIsSentToTheOldMember(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startAgedMixedCluster(t, holdUpgrade)

@@ -234,6 +234,9 @@ func (r *repairer) repairFrom(source repairSource) error {
 	case own != "" && report.State.Cluster.ID != own:
 		return &ClusterIDError{Ours: own, Theirs: report.State.Cluster.ID}
 	}
+	if err := r.checkHold(path, report.State.Cluster.Format); err != nil {
+		return err
+	}
 	if err := r.waitCommitted(report.State.Index); err != nil {
 		return err
 	}
@@ -250,6 +253,26 @@ func (r *repairer) repairFrom(source repairSource) error {
 	}
 	r.log.Warn("state file repaired", "from", from, "index", report.State.Index, "took", time.Since(began))
 	return nil
+}
+
+var errCopyEndsHold = errors.New("its file has an archive, which would end this member's way back to version 0.4.0: " +
+	"start this member without --hold-upgrade, or make a member that holds the upgrade reachable")
+
+// checkHold refuses a copy that would give an archive to a member that holds the upgrade. It takes the cluster
+// format from the copy, because the damaged file may have lost its own.
+func (r *repairer) checkHold(path string, format storage.ClusterFormat) error {
+	if !r.o.Storage.HoldUpgrade || format > heldClusterFormat || r.db.HasArchive() {
+		return nil
+	}
+
+	received, err := storage.OpenReadOnly(path)
+	if err != nil {
+		return err
+	}
+	if received.HasArchive() {
+		err = errCopyEndsHold
+	}
+	return errors.Join(err, received.Close())
 }
 
 // download writes the state file of a member to path.
