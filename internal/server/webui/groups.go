@@ -32,8 +32,6 @@ const (
 	unitLabel = "unit"
 )
 
-func isUnitLabel(name string) bool { return name == unitLabel || name == window.UnitLabel }
-
 // group is the result of one group, with the unit of its values.
 type group struct {
 	window.Result
@@ -151,19 +149,21 @@ func (ui *UI) queryGroups(
 	}
 
 	// Values in different units can be ranked only if each group has one.
-	var units []string
+	splitBy := ""
 	if unit.String() == "" {
-		units, _ = ui.statedUnits(ctx, res) // without them, the page still warns of the mix
+		if splitBy, err = ui.findMixedUnitLabel(ctx, res, by); err != nil {
+			return nil, err
+		}
 	}
-	if len(units) > 1 && !slices.ContainsFunc(by, isUnitLabel) {
-		if res, err = ui.runGroupedQuery(ctx, q, append(by, unitLabel), shown); err != nil {
+	if splitBy != "" && !slices.Contains(by, splitBy) {
+		if res, err = ui.runGroupedQuery(ctx, q, append(by, splitBy), shown); err != nil {
 			return nil, err
 		}
 	}
 
 	groups := lists.Map(res.Results, func(r window.Result) group {
 		for _, l := range r.Labels {
-			if isUnitLabel(l.Name) && slices.Contains(units, l.Value) {
+			if l.Name == splitBy {
 				return group{r, plot.UnitOf(res.Metric.Name(), l.Value)}
 			}
 		}
@@ -195,6 +195,21 @@ func (ui *UI) queryGroups(
 		v.Lines = append(v.Lines, line)
 	}
 	return v, nil
+}
+
+// findMixedUnitLabel returns the name of the label that tells the units of a apart, or "" if there are not several.
+// That is the short name, unless by has the full one or the metrics have an ordinary label "unit".
+func (ui *UI) findMixedUnitLabel(ctx context.Context, a window.Answer, by []string) (string, error) {
+	units, _ := ui.statedUnits(ctx, a) // without them, the page still warns of the mix
+	if len(units) < 2 {
+		return "", nil
+	}
+	if slices.Contains(by, window.UnitLabel) {
+		return window.UnitLabel, nil
+	}
+
+	stored, err := ui.Reader.LabelNames(ctx, storage.Filter{Names: []string{a.Metric.Name()}})
+	return trimResourcePrefix(window.UnitLabel, stored), err
 }
 
 // runGroupedQuery evaluates some quantiles for each group. In by, nodeLabel stands for the node, unless

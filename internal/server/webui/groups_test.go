@@ -185,6 +185,26 @@ func TestGroups_AreRankedAcrossUnits(t *testing.T) {
 	})
 }
 
+func TestGroups_AreSplitByTheStatedUnit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t)
+		nodetest.Add(t, node, `lat_seconds{__res_unit="ms",unit="web"}`, "n", 30)
+		nodetest.Add(t, node, `lat_seconds{__res_unit="us",unit="web"}`, "n", 100)
+		nodetest.Add(t, node, `lat_seconds{unit="web"}`, "n", 2)
+
+		// The label "unit" is an ordinary one here. Without a stated unit, the name gives it.
+		want := []string{
+			`unit="web",__res_unit="" | 2 s`,
+			`unit="web",__res_unit="ms" | 30 ms`,
+			`unit="web",__res_unit="us" | 100 µs`,
+		}
+		rows := tableRows(wantPage(t, get, "/metric?metric=lat_seconds{*}&by=unit"), 2)
+		if len(rows) < len(want) || !slices.Equal(rows[:len(want)], want) {
+			t.Errorf("groups = %q, want %q first", rows, want)
+		}
+	})
+}
+
 func TestMetricPage_WindowWithoutStartBeginsWithTheFirstValue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node, get := serveUI(t)
