@@ -180,7 +180,7 @@ func (b *scenarioRun) runFleetScenario(ctx context.Context) error {
 		return err
 	}
 	failed = append(r.failedQueries, failed...)
-	if err := r.reportServerMemory("peak_resident", "VmHWM", "the most of the whole run, with mapped pages of files"); err != nil {
+	if err := r.reportServerMemory("peak_resident", "VmHWM", "the most since the server's start, with mapped pages of files"); err != nil {
 		return err
 	}
 	err = errors.Join(r.checkValueCount(ctx), r.reportDiskSpace(ctx))

@@ -26,9 +26,10 @@ const (
 
 // dashboard is one dashboard that stays open while data arrives.
 type dashboard struct {
-	name      string // prefix of its figures
-	timeRange time.Duration
-	loadTimes []time.Duration // wall time until the last panel had its response
+	name       string // prefix of its figures
+	timeRange  time.Duration
+	panelCount int
+	loadTimes  []time.Duration // wall time until the last panel had its response
 
 	mu           sync.Mutex
 	errorByPanel map[string]error // the last one of each panel
@@ -74,6 +75,7 @@ func (r *fleetRun) reloadDashboard(ctx, sending context.Context, config fleet.Co
 		if err := r.loadPanels(ctx, d, panels); err != nil {
 			return err
 		}
+		d.panelCount = len(panels)
 		d.loadTimes = append(d.loadTimes, time.Since(began))
 
 		select {
@@ -113,7 +115,7 @@ func (r *fleetRun) loadPanels(ctx context.Context, d *dashboard, panels []fleet.
 func (r *fleetRun) reportDashboard(d *dashboard) {
 	slices.Sort(d.loadTimes)
 	n := len(d.loadTimes)
-	r.reportResult(d.name+"_wall", d.loadTimes[n/2].Seconds(), "s", "median of %d loads of all panels", n)
+	r.reportResult(d.name+"_wall", d.loadTimes[n/2].Seconds(), "s", "median of %d loads of %d panels", n, d.panelCount)
 	r.reportResult(d.name+"_slowest", d.loadTimes[n-1].Seconds(), "s", "the slowest load")
 
 	for _, panel := range slices.Sorted(maps.Keys(d.errorByPanel)) {
