@@ -20,6 +20,11 @@ const (
 	// generationsWithCheckpoints is the number of daily roll-outs whose streams a member remembers: those of a
 	// week, and the live one.
 	generationsWithCheckpoints = 8
+
+	// minStreamsWhileAgeing exceeds the streams that are sent in ten seconds. A member holds new classic histograms for
+	// that time, and ingests them in any order. With a smaller limit it would evict newer streams, and then ignore
+	// the older ones. A larger limit leaves a small fleet with more checkpoints than a real one has.
+	minStreamsWhileAgeing = 200_000
 )
 
 // age sends the past roll-outs of --age, and waits until the servers have stored them. It uses remote write rather
@@ -31,7 +36,7 @@ func (r *fleetRun) age(ctx context.Context) error {
 
 	// Checkpoints expire by the log clock, which does not pass through the past days. A lower limit evicts
 	// them instead.
-	maxStreams := min(generationsWithCheckpoints*r.options.seriesCount, validate.DefaultMaxStreams)
+	maxStreams := min(max(generationsWithCheckpoints*r.options.seriesCount, minStreamsWhileAgeing), validate.DefaultMaxStreams)
 	if err := r.restartMembers(ctx, "--max-streams", strconv.Itoa(maxStreams)); err != nil {
 		return err
 	}
