@@ -65,6 +65,9 @@ func reportFileSize(b *testing.B, path string, series int) {
 	var pageBytes int64
 	for _, t := range tables {
 		pageBytes += t.PageBytes
+		if testing.Verbose() {
+			b.Logf("%s: %d kB", t.Name, t.PageBytes/1000)
+		}
 	}
 	info, err := os.Stat(path)
 	if err != nil {
@@ -118,7 +121,8 @@ func (l diskLoad) writeHistory(b *testing.B, path string, days int64) {
 			d := variantsByStep[step][i%l.kinds][random.IntN(sketchVariants)]
 			if d.Count > 0 {
 				d.Metric, d.Node = s.Metric, s.Node
-				d.Start = window.TenSeconds.Floor(now)
+				scrapeOffset := int64(i/l.kinds%l.nodes) * l.intervalSeconds / int64(l.nodes)
+				d.Start = window.TenSeconds.Floor(now + scrapeOffset)
 				write.Deltas = append(write.Deltas, d)
 			}
 		}
@@ -126,9 +130,20 @@ func (l diskLoad) writeHistory(b *testing.B, path string, days int64) {
 		apply(storage.Entry{Kind: storage.KindMarked, Marked: []storage.Marked{write}})
 
 		if round%120 == 0 || now >= end {
-			if err := db.Flush(b.Context()); err != nil {
-				b.Fatal(err)
-			}
+			flushUntilIdle(b, db)
+		}
+	}
+}
+
+// flushUntilIdle flushes until no rollup, packing or expiry is left. One flush does only a limited amount of that work.
+func flushUntilIdle(b *testing.B, db *storage.DB) {
+	for {
+		before := db.Stats().Flushes
+		if err := db.Flush(b.Context()); err != nil {
+			b.Fatal(err)
+		}
+		if db.Stats().Flushes == before {
+			return
 		}
 	}
 }
