@@ -98,3 +98,22 @@ func bootstrapCluster(t *testing.T, members []*container, steps string) {
 
 // awaitValues waits until the container's local state has the values added by bootstrapCluster.
 func (c *container) awaitValues() { c.exec("dmt query latency_us --read stale -o csv", ",3,12,900,") }
+
+func TestDeploy_SizesAgreeWithTheManual(t *testing.T) {
+	table := readDoc(t, "performance.md")
+	memory := findIn(t, table, `memory to provide\*\* \| (\d+) GiB`)
+	volume := findIn(t, table, `volume for a year\*\* \| (\d+) GiB`)
+
+	f := func(file, pattern, want string) {
+		t.Helper()
+		if got := findIn(t, readDoc(t, file), pattern); got != want {
+			t.Errorf("%s has %s GiB at %s, want the %s GiB of the sizing table", file, got, pattern, want)
+		}
+	}
+	f("docker/compose.yaml", `mem_limit: (\d+)g`, memory)
+	f("kubernetes/statefulset.yaml", `cpu: .*\s+memory: (\d+)Gi`, memory)
+	f("kubernetes/statefulset.yaml", `limits:\s+memory: (\d+)Gi`, memory)
+	f("kubernetes/statefulset.yaml", `storage: (\d+)Gi`, volume)
+	f("containers.md", `gets (\d+) GiB of memory`, memory)
+	f("containers.md", `volume of (\d+) GiB`, volume)
+}

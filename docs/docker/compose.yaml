@@ -8,6 +8,7 @@ x-member: &member
   restart: unless-stopped
   # A member stops within 30 s.
   stop_grace_period: 45s
+  # Enough for 5,000 classic histograms. docs/performance.md has the sizes for more.
   mem_limit: 1g
   read_only: true
   cap_drop: [ALL]

@@ -104,6 +104,7 @@ spec:
             preStop:
               sleep:
                 seconds: 5
+          # Enough for 5,000 classic histograms. docs/performance.md has the sizes for more.
           resources:
             requests:
               cpu: "1"
@@ -136,4 +137,5 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests:
+            # A year of 5,000 classic histograms with a pod label, and room to compact it.
             storage: 20Gi

@@ -40,11 +40,11 @@ type diskLoad struct {
 	draw func(r *rand.Rand, kind int, seconds int64) (*sketch.Sketch, error)
 }
 
-// BenchmarkDisk measures the state file after a day, a month and a year with the standard retention. The log clock
+// BenchmarkDisk measures the state file after a day and after a year with the standard retention. The log clock
 // passes through that time, so rows are rolled up and expire as in a member. The load has no checkpoints of streams.
 func BenchmarkDisk(b *testing.B) {
 	for _, load := range []diskLoad{nativeLoad(), classicLoad(), ownLoad(1), ownLoad(100)} {
-		for _, days := range []int64{1, 30, 365} {
+		for _, days := range []int64{1, 365} {
 			b.Run(fmt.Sprintf("%s/days=%d", load.name, days), func(b *testing.B) {
 				var path string
 				for b.Loop() {
