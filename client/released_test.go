@@ -186,7 +186,7 @@ func TestReleased_OpensWhole(t *testing.T) {
 					s.checkVersion4(t, restored)
 				}
 				if version >= 5 {
-					flushed := client.RetentionRule{Pattern: "agin?", MaxAge: "7d"}
+					flushed := client.RetentionRule{Pattern: "agin?", MaxAge: "7d"} //nolint:misspell // a pattern in the stored sample
 					logged := client.RetentionRule{Pattern: "late", MaxAge: "30d"}
 					s.checkRetentionRules(t, killed, flushed, logged)
 					s.checkRetentionRules(t, restored, flushed)
