@@ -33,8 +33,6 @@ type Result struct {
 	// confirmed later. A Recheck point with this point's time confirms a jump; the caller should
 	// apply one once the stream has been silent for JumpTimeout.
 	IsHeld bool
-	// OtherSum, if not nil, describes a point that has the checkpoint's counts, but another sum.
-	OtherSum *Summary
 
 	// Confirmed, if not nil, holds further new values, whatever the verdict.
 	Confirmed *Confirmed
@@ -50,12 +48,8 @@ type Result struct {
 	nextState streamState
 	// stepValues is the number of new values of a cumulative point, whether counted or held.
 	stepValues uint64
-}
-
-// Summary holds the number and the sum of a point's values.
-type Summary struct {
-	Count uint64
-	Sum   float64
+	// otherSum, if not nil, describes a point that has the checkpoint's counts, but another sum.
+	otherSum *summary
 }
 
 // isCountable reports whether one stream may add n values for the interval (since, at].

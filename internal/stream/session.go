@@ -375,7 +375,7 @@ func (s *Session) subtractCheckpoint(p Point, r *Result) error {
 	r.setDecision(&d, p.At)
 	r.confirm(c.confirmed)
 	if d.verdict == Repeated && areDifferent(all.sum, c.last.lastHistogram.sum) {
-		r.OtherSum = &Summary{all.totalCount(), all.sum}
+		r.otherSum = &summary{all.totalCount(), all.sum}
 	}
 	r.CompletesBaseline = p.Classic && d.verdict == Repeated && p.At == c.last.valuesIngestedSince
 	return err

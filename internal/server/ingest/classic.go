@@ -201,5 +201,5 @@ func (in *Ingester) commitAllScrapes(ctx context.Context) error {
 		}
 		time.Sleep(drainPollInterval) // requests may still be committing their batches
 	}
-	return in.commitJumps(ctx, 0) // the next leader would not know that their streams are silent
+	return in.commitRechecks(ctx, 0) // the next leader would not know that their streams are silent
 }

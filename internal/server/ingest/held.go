@@ -2,6 +2,7 @@ package ingest
 
 import (
 	"context"
+	"strings"
 	"sync"
 	"time"
 
@@ -9,36 +10,41 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 const (
-	// maxHeldPoints bounds heldPoints. Further points stay listed after they are
-	// confirmed, and a jump among them needs a next point.
+	// maxHeldPoints bounds heldPoints. Further points stay listed after they are confirmed, and are
+	// confirmed only by a next point of their stream.
 	maxHeldPoints = 1 << 16
 
 	// heldPointLifetime must exceed the time for which package stream holds a first point.
 	heldPointLifetime = stream.Refresh + stream.JumpTimeout
 
-	// jumpScanInterval is how often the leader looks for jumps that were followed by silence.
-	jumpScanInterval = 10 * time.Second
+	// recheckInterval is how often the leader looks for held points that are due. A longer interval
+	// delays their values.
+	recheckInterval = time.Second
 )
 
-// heldPoints holds the baselines that this member has listed, and that may yet be
-// confirmed. Losing them never counts a value twice. The zero value is ready for use. It is safe
-// for concurrent use.
+// heldPoints holds the points whose values wait in a checkpoint. The leader rechecks their streams
+// when they are due, because a stream may send no further point. Losing the table never counts a
+// value twice. The zero value is ready for use. It is safe for concurrent use.
 type heldPoints struct {
 	mu       sync.Mutex
-	byStream map[stream.Key]heldPoint
+	byStream map[stream.Key]*heldPoint
 }
 
 type heldPoint struct {
-	recheck         *intake.Point
-	reason          outcome.Reason // under which the point is listed
+	recheck *intake.Point
+	heldAt  time.Time
+	awaits  *stream.Sibling // if not nil, the point is due once this sibling has arrived
+
+	reason          outcome.Reason // under which this member has listed the point, or zero
 	keepsRestarting bool           // the point is the latest of many restarts
-	heldAt          time.Time
 }
 
-// add records a held baseline, unless it is the routine first point of a sender.
+// add records a point that was listed under a reason, unless it is the routine first point of a
+// sender.
 func (h *heldPoints) add(p *intake.Point, reason outcome.Reason, keepsRestarting bool) {
 	if reason.Code == stream.UnknownAge.String() {
 		return
@@ -47,59 +53,95 @@ func (h *heldPoints) add(p *intake.Point, reason outcome.Reason, keepsRestarting
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
-	if h.byStream == nil {
-		h.byStream = make(map[stream.Key]heldPoint)
-	}
 	delete(h.byStream, p.Stream.Key)
-	if len(h.byStream) < maxHeldPoints {
-		h.byStream[p.Stream.Key] = heldPoint{recheckOf(p), reason, keepsRestarting, time.Now()}
+	if held := h.insert(p); held != nil {
+		held.reason = reason
+		held.keepsRestarting = keepsRestarting
 	}
 }
 
-func (h *heldPoints) remove(key stream.Key) (heldPoint, bool) {
+// await lets the stream of p wait for a sibling, or for none if that is nil.
+func (h *heldPoints) await(p *intake.Point, sibling *stream.Sibling) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
-	held, ok := h.byStream[key]
-	delete(h.byStream, key)
-	return held, ok
+	held := h.byStream[p.Stream.Key]
+	if held == nil && sibling != nil { // another leader has listed the point
+		held = h.insert(p)
+	}
+	if held != nil {
+		held.awaits = sibling
+	}
 }
 
-// overdueJumps returns a Recheck point for each jump that has waited for the given time. It
-// returns a jump again until it is confirmed or its lifetime ends, because a commit may fail.
-func (h *heldPoints) overdueJumps(timeout time.Duration) (rechecks []intake.Point) {
+// insert adds an entry for p and returns it, or nil if the table is full. The caller holds h.mu.
+func (h *heldPoints) insert(p *intake.Point) *heldPoint {
+	if len(h.byStream) >= maxHeldPoints {
+		return nil
+	}
+	if h.byStream == nil {
+		h.byStream = make(map[stream.Key]*heldPoint)
+	}
+
+	// The strings of p may point into its request.
+	recheck := &intake.Point{Metric: window.Metric(strings.Clone(string(p.Metric))), Node: strings.Clone(p.Node), Stream: p.Stream}
+	recheck.Point = stream.Point{At: p.At, Cumulative: true, Replica: p.Replica, Recheck: true}
+
+	held := &heldPoint{recheck: recheck, heldAt: time.Now()}
+	h.byStream[p.Stream.Key] = held
+	return held
+}
+
+// remove deletes the entry of a stream and returns it, or the zero value if there is none.
+func (h *heldPoints) remove(key stream.Key) heldPoint {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	held := h.byStream[key]
+	if held == nil {
+		return heldPoint{}
+	}
+	delete(h.byStream, key)
+	return *held
+}
+
+// dueRechecks returns a Recheck point for each jump that has waited for jumpTimeout, and for each
+// first point whose sibling has arrived. A point stays due until its recheck is committed.
+func (h *heldPoints) dueRechecks(jumpTimeout time.Duration, hasArrived func(stream.Sibling) bool) (rechecks []intake.Point) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
 	for key, held := range h.byStream {
-		switch age := time.Since(held.heldAt); {
+		age := time.Since(held.heldAt)
+		isOverdueJump := age >= jumpTimeout && held.reason.Code == stream.ReasonJump.Code
+		switch {
 		case age > heldPointLifetime:
 			delete(h.byStream, key)
-		case age >= timeout && held.reason.Code == stream.ReasonJump.Code:
+		case isOverdueJump, held.awaits != nil && hasArrived(*held.awaits):
 			rechecks = append(rechecks, *held.recheck)
 		}
 	}
 	return rechecks
 }
 
-// runJumpTimeoutLoop counts the jumps whose streams have fallen silent, until ctx ends.
-func (in *Ingester) runJumpTimeoutLoop(ctx context.Context) {
-	for tick := time.Tick(jumpScanInterval); ; {
+// runRecheckLoop commits the rechecks that are due, until ctx ends.
+func (in *Ingester) runRecheckLoop(ctx context.Context) {
+	for tick := time.Tick(recheckInterval); ; {
 		select {
 		case <-tick:
 		case <-ctx.Done():
 			return
 		}
 
-		if err := in.commitJumps(ctx, stream.JumpTimeout); err != nil && ctx.Err() == nil {
+		if err := in.commitRechecks(ctx, stream.JumpTimeout); err != nil && ctx.Err() == nil {
 			in.errMapper.Log.Info("held values not committed, will retry", "error", err)
 		}
 	}
 }
 
-// commitJumps counts the jumps that have waited for the given time, if this member leads.
-func (in *Ingester) commitJumps(ctx context.Context, timeout time.Duration) error {
-	rechecks := in.heldPoints.overdueJumps(timeout)
+// commitRechecks settles the held points that are due, if this member leads.
+func (in *Ingester) commitRechecks(ctx context.Context, jumpTimeout time.Duration) error {
+	rechecks := in.heldPoints.dueRechecks(jumpTimeout, in.monitor.HasArrived)
 	if len(rechecks) == 0 || !in.raftNode.IsLeader() {
 		return nil
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
@@ -57,7 +58,7 @@ type Ingester struct {
 	sendSpread       spreadEstimator
 	producers        producerPool
 	layouts          layoutCache
-	activity         streamActivity
+	monitor          stream.Monitor
 	heldPoints       heldPoints
 	requestIDQuota   requestIDQuota
 	assembler        assembly.Assembler // rebuilds classic histograms from their series; used only on the leader
@@ -94,7 +95,7 @@ func New(cfg Config) *Ingester {
 	ctx, in.stopBackground = context.WithCancel(context.Background())
 	in.backgroundTasks.Go(func() { in.runStreamExpiryLoop(ctx) })
 	in.backgroundTasks.Go(func() { in.runAssemblyLoop(ctx) })
-	in.backgroundTasks.Go(func() { in.runJumpTimeoutLoop(ctx) })
+	in.backgroundTasks.Go(func() { in.runRecheckLoop(ctx) })
 	if in.hasImportRules() {
 		in.backgroundTasks.Go(func() { in.runRetirementLoop(ctx) })
 	}

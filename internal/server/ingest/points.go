@@ -104,7 +104,11 @@ func (in *Ingester) commitPoints(ctx context.Context, token string, points []int
 	if !in.raftNode.FormatEnabled(storage.ClusterFormat3) {
 		points = flattenPoints(points, report)
 	}
-	c.enqueueByStream(append(points, in.activity.observeArrivals(points)...))
+	for i := range points {
+		in.monitor.RecordArrival(points[i].Stream.Key, &points[i].Point)
+	}
+
+	c.enqueueByStream(points)
 	for len(c.pendingUpdates) > 0 {
 		if c.isBelowClusterFormat2 && in.raftNode.FormatEnabled(storage.ClusterFormat2) {
 			c.rekeyAfterFormatUpgrade()
@@ -217,7 +221,7 @@ func (c *pointCommitter) prepareNextLogEntry(ctx context.Context) (prepared []*s
 	}
 	now := c.ingester.raftNode.Now()
 	session := stream.NewSession(streamStore{ctx, c.ingester.raftNode.Store()}, now, c.newestPointTimeByStream)
-	session.StoresEvidence, session.HasArrived = c.ingester.raftNode.FormatEnabled(storage.ClusterFormat7), c.ingester.activity.hasArrived
+	session.StoresEvidence, session.HasArrived = c.ingester.raftNode.FormatEnabled(storage.ClusterFormat7), c.ingester.monitor.HasArrived
 	limits := entryLimits{&validator, c.ingester.cardinalityLimiter.SpareValues()}
 	prepared = make([]*streamUpdate, 0, len(c.pendingUpdates))
 	var deferred []*streamUpdate
@@ -254,8 +258,7 @@ func (c *pointCommitter) prepareNextLogEntry(ctx context.Context) (prepared []*s
 }
 
 // reportOutcomes records the outcome of each point after a commit. It returns the points that the
-// caller must commit next: those of a second sender that need a stream of their own, and a Recheck
-// point if held values can now be confirmed.
+// caller must commit next: those of a second sender that need a stream of their own.
 func (c *pointCommitter) reportOutcomes(u *streamUpdate) (followUps []intake.Point) {
 	var batchRejection *intake.Rejection
 	if u.batch.Rejected() {
@@ -280,10 +283,8 @@ func (c *pointCommitter) reportOutcomes(u *streamUpdate) (followUps []intake.Poi
 			c.reportVerdict(p, o)
 		}
 
-		if rejection == nil && o.awaits != nil && i == len(u.points)-1 {
-			if recheck := c.ingester.activity.await(*o.awaits, p); recheck != nil {
-				followUps = append(followUps, *recheck)
-			}
+		if rejection == nil && (o.awaits != nil || p.Recheck) {
+			c.ingester.heldPoints.await(p, o.awaits)
 		}
 	}
 	return followUps
@@ -297,40 +298,32 @@ func (c *pointCommitter) reportVerdict(p *intake.Point, o *pointOutcome) {
 		return // the Report has recorded a rejection
 	case o.verdict == stream.Baseline:
 		c.ingester.metrics.ObserveBaseline(o.baselineCause)
-		keepsRestarting := o.isFromZero && c.ingester.activity.observeRestart(p)
-		if o.isHeld {
-			c.ingester.heldPoints.add(p, o.reason, keepsRestarting)
-		}
 	case p.Provisional || o.completesBaseline:
 		return // a scrape has one outcome, although it is committed in several steps
-	case o.isFromZero && o.verdict != stream.Implausible && c.ingester.activity.observeRestart(p):
-		o.reason = stream.ReasonKeepsRestarting
-	case o.otherSum != nil && c.ingester.activity.observeOtherSum(p.Stream.Key, *o.otherSum):
-		o.reason = stream.ReasonReplaced
-	case o.reason == stream.ReasonReplacedRun && !c.ingester.activity.observeReplacedRun(p.Stream.Key):
-		o.reason = stream.ReasonRestart
 	}
 
-	if o.reason.Kind == outcome.Counted && o.reason.Effect == outcome.Expected && intake.ContradictsItself(&p.Point) {
-		o.reason = intake.ReasonContradictory
+	reason, keepsRestarting := c.ingester.monitor.Observe(&p.Stream, &p.Point, o.observation)
+	switch {
+	case o.isHeld:
+		c.ingester.heldPoints.add(p, reason, keepsRestarting)
+	case o.exceedsValueRate:
+		reason = reasonValueRate
 	}
-	c.report.Outcomes().Add(o.reason, p.Describe(o.values))
+
+	if reason.Kind == outcome.Counted && reason.Effect == outcome.Expected && intake.ContradictsItself(&p.Point) {
+		reason = intake.ReasonContradictory
+	}
+	c.report.Outcomes().Add(reason, p.Describe(o.values))
 }
 
 // reportConfirmation records that a point has shown earlier values to be new.
 func (c *pointCommitter) reportConfirmation(p *intake.Point, o *pointOutcome) {
-	held, isListed := c.ingester.heldPoints.remove(p.Stream.Key)
-	if isListed {
+	held := c.ingester.heldPoints.remove(p.Stream.Key)
+	if held.reason.Code != "" {
 		c.report.Outcomes().Retract(outcome.Retraction{Reason: held.reason, Point: held.recheck.Describe(o.confirmedValues)})
 	}
 
-	reason := stream.ReasonConfirmed
-	switch {
-	case held.keepsRestarting:
-		reason = stream.ReasonKeepsRestarting
-	case o.isUnexplained:
-		reason = stream.ReasonUnexplainedJump
-	}
+	reason := c.ingester.monitor.ObserveConfirmation(p.Stream.Key, o.confirmedValues, o.isUnexplained, held.keepsRestarting)
 	c.report.Outcomes().Add(reason, p.Describe(o.confirmedValues))
 }
 

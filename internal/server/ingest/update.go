@@ -53,18 +53,19 @@ type pointOutcome struct {
 	verdict       stream.Verdict
 	baselineCause stream.Cause
 	err           error
-	reason        outcome.Reason
 	values        uint64 // see outcome.Point.Values
+
+	exceedsValueRate bool // the new values are left out, with reasonValueRate
 
 	confirmedValues uint64 // number of earlier values that the point has confirmed
 	isUnexplained   bool   // see stream.Confirmed
 
 	// These fields are copied from stream.Result.
-	isFromZero, completesBaseline bool
-	isHeld                        bool
-	otherSum                      *stream.Summary
-	sideStream                    int64
-	awaits                        *stream.Sibling
+	observation       stream.Observation
+	completesBaseline bool
+	isHeld            bool
+	sideStream        int64
+	awaits            *stream.Sibling
 }
 
 // prepareBatch builds the batch for one stream. It compares the points with the stored checkpoint
@@ -136,9 +137,9 @@ func (u *streamUpdate) addPointResult(v *entryLimits, i int, metric window.Metri
 	p, o := u.points[i], &u.outcomes[i]
 	p.Metric = metric
 	*o = pointOutcome{
-		verdict: r.Verdict, baselineCause: r.Baseline, err: r.Invalid, reason: r.Reason(), values: r.Omitted,
-		isFromZero: r.FromZero, completesBaseline: r.CompletesBaseline, sideStream: r.SideStream, awaits: r.Awaits,
-		isHeld: r.IsHeld, otherSum: r.OtherSum,
+		verdict: r.Verdict, baselineCause: r.Baseline, err: r.Invalid, values: r.Omitted,
+		completesBaseline: r.CompletesBaseline, sideStream: r.SideStream, awaits: r.Awaits,
+		isHeld: r.IsHeld, observation: r.Observation(),
 	}
 	switch {
 	case p.End:
@@ -148,7 +149,9 @@ func (u *streamUpdate) addPointResult(v *entryLimits, i int, metric window.Metri
 		u.batch.CountRejected(intake.ReasonSharedStream)
 	case r.NewValues == nil:
 	case !v.admitValues(r.NewValues.Count()):
-		o.verdict, o.reason, o.values = stream.Implausible, reasonValueRate, r.NewValues.Count()
+		o.verdict = stream.Implausible
+		o.exceedsValueRate = true
+		o.values = r.NewValues.Count()
 	default:
 		rejection, err := u.addValues(v.Validator, p, r.Since, r.NewValues)
 		if err != nil {
