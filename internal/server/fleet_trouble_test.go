@@ -122,9 +122,9 @@ func TestFleet_CountsSendersInTrouble(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, begin := startCluster(t, 1), troubleStart()
 		waitForStreamFormat(t, c.Server(0))
-		honest := troubledSenders(streamtest.Honest, 6, "classic", "native", "otlp")
+		honest := troubledSenders(streamtest.Honest[:10], 6, "classic", "native", "otlp")
 		misconfigured := troubledSenders(streamtest.Misconfigured, 2, "classic", "native")
-		ambiguous := troubledSenders(streamtest.Ambiguous, 2, "classic", "native")
+		ambiguous := troubledSenders(streamtest.Ambiguous[:3], 2, "classic", "native")
 		sendHistories(t, c.Addr(0), begin, slices.Concat(honest, misconfigured, ambiguous))
 		time.Sleep(settlingTime)
 

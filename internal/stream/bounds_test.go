@@ -4,6 +4,7 @@ import (
 	"flag"
 	"fmt"
 	"hash/crc32"
+	"strings"
 	"testing"
 	"time"
 
@@ -12,7 +13,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-var historySeeds = flag.Uint64("dmt.histories", 60, "number of histories of each kind of sender")
+const defaultHistories = 60
+
+var (
+	historySeeds = flag.Uint64("dmt.histories", defaultHistories, "number of histories of each kind of sender")
+	firstHistory = flag.Uint64("dmt.first-history", 0, "seed of the first of these histories")
+)
 
 // sampleForm is a protocol by which samples arrive.
 type sampleForm struct {
@@ -28,7 +34,7 @@ var sampleForms = []sampleForm{
 }
 
 func (f sampleForm) toPoint(s streamtest.Sample) (Identity, Point) {
-	id := scrapedIdentity(s.Route)
+	id := scrapedIdentity(s.Name + s.Route)
 	p := Point{At: at(0) + int64(s.At), Cumulative: true, Classic: f.isClassic, End: s.IsStale}
 	if f.isScraped {
 		p.Replica = 1
@@ -36,8 +42,12 @@ func (f sampleForm) toPoint(s streamtest.Sample) (Identity, Point) {
 	if f.hasStart {
 		p.Start = at(0) + int64(s.Start)
 		process := crc32.ChecksumIEEE(fmt.Append(nil, s.Start))
-		id = scrapedIdentity(fmt.Sprintf("%.1s%x", s.Route, process)) // a key has only eight bytes for the series
+		id.Key = scrapedIdentity(fmt.Sprintf("%.1s%x", strings.ToUpper(s.Name)+s.Route, process)).Key // a key has only eight bytes for the series
 		id.Group = process
+		id.BareFamily = 1 // the sender has an instance ID
+	}
+	if s.Name != "" {
+		id.Group++
 	}
 
 	if f.isClassic {
@@ -52,14 +62,16 @@ func (f sampleForm) toPoint(s streamtest.Sample) (Identity, Point) {
 // ingestion sends a history to a store, and records the results.
 type ingestion struct {
 	store     *fakeStore
+	monitor   Monitor
+	since     int64 // earlier values are not added up
 	newValues map[sampleID]uint64
 	latestAt  map[string]int64 // time of the newest applied point of each route
+	held      map[Key]heldSample
 
 	counted uint64
 	// misdated is the number of values that were stored at another scrape than their own, spread
 	// over half an hour or more, or still missing after the following scrape.
 	misdated   uint64
-	restarts   int
 	hasProblem bool // a lasting outcome tells the user of a doubt
 	log        []string
 }
@@ -69,52 +81,87 @@ type sampleID struct {
 	at    int64
 }
 
-// ingest sends a history. At the end, it rechecks the held points as the leader does.
-func ingest(t *testing.T, h streamtest.History, form sampleForm) *ingestion {
-	in := &ingestion{store: newFormat7Store(t), newValues: make(map[sampleID]uint64), latestAt: make(map[string]int64)}
-	heldSamples := make(map[Key]streamtest.Sample)
+// heldSample is a sample whose outcome is retracted once its values are confirmed.
+type heldSample struct {
+	streamtest.Sample
+	reason          outcome.Reason
+	keepsRestarting bool
+}
+
+// ingest sends a history, and adds up the values from a time on. At the end, it rechecks the held
+// points as the leader does.
+func ingest(t *testing.T, h streamtest.History, form sampleForm, since time.Duration) *ingestion {
+	in := &ingestion{
+		store:     newFormat7Store(t),
+		since:     at(0) + int64(since),
+		newValues: make(map[sampleID]uint64),
+		latestAt:  make(map[string]int64),
+		held:      make(map[Key]heldSample),
+	}
+	in.store.hasArrived = in.monitor.HasArrived
+
 	for _, s := range h {
 		if s.IsStale && !form.isScraped {
 			continue
 		}
 
 		id, p := form.toPoint(s)
-		in.newValues[sampleID{s.Route, p.At}] = s.NewValues
-		r := in.apply(s.Route, id, p)
-		in.latestAt[s.Route] = p.At
-		if r.IsHeld {
-			heldSamples[id.Key] = s
+		in.monitor.RecordArrival(id.Key, &p)
+		if s.Name != "" {
+			in.store.apply(id, p)
+			continue
 		}
-		in.log = append(in.log, fmt.Sprintf("%g:%.1s:%d=%s", s.At.Seconds(), s.Route, s.Bins.Total(), describeResult(r)))
+
+		in.newValues[sampleID{s.Route, p.At}] = s.NewValues
+		r := in.apply(s, id, p)
+		in.latestAt[s.Route] = p.At
+		if testing.Verbose() {
+			in.log = append(in.log, fmt.Sprintf("%g:%.1s:%d=%s", s.At.Seconds(), s.Route, s.Bins.Total(), describeResult(r)))
+		}
 	}
 
-	for _, s := range heldSamples {
-		id, p := form.toPoint(s)
-		in.apply(s.Route, id, Point{At: p.At, Cumulative: true, Replica: p.Replica, Recheck: true})
+	for _, held := range in.held {
+		id, p := form.toPoint(held.Sample)
+		in.apply(held.Sample, id, Point{At: p.At, Cumulative: true, Replica: p.Replica, Recheck: true})
+	}
+	for _, held := range in.held {
+		in.list(held.reason)
 	}
 	return in
 }
 
-func (in *ingestion) apply(route string, id Identity, p Point) Result {
+func (in *ingestion) apply(s streamtest.Sample, id Identity, p Point) Result {
 	r := in.store.apply(id, p)
 	if r.NewValues != nil {
-		in.count(sampleID{route, p.At}, r.Since, r.NewValues.Count())
-	}
-	if c := r.Confirmed; c != nil {
-		in.count(sampleID{route, c.At}, c.Since, c.Values.Count())
-		in.hasProblem = in.hasProblem || c.IsUnexplained
+		in.count(sampleID{s.Route, p.At}, r.Since, r.NewValues.Count())
 	}
 
-	if r.FromZero {
-		in.restarts++
+	if c := r.Confirmed; c != nil {
+		in.count(sampleID{s.Route, c.At}, c.Since, c.Values.Count())
+		in.list(in.monitor.ObserveConfirmation(id.Key, c.Values.Count(), c.IsUnexplained, in.held[id.Key].keepsRestarting))
+		delete(in.held, id.Key)
 	}
-	if !r.IsHeld && r.Reason().Effect != outcome.Expected {
-		in.hasProblem = true
+
+	if p.End || p.Recheck {
+		return r
+	}
+	reason, keepsRestarting := in.monitor.Observe(&id, &p, r.Observation())
+	if r.IsHeld {
+		in.held[id.Key] = heldSample{s, reason, keepsRestarting}
+	} else {
+		in.list(reason)
 	}
 	return r
 }
 
+func (in *ingestion) list(reason outcome.Reason) {
+	in.hasProblem = in.hasProblem || reason.Effect != outcome.Expected
+}
+
 func (in *ingestion) count(sample sampleID, since int64, n uint64) {
+	if sample.at < in.since {
+		return
+	}
 	in.counted += n
 
 	isSpread := since != 0 && sample.at-since >= int64(30*time.Minute)
@@ -129,11 +176,10 @@ func (in *ingestion) count(sample sampleID, since int64, n uint64) {
 func forEachHistory(t *testing.T, kinds []streamtest.Kind, forms []sampleForm, check func(streamtest.History, sampleForm, *ingestion) error) {
 	for _, kind := range kinds {
 		t.Run(kind.Name, func(t *testing.T) {
-			defer func() {
-			}()
-			for seed := range *historySeeds {
+			for i := range *historySeeds {
+				seed := *firstHistory + i
 				h, form := kind.History(seed), forms[seed%uint64(len(forms))]
-				in := ingest(t, h, form)
+				in := ingest(t, h, form, 0)
 				if err := check(h, form, in); err != nil {
 					t.Errorf("seed %d, %s: %v; points: %v", seed, form.name, err, in.log)
 				}
@@ -143,7 +189,7 @@ func forEachHistory(t *testing.T, kinds []streamtest.Kind, forms []sampleForm, c
 }
 
 func TestBounds_HonestSenderIsCountedLikeInPrometheus(t *testing.T) {
-	forEachHistory(t, streamtest.Honest, sampleForms, func(h streamtest.History, form sampleForm, in *ingestion) error {
+	forEachHistory(t, streamtest.Honest[:10], sampleForms, func(h streamtest.History, form sampleForm, in *ingestion) error {
 		least, most := h.ByResetRule(form.isClassic)*99/100, h.NewValues()
 		if in.counted < least || in.counted > most {
 			return fmt.Errorf("%d values are counted, want %d to %d", in.counted, least, most)
@@ -169,8 +215,7 @@ func TestBounds_AmbiguousSenderIsReported(t *testing.T) {
 		if most := max(h.ByResetRule(false), h.NewValues()); in.counted > most {
 			return fmt.Errorf("%d values are counted, want at most the %d of Prometheus", in.counted, most)
 		}
-		// The leader reports the fourth restart in a row.
-		if in.counted > h.NewValues() && !in.hasProblem && in.restarts < 4 {
+		if in.counted > h.NewValues() && !in.hasProblem {
 			return fmt.Errorf("%d of %d values are counted, and no outcome says so", in.counted, h.NewValues())
 		}
 		return nil

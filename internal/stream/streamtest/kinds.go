@@ -16,14 +16,29 @@ type Kind struct {
 	generate func(*generator) History
 }
 
-// History returns the member of the family for a seed. It has 0.1 to 5,000 values a second, and a
-// scrape every 15 to 60 s.
+// History returns the member of the family for a seed. It usually has 0.1 to 5,000 values a second,
+// and a scrape every 15 to 60 s.
 func (k Kind) History(seed uint64) History {
 	g := &generator{Rand: rand.New(rand.NewPCG(seed, 59))}
 	g.rate = g.logUniform(minRate, maxRate)
 	g.interval = []time.Duration{15, 20, 30, 60}[g.IntN(4)] * time.Second
 	g.hasStale = g.IntN(2) == 0
 	return k.generate(g)
+}
+
+// Healthy lists honest senders that must not cause a warning.
+var Healthy = []Kind{
+	{"steady traffic", atAnyInterval(afterCalm(10*time.Minute, 240*time.Hour, calm))},
+	{"heavy tails", afterCalm(day, day, heavyTails)},
+	{"traffic on and off", atAnyInterval(afterCalm(150*time.Minute, day, onAndOff))},
+	{"regular batches", afterCalm(4*day, 8*day, regularBatches)},
+	{"hourly batches", hourlyBatches},
+	{"failed scrapes", afterCalm(day, day, failedScrapes)},
+	{"traffic rises", atAnyInterval(afterCalm(3*time.Hour, 3*time.Hour, trafficRises))},
+	{"cached page", afterCalm(day, day, cachedPage)},
+	{"name appears in a new pod", nameAppearsInNewPod},
+	{"deploys with lazy labels", deploysWithLazyLabels},
+	{"any two of these", afterCalm(4*day, 8*day, anyOf(healthyTroubles, healthyTroubles))},
 }
 
 // Honest lists single senders that report the truth.
@@ -38,6 +53,44 @@ var Honest = []Kind{
 	{"last burst before silence", (*generator).lastBurst},
 	{"series returns after hours", (*generator).returningSeries},
 	{"machine returns after hours", (*generator).returningMachine},
+	{"idle series expires", idleSeriesExpires},
+	{"crash loop with slow starts", afterCalm(day, day, crashes(1))},
+	{"the same in 20 times the traffic", afterCalm(day, day, crashes(20))},
+	{"restart into a backlog", afterCalm(day, day, restartIntoBacklog)},
+	{"restart into time-outs", afterCalm(10*time.Minute, day, restartIntoTimeouts)},
+	{"burst of time-outs", afterCalm(10*time.Minute, day, burstOfTimeouts)},
+	{"any three troubles", afterCalm(time.Hour, day, anyOf(healthyTroubles, honestTroubles, honestTroubles))},
+}
+
+// Partial lists senders whose total falls, but keeps old values.
+var Partial = []Kind{
+	{"summed worker exits", afterCalm(time.Hour, 4*time.Hour, workerExits)},
+	{"summed worker exits in an outage", afterCalm(time.Hour, 4*time.Hour, workerExitsInOutage)},
+	{"summed workers are recycled", afterCalm(time.Hour, 4*time.Hour, workersAreRecycled)},
+	{"summed worker is missing", afterCalm(time.Hour, 4*time.Hour, workerIsMissing)},
+	{"counts resume from a copy", afterCalm(time.Hour, 4*time.Hour, resumeFromCopy)},
+	{"one bucket is lost", afterCalm(time.Hour, 4*time.Hour, loseOneBucket)},
+	{"any two partial falls", afterCalm(time.Hour, day, anyOf(partialFalls, partialFalls))},
+	{"any fall and two troubles", afterCalm(time.Hour, day, anyOf(partialFalls, healthyTroubles, honestTroubles))},
+}
+
+// Shared lists old processes that share their labels, of which each scrape reaches one.
+var Shared = []Kind{
+	{"four workers at random", lastingConflict(workersAtRandom(4))},
+	{"three replicas at random", lastingConflict(replicasAtRandom)},
+	{"three unlike replicas at random", lastingConflict(unlikeReplicasAtRandom)},
+	{"three replicas in turn", lastingConflict(replicasInTurn)},
+	{"connection moves between two", lastingConflict(connectionMoves(2))},
+	{"connection moves between four", lastingConflict(connectionMoves(4))},
+	{"conflict after any trouble", conflictAfterTrouble},
+}
+
+// Mended lists senders that remain after a conflict.
+var Mended = []Kind{
+	{"steady traffic after a conflict", afterConflict(calm)},
+	{"restarts after a conflict", afterConflict(restartsEveryFiveMinutes)},
+	{"any honest trouble after a conflict", afterConflict(anyOf(honestTroubles))},
+	{"any healthy trouble after a conflict", afterConflict(anyOf(healthyTroubles))},
 }
 
 // Misconfigured lists senders whose old values can be told from new ones.
@@ -58,6 +111,7 @@ var Ambiguous = []Kind{
 		return g.sharedLabels(g.interval, g.youngProcesses(2+g.IntN(2), time.Hour))
 	}},
 	{"four old processes, 60 s", func(g *generator) History { return g.sharedLabels(time.Minute, g.oldProcesses(4)) }},
+	{"sixteen workers at random", lastingConflict(workersAtRandom(16))},
 	{"switch to another old process", (*generator).switchOver},
 }
 
@@ -65,6 +119,7 @@ const (
 	minRate, maxRate = 0.1, 5000
 
 	forever  = 100_000 * time.Hour
+	day      = 24 * time.Hour
 	joinTime = 5 * time.Minute
 )
 
@@ -82,6 +137,14 @@ func (g *generator) logUniform(low, high float64) float64 {
 
 func (g *generator) between(low, high time.Duration) time.Duration {
 	return (low + time.Duration(g.Int64N(int64(high-low)))).Truncate(time.Millisecond)
+}
+
+// atAnyInterval lets a kind also have scrapes every 5 s, and every 5 minutes.
+func atAnyInterval(generate func(*generator) History) func(*generator) History {
+	return func(g *generator) History {
+		g.interval = []time.Duration{5 * time.Second, g.interval, g.interval, 5 * time.Minute}[g.IntN(4)]
+		return generate(g)
+	}
 }
 
 func (g *generator) healthyTime() time.Duration { return g.between(3*time.Minute, 10*time.Minute) }

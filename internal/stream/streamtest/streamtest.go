@@ -23,6 +23,7 @@ func (b Bins) Total() (n uint64) {
 
 // Sample is one series in one scrape. Its times count from the beginning of the history.
 type Sample struct {
+	Name  string // empty, except in a series of another metric name, which is not measured
 	Route string // label that tells the series of a sender apart
 	At    time.Duration
 	Start time.Duration // start of the process; negative if it is older than the history
@@ -39,9 +40,14 @@ type Sample struct {
 // History holds the samples that arrive under the labels of one sender, in time order.
 type History []Sample
 
+// measured returns the samples of the metric name that the history is about.
+func (h History) measured() History {
+	return slices.DeleteFunc(slices.Clone(h), func(s Sample) bool { return s.Name != "" })
+}
+
 // NewValues returns the true number of new values, which is the upper bound of a count.
 func (h History) NewValues() (n uint64) {
-	for _, s := range h {
+	for _, s := range h.measured() {
 		n += s.NewValues
 	}
 	return n
@@ -53,7 +59,7 @@ func (h History) NewValues() (n uint64) {
 func (h History) ByResetRule(isClassic bool) (n uint64) {
 	previous := make(map[string]Bins)
 	for _, s := range h {
-		if s.IsStale {
+		if s.IsStale || s.Name != "" {
 			continue
 		}
 
@@ -102,7 +108,7 @@ type target struct {
 }
 
 // shares is the distribution of the values over the bins.
-var shares = [len(Bins{})]float64{0.1, 0.35, 0.3, 0.15, 0.07, 0.025, 0.004, 0.001}
+var shares = distribution{0.1, 0.35, 0.3, 0.15, 0.07, 0.025, 0.004, 0.001}
 
 // scrape returns the samples of the target.
 func (t target) scrape(random *rand.Rand) (h History) {

@@ -1,0 +1,75 @@
+package stream
+
+import (
+	"flag"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/stream/streamtest"
+)
+
+var update = flag.Bool("update", false, "rewrite the scoreboard")
+
+const scoreboardPath = "testdata/scoreboard.txt"
+
+// Any change of the rules shows all its effects in the diff of the scoreboard. With other seeds,
+// the test only logs the table.
+func TestScoreboard_MatchesTheCommittedTable(t *testing.T) {
+	var scores []*streamtest.Score
+	t.Run("kinds", func(t *testing.T) {
+		for _, class := range streamtest.Classes {
+			for _, kind := range class.Kinds {
+				score := class.NewScore(kind)
+				scores = append(scores, score)
+				t.Run(kind.Name, func(t *testing.T) {
+					t.Parallel()
+					fillScore(t, class, kind, score)
+				})
+			}
+		}
+	})
+
+	got := streamtest.FormatScores(scores)
+	if *firstHistory != 0 || *historySeeds != defaultHistories {
+		t.Logf("\n%s", got)
+		return
+	}
+	if *update {
+		if err := os.WriteFile(scoreboardPath, []byte(got), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	want, err := os.ReadFile(scoreboardPath)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got == string(want) {
+		return
+	}
+	t.Errorf("the scoreboard has changed; run the test with -update, and review the diff of %s", scoreboardPath)
+	for row := range strings.Lines(got) {
+		if !strings.Contains(string(want), row) {
+			t.Log(row)
+		}
+	}
+}
+
+// fillScore sends the histories of a kind. The protocols take turns.
+func fillScore(t *testing.T, class streamtest.Class, kind streamtest.Kind, score *streamtest.Score) {
+	forms := sampleForms
+	if !class.HasStartTimes {
+		forms = sampleForms[:3]
+	}
+
+	for i := range *historySeeds {
+		seed := *firstHistory + i
+		h, form := kind.History(seed), forms[seed%uint64(len(forms))]
+		in := ingest(t, h, form, class.Since)
+		isWithin := score.Add(h, form.isClassic, in.counted, in.hasProblem)
+		if testing.Verbose() && (!isWithin || in.hasProblem && class.Name == "healthy") {
+			t.Logf("seed %d, %s: %d of %d values are counted; points: %v", seed, form.name, in.counted, h.NewValues(), in.log)
+		}
+	}
+}
