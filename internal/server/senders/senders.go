@@ -21,11 +21,13 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/peer"
 	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -229,14 +231,22 @@ func (v *View) Warnings(ctx context.Context, name string) (warnings []string) {
 			continue
 		}
 
-		consequence := "may be miscounted"
-		if r.GetEffect() == outcome.Loss.String() {
-			consequence = "lacks values"
-		}
 		warnings = append(warnings, fmt.Sprintf(`%s %s: recent points have the outcome %s (%s); see "dmt senders %[1]s"`,
-			r.GetName(), consequence, r.GetOutcome(), r.GetReason()))
+			r.GetName(), describeConsequence(r), r.GetOutcome(), r.GetReason()))
 	}
 	return warnings
+}
+
+// describeConsequence says what a problem means for the count of its metric name.
+func describeConsequence(r *dmtv1.SenderOutcome) string {
+	switch {
+	// Old totals may have been counted before the conflict was noticed.
+	case r.GetReason() == stream.ReasonConflict.Code, r.GetReason() == intake.ReasonSharedStream:
+		return "lacks values, and its count may also be too high"
+	case r.GetEffect() == outcome.Loss.String():
+		return "lacks values"
+	}
+	return "may be miscounted"
 }
 
 // ExplainUnknown quotes the rows of a metric name that has no values. It returns "" if there are none.
