@@ -122,7 +122,7 @@ func TestFleet_CountsSendersInTrouble(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, begin := startCluster(t, 1), troubleStart()
 		waitForStreamFormat(t, c.Server(0))
-		honest := troubledSenders(streamtest.Honest[:10], 6, "classic", "native", "otlp")
+		honest := troubledSenders(streamtest.Honest, 6, "classic", "native", "otlp")
 		misconfigured := troubledSenders(streamtest.Misconfigured, 2, "classic", "native")
 		ambiguous := troubledSenders(streamtest.Ambiguous[:3], 2, "classic", "native")
 		sendHistories(t, c.Addr(0), begin, slices.Concat(honest, misconfigured, ambiguous))
@@ -130,7 +130,7 @@ func TestFleet_CountsSendersInTrouble(t *testing.T) {
 
 		counts := countsByName(t, c.Client())
 		for _, s := range honest {
-			least, most := s.history.ByResetRule(s.protocol == "classic")*99/100, s.history.NewValues()
+			least, most := s.history.LeastCount(s.protocol == "classic"), s.history.NewValues()
 			if got := counts[s.name]; got < least || got > most {
 				t.Errorf("%s: %d values are counted, want %d to %d", s.name, got, least, most)
 			}

@@ -116,7 +116,7 @@ func ingest(t *testing.T, h streamtest.History, form sampleForm, since time.Dura
 		r := in.apply(s, id, p)
 		in.latestAt[s.Route] = p.At
 		if testing.Verbose() {
-			in.log = append(in.log, fmt.Sprintf("%g:%.1s:%d=%s", s.At.Seconds(), s.Route, s.Bins.Total(), describeResult(r)))
+			in.log = append(in.log, fmt.Sprintf("%g:%.1s:%d(%d new)=%s", s.At.Seconds(), s.Route, s.Bins.Total(), s.NewValues, describeResult(r)))
 		}
 	}
 
@@ -189,12 +189,20 @@ func forEachHistory(t *testing.T, kinds []streamtest.Kind, forms []sampleForm, c
 }
 
 func TestBounds_HonestSenderIsCountedLikeInPrometheus(t *testing.T) {
-	forEachHistory(t, streamtest.Honest[:10], sampleForms, func(h streamtest.History, form sampleForm, in *ingestion) error {
-		least, most := h.ByResetRule(form.isClassic)*99/100, h.NewValues()
+	forEachHistory(t, streamtest.Honest, sampleForms, func(h streamtest.History, form sampleForm, in *ingestion) error {
+		least, most := h.LeastCount(form.isClassic), h.NewValues()
 		if in.counted < least || in.counted > most {
 			return fmt.Errorf("%d values are counted, want %d to %d", in.counted, least, most)
 		}
-		if in.misdated > in.counted/100 {
+
+		// A fall that may be partial takes up to two scrapes to decide.
+		tolerated := in.counted / 100
+		for i, s := range h[1:] {
+			if h[i].MayBePartial {
+				tolerated += h[i].NewValues + s.NewValues
+			}
+		}
+		if in.misdated > tolerated {
 			return fmt.Errorf("%d of %d values are counted at the wrong time, want at most 1 %%", in.misdated, in.counted)
 		}
 		return nil

@@ -1,7 +1,6 @@
 package stream
 
 import (
-	"cmp"
 	"math"
 	"time"
 
@@ -9,9 +8,9 @@ import (
 )
 
 // A cumulative point normally contains its predecessor, and a lower one shows a restart. The rules
-// in this file count points in that way, as Prometheus does, unless there is evidence that several
-// counters share the stream. They are the same for OTLP and remote write. DESIGN.md has the table
-// under "Rules".
+// count points in that way, as Prometheus does, unless there is evidence of old values. They are the
+// same for OTLP and remote write. comparison.decide has their order, and DESIGN.md explains them
+// under "Rules". Each rule has a row in testdata/scoreboard.txt that needs it.
 
 const (
 	// Two totals are close if they differ by at most 1/closeDivisor, and by at most
@@ -19,21 +18,12 @@ const (
 	closeDivisor       = 8
 	maxCloseDifference = 1000
 
-	// A point that lacks at most 1/raceDivisor of the checkpoint's values, and has no others, is a
-	// wrong reading of the same counter. A smaller divisor misses more restarts into a burst.
-	raceDivisor = 64
-
 	// minRestartTime is the least time between the last point of a process and the first point of
-	// its successor.
-	minRestartTime = 100 * time.Millisecond
+	// its successor. With a shorter one, racing scrapers restart a young process.
+	minRestartTime = sameExportWindow
 
-	// doubtPeriod is how long a stream is in doubt after evidence of a second counter. It must
-	// exceed the interval of that counter. Restarts within the period lose their first point.
-	doubtPeriod = 10 * time.Minute
-
-	// A counter that has grown by at most 1/steadyDivisor has been running for long, and keeps a
-	// stream in doubt. With a smaller divisor, a crash loop can keep itself in doubt.
-	steadyDivisor = 16
+	// maxRetryDelay is how long before a restart a retried point may be without being reported.
+	maxRetryDelay = 10 * time.Minute
 
 	// minRunValues is the least total that is reported as a replaced run. With a smaller one, the
 	// restarts of sparse series are reported too.
@@ -63,22 +53,13 @@ type decision struct {
 	reason  *outcome.Reason // nil if the verdict implies the reason
 	added   histogram       // the new values, if the verdict is Counted
 	omitted uint64          // see Result.Omitted
+	isHeld  bool            // the next point may confirm the omitted values
 }
 
-// ingestedSince returns the stream's valuesIngestedSince after a point with the given timestamp.
-func (d *decision) ingestedSince(before, at int64) int64 {
-	switch d.move {
-	case restart:
-		return at - 1 // the point's values are ingested, so ingestion starts just before it
-	case rebase:
-		return at
-	}
-	return before
-}
-
-// comparison applies the rules to one cumulative point, and updates the evidence.
+// comparison applies the rules to one cumulative point, and updates the stream's state.
 type comparison struct {
-	evidence
+	counterState
+	stored         evidence // the source of counterState
 	storesEvidence bool
 	hasEnded       bool // an end marker has followed the checkpoint's point
 
@@ -86,7 +67,103 @@ type comparison struct {
 	histogram histogram    // of the point
 	last      processState // the checkpoint's point
 
-	confirmed confirmation // values of earlier points that this point shows to be new
+	confirmed   confirmation // values of earlier points that this point shows to be new
+	restartedAt int64        // if not 0, the time of an ignored point that was a restart after all
+}
+
+// setCheckpoint sets the point with which the new one is compared.
+func (c *comparison) setCheckpoint(last processState) {
+	c.last = last
+	c.counterState = c.stored.decodeState(last.lastPointAt, c.point.At)
+}
+
+// decide handles a point that is not older than the checkpoint's. The arguments are the result of
+// subtracting the checkpoint's histogram.
+func (c *comparison) decide(added histogram, grew bool) decision {
+	// Some points show two counters by themselves.
+	if c.point.Conflicting {
+		return c.rebaseAfterConflict()
+	}
+	if c.point.At == c.last.lastPointAt && !c.histogram.mayHoldSameValues(c.last.lastHistogram) {
+		return c.decideSameTime()
+	}
+
+	// After an ignored fall, the point may show that it was a restart, or that the higher counter lives.
+	seconds := c.activeSeconds()
+	if c.other.role == lowerCounter && c.point.At >= c.other.since {
+		if c.showsRestartAtLowerCounter(added, grew) {
+			c.restartAtLowerCounter()
+			added, grew = c.histogram.minus(c.last.lastHistogram)
+		} else if grew {
+			seconds = c.elapsedSeconds()
+			c.outliveLowerCounter(added.totalCount())
+		}
+	}
+
+	// The step holds the values that the point adds if the stream has one honest sender.
+	step := c.histogram
+	if grew {
+		step = added
+	}
+	n := step.totalCount()
+	if grew && c.isSteadyRise(n) {
+		c.learnRate(float64(n) / c.activeSeconds())
+	}
+
+	// A counter that the stream has left returns only if it never stopped. One return may be chance.
+	returned := c.judgeReturn(n, grew)
+	switch {
+	case returned == certainReturn && grew:
+		return c.rebaseAfterConflict()
+	case returned == certainReturn:
+		c.recordConflict()
+	}
+
+	// A fall that is no restart leaves the checkpoint at the higher counter.
+	if !grew && !c.mayBeRestart() {
+		return c.ignoreFall()
+	}
+
+	// The size of the step decides about a held one, and that may reveal a conflict. A rise that may
+	// be a return joins the held step instead.
+	if returned == noReturn || !grew {
+		c.settleStep(n, grew)
+	}
+	switch {
+	case c.doubt == inDoubt && grew:
+		return c.decideRiseInDoubt(step, seconds)
+	case c.doubt == inDoubt:
+		return c.ignoreFall()
+	}
+
+	isOldRise := grew && c.mayBeOldRise(step)
+	c.updateWatch(grew)
+	if returned == possibleReturn {
+		c.raiseDoubt(suspected, c.point.At)
+	}
+
+	// An ordinary step counts at once. Any other waits for the next point.
+	switch {
+	case !grew && c.isOrdinaryRestart():
+		return c.acceptRestart()
+	case !grew:
+		return c.holdRestart()
+	case n == 0:
+		return c.acceptIdlePoint()
+	case returned == possibleReturn:
+		c.watch(c.last.lastHistogram)
+		return c.holdRise(heldReturn, step)
+	case isOldRise:
+		return c.holdRise(heldOldRise, step)
+	case c.isJump(n):
+		return c.holdRise(heldForNextPoint, step)
+	}
+
+	// A larger rise may be the distance to a second counter, which must not pass as traffic later.
+	if c.isSameProcess() || isSmallShare(n, c.histogram.totalCount()) || !isCountable(n, c.last.lastPointAt, c.point.At) {
+		c.learnRate(float64(n) / c.activeSeconds())
+	}
+	return decision{move: advance, verdict: Counted, added: step}
 }
 
 // decideLate handles a point that is older than the checkpoint's.
@@ -95,40 +172,13 @@ func (c *comparison) decideLate() decision {
 	switch total, before := c.histogram.totalCount(), c.last.lastHistogram.totalCount(); {
 	case c.point.At < c.last.valuesIngestedSince:
 		// A retry from just before a restart is no loss, if the former counter had all its values.
-		if total > c.formerTotal || c.last.valuesIngestedSince-c.point.At > int64(doubtPeriod) {
+		if total > c.formerTotal || c.last.valuesIngestedSince-c.point.At > int64(maxRetryDelay) {
 			d.reason = &ReasonLate
 		}
 	case total > before && !AreClose(total, before):
 		d.reason = &ReasonConflict
 	}
 	return d
-}
-
-// decide handles a point that is not older than the checkpoint's. The arguments are the result of
-// subtracting the checkpoint's histogram.
-func (c *comparison) decide(added histogram, grew bool) decision {
-	switch {
-	case c.point.Conflicting:
-		return c.rebaseAfterConflict()
-	case c.point.At == c.last.lastPointAt && !c.histogram.mayHoldSameValues(c.last.lastHistogram):
-		return c.decideSameTime()
-	case grew && c.isSteadyRise(added.totalCount()):
-		c.learnRate(float64(added.totalCount()) / c.activeSeconds())
-		c.forgetOther()
-		return c.decideRise(added)
-	case !grew && c.hasEnded && !c.continuesOther():
-		return c.decideFallAfterEnd()
-	case c.returnsToFormerCounter(added, grew):
-		return c.decideReturn(added, grew)
-	case grew:
-		return c.decideRise(added)
-	case c.hasTwoSchedules():
-		c.doubt()
-		return c.ignoreFall()
-	}
-
-	c.updateWatch(false)
-	return c.decideFall()
 }
 
 // decideSameTime handles a point with the checkpoint's time, but other content.
@@ -139,134 +189,80 @@ func (c *comparison) decideSameTime() decision {
 	case total > before:
 		return c.rebaseAfterConflict()
 	}
-	c.doubt()
+	c.recordConflict()
 	return decision{verdict: Conflict}
+}
+
+// recordConflict records evidence that several counters share the stream. A held step is then the
+// distance between two of them, and is discarded.
+func (c *comparison) recordConflict() {
+	c.raiseDoubt(inDoubt, c.point.At)
+	if c.held.isStep() {
+		c.held = heldValues{}
+	}
 }
 
 // rebaseAfterConflict makes the stream follow the point's counter, without counting the point.
 func (c *comparison) rebaseAfterConflict() decision {
-	c.doubt()
-	c.forgetOther()
+	c.recordConflict()
+	c.other = otherCounter{}
 	return decision{move: rebase, verdict: Conflict}
 }
 
-// decideRise handles a point that contains the checkpoint's histogram.
-func (c *comparison) decideRise(added histogram) decision {
-	increase := added.totalCount()
-	if c.hasLowerCounter() && c.point.At >= c.otherSince {
-		c.outliveLowerCounter(increase)
-	}
+// decideRiseInDoubt counts a rise only if it is the growth of the checkpoint's counter in the given
+// time. Otherwise the stream turns to the higher counter.
+func (c *comparison) decideRiseInDoubt(step histogram, seconds float64) decision {
+	n, before := step.totalCount(), c.last.lastHistogram.totalCount()
+	c.other = otherCounter{}
 
-	isImplausible := float64(increase) > c.plausibleIncrease()
-	if c.isInDoubt() && isImplausible {
-		// A lasting rise in traffic becomes plausible after some points.
-		c.peakRate = max(minPlausibleRate/burstFactor, 2*c.peakRate)
-		return c.rebaseAfterConflict()
-	}
-
-	isJump := c.isJump(increase)
-	c.updateWatch(true)
-	c.settleStep(increase)
-	if increase == 0 {
+	switch {
+	case n == 0:
 		return decision{move: advance, verdict: Repeated}
+	case !c.isUnusual(n, seconds):
+		// The known rate may be a distance, or an estimate from the total. In doubt, it can only fall.
+		rate := float64(n) / seconds
+		if c.peakRate == 0 || rate*burstFactor < float64(c.peakRate) {
+			c.peakRate = encodeRate(max(rate, float64(c.peakRate)/4))
+		}
+		return decision{move: advance, verdict: Counted, added: step}
+	case c.last.hasJustRebased() && c.formerTotal < before && isSteady(before-c.formerTotal, n, 1, 1):
+		// The rise equals the one that was just left out, so both were traffic.
+		c.learnRate(float64(n) / seconds)
+		return decision{move: advance, verdict: Counted, added: step}
 	}
 
-	switch {
-	case c.isWatching():
-	case isJump:
-		c.watch(c.last.lastHistogram)
-	case !c.mayBeDistance(increase):
-		c.learnRate(float64(increase) / c.activeSeconds())
-	}
-
-	if !isJump || !c.canHold(added) {
-		return decision{move: advance, verdict: Counted, added: added}
-	}
-
-	c.holdStep(added)
-	held := decision{move: advance, verdict: Baseline, reason: &ReasonJump, omitted: increase}
-	if c.peakRate == 0 && c.last.valuesIngestedSince == c.last.lastPointAt {
-		held.reason = &reasonFirstJump
-	}
-	return held
+	c.formerTotal = max(c.formerTotal, before)
+	return decision{move: rebase, verdict: Conflict}
 }
 
-// outliveLowerCounter handles a point of the checkpoint's counter after lower points.
-func (c *comparison) outliveLowerCounter(increase uint64) {
-	before := c.last.lastHistogram.totalCount()
-	wasRace := c.other != nil && AreClose(c.other.totalCount(), before)
-	if !wasRace && increase <= before/steadyDivisor {
-		c.doubt()
-	}
-	c.forgetOther()
-}
-
-// decideFallAfterEnd handles a fall after a failed scrape, which shows that the process was gone.
-func (c *comparison) decideFallAfterEnd() decision {
-	c.endWatch()
-	c.doubtedAt = 0
-	return c.decideFall()
-}
-
-// continuesOther reports whether the point is a slightly later state of the ignored lower counter.
-func (c *comparison) continuesOther() bool {
-	if !c.hasLowerCounter() || c.other == nil || !c.histogram.mayBeLaterStateOf(*c.other) {
-		return false
-	}
-	return c.histogram.totalCount()-c.other.totalCount() <= c.other.totalCount()/steadyDivisor
-}
-
-// decideFall handles a point that lacks values of the checkpoint.
-func (c *comparison) decideFall() decision {
-	total := c.histogram.totalCount()
-	if c.isRestart() {
-		return c.acceptRestart()
-	}
-	if !c.mayBeRestart() || !c.isPossible(total) || !c.canHold(c.histogram) {
-		return c.ignoreFall()
-	}
-
-	c.settleStep(total)
-	c.leaveCounter()
-	c.holdStep(c.histogram)
-	return decision{move: restart, verdict: Baseline, reason: &ReasonJump, omitted: total}
-}
-
-// isRestart reports whether a point that lacks values of the checkpoint counts in full at once.
-func (c *comparison) isRestart() bool {
-	limit := c.plausibleIncrease()
-	if c.peakRate == 0 && c.storesEvidence { // a rate that is estimated from a total is too rough
-		limit = minPlausibleRate * c.activeSeconds()
-	}
-	return c.mayBeRestart() && float64(c.histogram.totalCount()) <= limit
-}
-
-// mayBeRestart reports whether nothing but its size speaks against a restart at a lower point.
+// mayBeRestart reports whether a point that lacks values of the checkpoint can count in full, at
+// once or after the next point.
 func (c *comparison) mayBeRestart() bool {
+	return c.allowsRestart() && !c.keepsOldValues() && (c.isOrdinaryRestart() || c.canHold(c.histogram))
+}
+
+// allowsRestart reports whether a new process can have sent a point that has fallen.
+func (c *comparison) allowsRestart() bool {
 	switch {
-	case c.point.Replica == 0 && c.point.Start != 0: // a restart would have changed the OTLP start time
-		return false
-	case c.isInDoubt():
-		return false
-	case c.hasLowerCounter() && c.other != nil && c.histogram.mayBeLaterStateOf(*c.other):
+	case c.doubt == inDoubt, c.hasOTLPStartTime(), c.continuesLowerCounter():
 		return false
 	case c.point.At-c.last.lastPointAt < int64(minRestartTime):
 		return false
 	}
-	return !c.mayBeEarlierReading()
+	return c.isPossible(c.histogram.totalCount())
 }
 
-// mayBeEarlierReading reports whether a slightly lower point is better explained by the checkpoint's
-// counter than by a new process of about the same age.
-func (c *comparison) mayBeEarlierReading() bool {
-	total, before := c.histogram.totalCount(), c.last.lastHistogram.totalCount()
-	isYoung := c.hasEnded || c.hasJustRestarted() || float64(total) <= c.usualIncrease()
-	return !isYoung && total >= before-before/raceDivisor && c.last.lastHistogram.contains(c.histogram)
+// acceptIdlePoint handles a point without new values. A refresh of the checkpoint hides how long the
+// stream has been idle, so the stream then forgets its rate instead.
+func (c *comparison) acceptIdlePoint() decision {
+	if c.point.At-c.last.lastPointAt >= int64(Refresh) {
+		c.peakRate = 0
+	}
+	return decision{move: advance, verdict: Repeated}
 }
 
 // acceptRestart counts the point in full.
 func (c *comparison) acceptRestart() decision {
-	c.settleStep(c.histogram.totalCount())
 	c.leaveCounter()
 
 	d := decision{move: restart, verdict: Counted, reason: &ReasonRestart, added: c.histogram}
@@ -279,81 +275,20 @@ func (c *comparison) acceptRestart() decision {
 // replacesRun reports whether a restart looks like the next run of a job in a Pushgateway: after an
 // idle time, and without a failed scrape, the series at once has about as many values as before.
 func (c *comparison) replacesRun() bool {
-	wasIdle := c.point.At-c.last.lastPointAt > int64(scrapeSlack)
 	isSimilar := c.histogram.totalCount() >= max(minRunValues, c.last.lastHistogram.totalCount()/2)
-	return wasIdle && isSimilar && !c.hasEnded && c.point.Start == 0
+	return c.wasIdle() && isSimilar && !c.hasEnded && c.point.Start == 0
 }
 
-// ignoreFall ignores a point that lacks values of the checkpoint. Once the checkpoint's counter has
-// been silent long enough, the stream follows the lower counter instead.
-func (c *comparison) ignoreFall() decision {
-	at, total := c.point.At, c.histogram.totalCount()
-	if c.hasHeldStep() && !AreClose(total, c.last.lastHistogram.totalCount()) {
-		c.doubt()
-	}
-	if !c.hasLowerCounter() {
-		c.forgetOther()
-	}
-
-	ignored, timeout := decision{verdict: Conflict, reason: &ReasonFall}, replicaTimeout
-	if c.isInDoubt() {
-		ignored.reason, timeout = &ReasonConflict, scrapeSlack
-	}
-	if at <= c.otherSince {
-		return ignored
-	}
-
-	var growth histogram
-	var grew bool
-	if c.other != nil {
-		growth, grew = c.histogram.minus(*c.other)
-	}
-
-	// Even without evidence, a checkpoint that has missed its refresh proves a silence.
-	since := cmp.Or(c.otherSince, min(at, c.last.lastPointAt+int64(Refresh+scrapeSlack)))
-	if at-since < int64(timeout) {
-		c.otherSince = since
-		if !grew {
-			c.rememberOther(c.histogram)
-		}
-		return ignored
-	}
-
-	if grew && float64(growth.totalCount()) <= c.plausibleRate()*max(timeout.Seconds(), c.activeSeconds()) {
-		c.confirmed = confirmation{heldValues: heldValues{since: since, at: at, values: new(growth)}}
-	}
-	c.formerTotal = c.last.lastHistogram.totalCount()
-	c.forgetOther()
-	return decision{move: rebase, verdict: Baseline, reason: &ReasonUnclearRestart, omitted: total}
-}
-
-// doubt records evidence that several counters share the stream. A held step is then the distance
-// between two of them, and is discarded.
-func (c *comparison) doubt() {
-	c.doubtedAt = c.point.At
-	if c.hasHeldStep() {
-		c.held = heldValues{}
-	}
-}
-
-func (c *comparison) isInDoubt() bool {
-	return c.point.At-c.doubtedAt < int64(doubtPeriod)
-}
-
-// hasLowerCounter reports whether the stream has ignored lower points since the checkpoint's.
-func (c *comparison) hasLowerCounter() bool {
-	return c.otherSince > c.last.lastPointAt && c.otherSince != c.watchStart()
-}
-
-// areDifferent reports whether two numbers are known, and differ by more than rounding explains.
-func areDifferent(a, b float64) bool { return math.Abs(a-b) > 1e-9*math.Abs(a) }
+// wasIdle reports whether the stream has had no new values for longer than a scrape.
+func (c *comparison) wasIdle() bool { return c.point.At-c.last.lastPointAt > int64(scrapeSlack) }
 
 // isSameProcess reports whether the point has the start time of the checkpoint's.
 func (c *comparison) isSameProcess() bool {
 	return c.point.Start != 0 && c.point.Start == c.last.startedAt
 }
 
-// hasJustRestarted reports whether the checkpoint's point was the first after a restart.
-func (c *comparison) hasJustRestarted() bool {
-	return c.last.valuesIngestedSince == c.last.lastPointAt-1
-}
+// hasOTLPStartTime reports whether a restart would have given the point another stream.
+func (c *comparison) hasOTLPStartTime() bool { return c.point.Replica == 0 && c.point.Start != 0 }
+
+// areDifferent reports whether two numbers are known, and differ by more than rounding explains.
+func areDifferent(a, b float64) bool { return math.Abs(a-b) > 1e-9*math.Abs(a) }

@@ -86,25 +86,26 @@ func TestRules_AreTheSameForAllProtocols(t *testing.T) {
 		"sparse restart":      "0:3=unknown_age 15:1=1 30:4=3 45:5=1 60:2=2",
 		"crash loop":          running + "30:50=50 45:150=100 60:250=100 75:50=50 90:150=100 105:250=100 120:50=50",
 		"higher traffic":      running + "30:20000=jump 45:40000=20000+20000 60:60000=20000",
-		"restart into burst":  running + "30:20000=jump 45:20100=100+20000? 60:20200=100",
-		"higher by chance":    running + "30:25000=jump 45:50300=jump 60:75000=24700+50300",
+		"restart into burst":  old + "30:20000=jump 45:20100=100+20000? 60:20200=100",
+		"partial fall":        running + "30:20000=jump 45:20100=count_fell 60:20200=unclear_restart+200 75:20300=100",
+		"higher by chance":    running + "30:25000=jump 45:50300=200 60:75000=jump 75:99700=24700+24700",
 		"other process":       old + "30:200000=count_fell 45:200100=count_fell 60:200200=unclear_restart+200 75:200300=100",
 		"and back much later": old + "30:200000=count_fell 60:200200=unclear_restart+200 700:200300=100 715:505000=jump 730:505100=100",
 		"false zero":          running + "30:0=restart 45:50300=jump 60:50400=100",
 		"false zero if idle":  running + "30:0=restart 45:50100=jump 60:50100=no_new_values",
 		"values disappear":    running + "30:49900=count_fell 45:49900=count_fell 60:49900=unclear_restart",
-		"older second sender": old + "22:200000=count_fell 30:500200=100 37:200100=conflict 45:500300=100",
-		"old second sender":   running + "22:20000=jump 30:50200=jump 37:20100=conflict 45:50300=100",
+		"older second sender": old + "22:200000=count_fell 30:500200=100 37:200100=count_fell 45:500300=100 52:200200=conflict",
+		"old second sender":   running + "22:20000=jump 30:50200=100 37:20100=jump 45:50300=100 52:20200=conflict",
 		"new second sender":   running + "22:60=60 30:50200=jump 37:160=conflict 45:50300=100",
-		"small senders":       "0:900=unknown_age 15:910=10 22:100=100 30:920=jump 37:110=conflict 45:930=10",
-		"first sender ends":   old + "22:200000=count_fell 30:500200=100 37:200100=conflict 97:200500=conflict 157:200900=unclear_restart+800",
-		"two new senders":     "0:0=no_new_values 7:70=70 15:300=230 22:220=220 30:600=380 37:370=conflict 45:900=300",
-		"loop at 7 s":         "0:0=no_new_values 7:70=70 14:300=230 21:220=220 28:600=380 35:370=370",
-		"loop without pause":  "0:0=no_new_values 15:70=70 30:300=230 37:220=220 52:600=380 54:370=370",
-		"steps at 5 s":        running + "20:70100=jump 25:9000=jump 30:29000=jump 35:49000=20000 45:89000=40000+49000",
+		"small senders":       "0:900=unknown_age 15:910=10 22:100=jump 30:920=10 37:110=jump 45:930=10 52:120=conflict",
+		"first sender ends":   old + "22:200000=count_fell 30:500200=100 37:200100=count_fell 45:500300=100 52:200200=conflict 300:201800=conflict 360:202200=unclear_restart+2000",
+		"two new senders":     "0:0=no_new_values 7:70=70 15:300=230 22:220=jump 30:600=300 37:370=jump 45:900=300",
+		"loop at 7 s":         "0:0=no_new_values 7:70=70 14:300=230 21:220=jump 28:600=380+220 35:370=370",
+		"loop without pause":  "0:0=no_new_values 15:70=70 30:300=230 37:220=jump 52:600=380+220 54:370=370",
+		"steps at 5 s":        running + "20:70100=jump 25:9000=jump 30:29000=jump 35:49000=jump 45:89000=jump 60:149000=60000+109000",
 		"dropped label":       "0:4000=unknown_age 0:30000=conflict 15:4050=conflict 15:30100=100 30:30200=100 30:4100=conflict",
-		"similar restart":     "0:220=unknown_age 30:212=212 60:215=3 90:221=6",
-		"slow higher sender":  running + "20:49500=count_fell 50:49700=unclear_restart+200 75:50500=800 80:49900=conflict 125:50200=conflict 135:50900=400",
+		"small partial fall":  "0:220=unknown_age 30:212=count_fell 60:215=unclear_restart+3 90:221=6",
+		"slow higher sender":  running + "20:49500=count_fell 50:49700=unclear_restart+200 75:50500=800 80:49900=count_fell 95:50600=100 110:50000=count_fell",
 		"nanoseconds restart": "0:0=no_new_values 15:15000000000=implausible_rate 30:30000000000=implausible_rate 45:45000000000=implausible_rate 165:165000000000=implausible_rate 180:90000000=implausible_rate",
 		"backfill":            running + "-600:100=late 0:50000=no_new_values 7:90000=conflict",
 		"nanoseconds":         "0:0=no_new_values 15:15000000000=implausible_rate 80000:2000000000000=implausible_rate 80015:2000000000007=7",
@@ -121,8 +122,8 @@ func TestRules_HoldAJumpUntilTheNextScrape(t *testing.T) {
 	for _, next := range []string{"45:950100=no_new_values+900000? 60:950200=100", "45:5=5+900000?"} {
 		newFormat7Store(t).play("0:50000=unknown_age 15:50100=100 30:950100=jump 30:950100=no_new_values "+next, pointForms["native"])
 	}
-	// Recurring bursts, such as those of a garbage collector, become plausible.
-	newFormat7Store(t).play("0:50000=unknown_age 15:100000=jump 30:100000=no_new_values+50000? 45:150000=50000", pointForms["native"])
+	// A burst that is a small share of the total needs no explanation.
+	newFormat7Store(t).play("0:5000000=unknown_age 15:5000010=10 30:5100010=jump 45:5100020=10+100000", pointForms["native"])
 	s := newFormat7Store(t)
 	s.play(jump, pointForms["classic"])
 	r := s.apply(scrapedIdentity("a"), Point{At: at(37), Cumulative: true, Replica: 1, End: true})
@@ -180,7 +181,7 @@ seeds:
 				r := s.apply(scrapedIdentity("a"), form(float64(now), c.bins[:]...))
 				log = append(log, fmt.Sprint(now, ":", c.bins, "=", describeResult(r)))
 				if grown, counted = grown+n, counted+countedValues(r); counted > grown {
-					t.Errorf("seed %d: %d values are counted, want at most %d; last points: %v", seed, counted, grown, log[max(0, len(log)-7):])
+					t.Errorf("seed %d: %d values are counted, want at most %d; last points: %v", seed, counted, grown, log[max(0, len(log)-12):])
 					continue seeds
 				}
 			}

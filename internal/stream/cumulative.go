@@ -53,7 +53,8 @@ func (c *comparison) applyCumulativePoint(checkpoint []byte, now time.Time, buf 
 	p, all := &c.point, c.histogram
 	i, found := slices.BinarySearchFunc(processes, p.Start, func(r processState, start int64) int { return cmp.Compare(r.startedAt, start) })
 	if found {
-		if c.last = processes[i]; p.At < c.last.lastPointAt {
+		c.setCheckpoint(processes[i])
+		if p.At < c.last.lastPointAt {
 			return checkpoint, c.decideLate(), nil
 		}
 		if d = c.decide(all.minus(c.last.lastHistogram)); d.move == stay {
@@ -61,11 +62,11 @@ func (c *comparison) applyCumulativePoint(checkpoint []byte, now time.Time, buf 
 		}
 		if d.verdict == Repeated {
 			var better bool
-			if all, better = c.last.lastHistogram.chooseFinerHistogram(all); !better && !c.confirmsRestart() && p.At-c.last.lastPointAt < int64(Refresh) {
+			if all, better = c.last.lastHistogram.chooseFinerHistogram(all); !better && p.At-c.last.lastPointAt < int64(Refresh) {
 				return checkpoint, d, nil
 			}
 		}
-		processes[i].valuesIngestedSince = d.ingestedSince(c.last.valuesIngestedSince, p.At)
+		processes[i].valuesIngestedSince = d.move.ingestedSince(c.last.valuesIngestedSince, p.At)
 	} else {
 		begun := processState{startedAt: p.Start}
 		d = decision{verdict: Counted, added: all}

@@ -11,14 +11,11 @@ import (
 type evidence struct {
 	// peakRate is one more than the highest recent rate in values per second, or 0 if unknown.
 	peakRate uint64
-	// formerTotal is the total before the last restart.
+	// formerTotal is the total before the last restart, or the highest that a doubtful stream has left.
 	formerTotal uint64
-	// doubtedAt is the time of the last sign that several counters share the stream.
-	doubtedAt int64
 
-	// other is a histogram that may belong to a second counter. If otherSince is later than the
-	// checkpoint's point, the stream has ignored this lower counter since that time. Otherwise the
-	// stream left the histogram at that time, and watches for its return.
+	// These fields encode counterState.doubt and counterState.other.
+	doubtedAt  int64
 	other      *histogram
 	otherSince int64
 
@@ -34,6 +31,14 @@ type evidence struct {
 const maxEvidenceHistogramBytes = 8 << 10
 
 func (h *histogram) fitsEvidence() bool { return h.sizeHint() <= maxEvidenceHistogramBytes }
+
+// forEvidence returns a copy of the histogram, or nil if it is too large for the evidence.
+func (h *histogram) forEvidence() *histogram {
+	if !h.fitsEvidence() {
+		return nil
+	}
+	return new(h.clone())
+}
 
 // Flags for the optional parts of encoded evidence.
 const (
@@ -64,6 +69,9 @@ func (e *evidence) flags() (flags byte) {
 //
 //	doubt  formerTotal | doubtedAt | otherSince
 //	held   kind | since | at - since | replica, 8 BE | histogram
+//
+// All steps are stored as heldForNextPoint. A step has no replica, so that field holds 1 for
+// heldOldRise and 2 for heldReturn. Releases up to 0.5.0 ignore it.
 func (e *evidence) appendTo(b []byte) []byte {
 	flags := e.flags()
 	if flags == 0 {
@@ -82,6 +90,9 @@ func (e *evidence) appendTo(b []byte) []byte {
 		b = e.other.appendTo(b)
 	}
 	h := e.held
+	if h.kind > heldForNextPoint {
+		h.kind, h.replicaHash = heldForNextPoint, uint64(h.kind-heldForNextPoint)
+	}
 	if flags&flagHasHeld != 0 {
 		for _, n := range []uint64{uint64(h.kind), uint64(h.since), uint64(h.at - h.since)} {
 			b = binary.AppendUvarint(b, n)
@@ -112,6 +123,9 @@ func decodeEvidence(b []byte) (e evidence, err error) {
 	if flags&flagHasHeld != 0 {
 		h.kind, h.since = heldKind(r.Number("kind", uint64(heldForNextPoint))), r.readTime(0)
 		h.at, h.replicaHash, h.values = r.readTime(h.since), r.Uint64("replica"), new(r.readHistogram())
+	}
+	if h.isStep() && h.replicaHash <= uint64(heldReturn-heldForNextPoint) {
+		h.kind, h.replicaHash = h.kind+heldKind(h.replicaHash), 0
 	}
 	for r.Err == nil && len(r.Rest) > 0 && len(e.contentHashes) < numUnmergedPoints {
 		e.contentHashes = append(e.contentHashes, r.readUint32())

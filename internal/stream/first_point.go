@@ -30,6 +30,10 @@ const (
 	// exceed the scrape interval, and also the time for which package assembly delays a scrape.
 	scrapeSlack = 2 * time.Minute
 
+	// maxRoutineValues limits the first point of a new metric name that an old sender may lose without
+	// a warning. With a smaller limit, queries warn of more histograms that are rarely used.
+	maxRoutineValues = 100
+
 	// maxSameNameStreams limits how many streams of the same sender and metric name are compared
 	// with a new stream. If there are more, the first point is a baseline.
 	maxSameNameStreams = 4096
@@ -96,10 +100,10 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 	r.nextState.checkpointBody = firstCheckpointBody(p, all, isCountedInFull)
 	if isCountedInFull {
 		r.setDecision(&decision{verdict: Counted, added: all}, p.At)
-		r.FromZero = true
+		r.FromZero, r.restartCounts = true, all.fold()
 		r.Since = st.measuredSince(p, sender)
 		if p.Start == 0 && !all.isEmpty() {
-			r.nextState.evidence.learnRate(float64(all.totalCount()) / time.Minute.Seconds())
+			r.nextState.evidence.peakRate = encodeRate(float64(all.totalCount()) / time.Minute.Seconds())
 		}
 		return nil
 	}
@@ -192,16 +196,21 @@ func (st *Stream) hasOnlyNewValues(p Point, all histogram, sender *cachedSender,
 		return false, 0, err
 	}
 	total := all.totalCount()
-	isExplained := float64(total) <= maxScrapeValues(g.peakRate) || total/supportFactor <= r.stepValues
-	if !startedRecently && !isExplained {
+	isExplainedByGrowth := r.stepValues > 0 && total/supportFactor <= r.stepValues
+	if !startedRecently && !isExplainedByGrowth && float64(total) > maxScrapeValues(g.peakRate) {
 		return false, Ambiguous, nil // a filter may have hidden an old series until now
 	}
 
 	sinceRestart := time.Duration(appeared - lastRestartAt)
 	restartedRecently := -scrapeSlack < sinceRestart && sinceRestart <= MaxStartAge
-	if !startedRecently && !restartedRecently && p.Start < sender.firstPointAt && !g.hasStreamIngestedBefore(appeared) {
+	if !startedRecently && !restartedRecently && !isExplainedByGrowth && p.Start < sender.firstPointAt && !g.hasStreamIngestedBefore(appeared) {
 		// This metric name is new for a long-running sender. Its values may still be old, because a
-		// filter may have dropped the metric until now.
+		// filter may have dropped the metric until now. But most histograms appear with their first
+		// value, so a small point is no more suspect than one in the sender's first scrape.
+		isYoungSender := appeared-sender.firstPointAt <= int64(MaxStartAge)
+		if total <= maxRoutineValues || isYoungSender && float64(total) <= maxScrapeValues(0) {
+			r.reason = &reasonNewName
+		}
 		return false, Ambiguous, nil
 	}
 	if g.hasTooManyStreams {

@@ -57,3 +57,40 @@ func TestFirstPoint_SuggestsTheRateOfItsSeries(t *testing.T) {
 	s.apply(scrapedIdentity("other"), scrapedBy(1, 0, 0, 9))
 	s.play("15:3000=3000 30:23000=20000", pointForms["native"])
 }
+
+func TestFirstPoint_OfANewNameWarnsOnlyIfItIsLarge(t *testing.T) {
+	for _, c := range []struct {
+		seconds    float64 // age of the sender
+		total      uint64
+		wantEffect outcome.Effect
+	}{
+		{30, 6000, outcome.Expected},
+		{30, 6001, outcome.Suspect},
+		{3600, 100, outcome.Expected},
+		{3600, 101, outcome.Suspect},
+	} {
+		s := newFormat7Store(t)
+		s.play("0:900=unknown_age 15:903=3", pointForms["native"])
+
+		otherName := scrapedIdentity("errors")
+		otherName.Group = 2
+		r := s.apply(otherName, scrapedBy(1, c.seconds, c.total))
+		if got := r.Reason(); got.Code != "ambiguous" || got.Effect != c.wantEffect {
+			t.Errorf("Next(%d values at %g s) = %s, %v, want ambiguous, %v", c.total, c.seconds, got.Code, got.Effect, c.wantEffect)
+		}
+
+		// A small rise does not explain the point, but a similar one does.
+		for _, next := range []struct{ total, want uint64 }{{c.total + 1, 1}, {2*c.total + 1, 2 * c.total}} {
+			c.seconds += 5
+			if got := countedValues(s.apply(otherName, scrapedBy(1, c.seconds, next.total))); got != next.want {
+				t.Errorf("after %d values, Next(%d values) counts %d, want %d", c.total, next.total, got, next.want)
+			}
+		}
+	}
+}
+
+func TestFirstPoint_IsNotExplainedByAPartialFall(t *testing.T) {
+	s := newFormat7Store(t)
+	s.apply(scrapedIdentity("other"), scrapedBy(1, 0, 0, 9))
+	s.play("15:90000=ambiguous 30:70000=jump", pointForms["native"])
+}

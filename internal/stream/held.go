@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"cmp"
 	"math"
 	"time"
 
@@ -19,7 +20,9 @@ const (
 	notHeld              heldKind = iota
 	heldForEarlierScrape          // a first point waits for a scrape that lacked its series, or for a rise that explains it
 	heldForSibling                // a first point waits for a point of the stream that it may replace
-	heldForNextPoint              // a step, which is a jump or a surprising restart, waits for the next point
+	heldForNextPoint              // a step, which is a jump or a surprising restart, counts at the next point
+	heldOldRise                   // a rise that may be old values counts only if the next point explains it
+	heldReturn                    // likewise a rise to the former counter, which otherwise shows a conflict
 )
 
 // heldValues are values of the interval (since, at] that are not counted yet.
@@ -66,14 +69,13 @@ type Sibling struct {
 	NotBefore int64
 }
 
-func (e *evidence) hasHeldStep() bool { return e.held.kind == heldForNextPoint }
+func (h *heldValues) isStep() bool { return h.kind >= heldForNextPoint }
 
 // isStepDue reports whether the held step has waited long enough, at a point with n new values. That
 // normally takes one scrape. But a step that neither the traffic nor the schedule of the scrapes
 // explains waits for the whole watch, in case a point of the former counter is lost or slow.
 func (c *comparison) isStepDue(n uint64) bool {
-	gap := time.Duration(c.held.at - c.held.since)
-	isOnSchedule := c.held.since == 0 || isMultipleOf(gap, scheduleUnit) || gap < scheduleUnit && isMultipleOf(gap, time.Second)
+	isOnSchedule := c.held.since == 0 || isScrapeInterval(time.Duration(c.held.at-c.held.since))
 
 	wait := minScrapeGap
 	if !isOnSchedule && c.held.values.totalCount()/supportFactor > n {
@@ -87,70 +89,125 @@ func (c *comparison) canHold(values histogram) bool {
 	return c.storesEvidence && c.histogram.fitsEvidence() && isCountable(values.totalCount(), c.last.lastPointAt, c.point.At)
 }
 
+// holdRestart restarts the stream, and holds the point's values.
+func (c *comparison) holdRestart() decision {
+	c.leaveCounter()
+	c.holdStep(heldForNextPoint, c.histogram)
+	return decision{move: restart, verdict: Baseline, reason: &ReasonJump, omitted: c.histogram.totalCount(), isHeld: true}
+}
+
+// holdRise holds the values of a rise. If the evidence cannot keep them, they count unless they may be old.
+func (c *comparison) holdRise(kind heldKind, step histogram) decision {
+	switch {
+	case c.canHold(step):
+	case kind == heldForNextPoint:
+		return decision{move: advance, verdict: Counted, added: step}
+	default:
+		return c.rebaseAfterConflict()
+	}
+
+	if c.other.role != formerCounter {
+		c.watch(c.last.lastHistogram)
+	}
+	c.holdStep(kind, step)
+
+	d := decision{move: advance, verdict: Baseline, reason: &ReasonJump, omitted: step.totalCount(), isHeld: true}
+	isFirstRise := c.peakRate == 0 && c.last.hasJustRebased()
+	if isFirstRise || c.held.isTraffic(c.histogram.totalCount()) {
+		d.reason = &reasonExpectedJump
+	}
+	return d
+}
+
+// isTraffic reports whether a held step needs no explanation, given the total that includes it.
+func (h *heldValues) isTraffic(total uint64) bool {
+	return h.kind == heldForNextPoint && isSmallShare(h.values.totalCount(), total)
+}
+
 // holdStep keeps the point's new values. They join a step that is still held, and displace a held
 // first point.
-func (c *comparison) holdStep(values histogram) {
+func (c *comparison) holdStep(kind heldKind, values histogram) {
 	since := c.last.lastPointAt
-	if c.hasHeldStep() {
+	if c.held.isStep() {
 		if both, ok := values.plus(*c.held.values); ok && both.fitsEvidence() {
 			values, since = both, c.held.since
+			kind = max(kind, c.held.kind)
 		} else {
-			c.confirmed = c.releaseStep(values.totalCount())
+			c.confirmed = c.releaseStep(c.last.lastHistogram.totalCount(), values.totalCount(), c.point.At)
 		}
 	}
 
 	if values.extremesAreBounds { // the encoding knows only exact extremes
 		values.minimum, values.maximum, values.extremesAreBounds = math.NaN(), math.NaN(), false
 	}
-	c.held = heldValues{kind: heldForNextPoint, since: since, at: c.point.At, values: new(values.clone())}
+	c.held = heldValues{kind: kind, since: since, at: c.point.At, values: new(values.clone())}
 }
 
 // settleStep confirms or discards a held step, at a later point that has n new values and does not
 // return to the former counter.
-func (c *comparison) settleStep(n uint64) {
-	if !c.hasHeldStep() || !c.isStepDue(n) {
+func (c *comparison) settleStep(n uint64, grew bool) {
+	if !c.held.isStep() || !c.isStepDue(n) {
 		return
 	}
 
-	// A step back to the former total that no traffic explains has undone a wrong reading. That is
-	// certain enough if it came right after the fall, and no further restart has followed.
-	held := c.held.values.totalCount()
-	isUnexplainedReturn := c.isSuspicious(c.held.at) && held/supportFactor > n
-	wasImmediate := c.held.since <= c.last.valuesIngestedSince+1 && c.histogram.contains(c.last.lastHistogram)
-	if isUnexplainedReturn && (wasImmediate || !c.isPossible(held)) {
-		c.doubt()
-		return
+	// The first point of the next process in a crash loop says nothing about the traffic.
+	if !grew && c.held.kind == heldReturn && c.isPossible(c.held.values.totalCount()) {
+		c.held.kind = heldForNextPoint
 	}
-	c.confirmed = c.releaseStep(n)
+	c.confirmed = c.releaseStep(c.last.lastHistogram.totalCount(), n, c.point.At)
 }
 
-// releaseStep removes the held step, given the number of new values that follow it.
-func (e *evidence) releaseStep(following uint64) confirmation {
-	step := e.held
-	e.held = heldValues{}
-	return confirmation{step, step.values.totalCount()/supportFactor > following}
+// releaseStep removes the held step, and returns it unless it is left out. The arguments are the
+// stream's total with the step, and the number of new values that follow it at a time.
+func (s *counterState) releaseStep(total, following uint64, at int64) confirmation {
+	step := s.held
+	s.held = heldValues{}
+
+	isUnexplained := step.values.totalCount()/supportFactor > following && !step.isTraffic(total)
+	if !isUnexplained || step.kind == heldForNextPoint {
+		return confirmation{step, isUnexplained}
+	}
+
+	if step.kind == heldReturn {
+		s.raiseDoubt(inDoubt, at)
+	}
+	return confirmation{}
 }
 
 // settleLastStep decides about a held step after which the stream has ended or fallen silent.
-func (e *evidence) settleLastStep() confirmation {
-	isReturn := e.isSuspicious(e.held.at) && float64(e.held.values.totalCount()) > minPossibleRate*time.Minute.Seconds()
-	step := e.releaseStep(0)
-	if isReturn {
-		return confirmation{}
+func (st *Stream) settleLastStep(at int64, r *Result) error {
+	last, err := decodeLastProcess(st.state.checkpointBody)
+	if err != nil {
+		return err
 	}
-	return step
+
+	s := r.nextState.evidence.decodeState(last.lastPointAt, at)
+	r.confirm(s.releaseStep(last.lastHistogram.totalCount(), 0, at))
+	r.nextState.evidence = s.encode()
+	return nil
+}
+
+// decodeLastProcess returns the last point in the checkpoint body of a cumulative stream.
+func decodeLastProcess(body []byte) (processState, error) {
+	if s, exists, _ := decodeScrapedState(body); exists {
+		return s.process(), nil
+	}
+	processes, err := decodeProcessStates(body)
+	if len(processes) == 0 {
+		return processState{}, cmp.Or(err, ErrCorrupt)
+	}
+	return processes[len(processes)-1], nil
 }
 
 // holdFirstPoint keeps the values of a baseline if a later point may show them to be new.
 func (st *Stream) holdFirstPoint(p Point, all histogram, r *Result) {
 	h := heldValues{kind: heldForEarlierScrape, since: p.Start, at: p.At, replicaHash: p.Replica, values: &all}
-	isDoubtfulBurst := r.Baseline == Ambiguous && float64(all.totalCount()) > maxScrapeValues(0)
 	mayBeOvertaken := p.Replica != 0 && (r.Baseline == Ambiguous || r.Baseline == UnknownAge && all.totalCount() <= maxOvertakenValues)
 	switch {
 	case !st.session.StoresEvidence || !all.fitsEvidence() || p.Conflicting:
 		r.Awaits = nil
 		return
-	case isDoubtfulBurst: // the next rise may explain it
+	case r.Baseline == Ambiguous && r.Awaits == nil: // the next rise may explain it
 	case p.Classic: // package assembly waits for all shards
 		r.Awaits = nil
 		return
@@ -170,9 +227,9 @@ func (st *Stream) reviewHeldValues(p Point, r *Result) error {
 	before, e := st.state.evidence.held, &r.nextState.evidence
 	switch {
 	case before.kind == notHeld || e.held.kind == notHeld || r.Confirmed != nil:
-	case before.kind == heldForNextPoint:
+	case before.isStep():
 		if r.Verdict == Ended && p.At > before.at || p.Recheck && p.At == before.at {
-			r.confirm(e.settleLastStep())
+			return st.settleLastStep(p.At, r)
 		}
 	case before.kind == heldForEarlierScrape && p.At < before.at: // the series is older than it seemed
 		e.held = heldValues{}
@@ -191,7 +248,9 @@ func (st *Stream) recheckFirstPoint(h heldValues, p Point, r *Result) error {
 	}
 	first := Point{Start: h.since, At: h.at, Replica: h.replicaHash, CoarseClock: true, Recheck: true}
 	first.Classic = p.Classic && p.Replica == h.replicaHash
+	reason := r.reason // of p, and not of the first point
 	isNew, _, err := st.hasOnlyNewValues(first, *h.values, sender, r)
+	r.reason = reason
 	if err != nil {
 		return err
 	}
@@ -202,7 +261,7 @@ func (st *Stream) recheckFirstPoint(h heldValues, p Point, r *Result) error {
 	}
 
 	e := &r.nextState.evidence
-	if e.hasHeldStep() { // it has displaced the first point
+	if e.held.isStep() { // it has displaced the first point
 		r.Awaits = nil
 		return nil
 	}

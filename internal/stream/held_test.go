@@ -19,7 +19,7 @@ func TestHeld_LastStepNeedsItsOwnRecheck(t *testing.T) {
 		{running + "30:5900100=jump", 30, 900_000},
 		{running + "30:5900100=jump", 15, 0},
 		{running + "30:0=restart 45:5000300=jump", 45, 0}, // the former counter has returned
-		{"0:50000=unknown_age 15:50100=100 30:0=restart 45:50300=jump", 45, 50_300},
+		{"0:50000=unknown_age 15:50100=100 30:0=restart 45:50300=jump", 45, 0},
 	} {
 		s := newFormat7Store(t)
 		s.play(c.script, pointForms["native"])
@@ -110,7 +110,7 @@ func TestHeld_FirstPointWaitsOnlyIfAnotherPointCanProveItNew(t *testing.T) {
 		{"large native point", pointForms["native"], false, 9000, false},
 		{"small classic point", pointForms["classic"], false, 5, false},
 		{"small OTLP point", pointForms["otlp"], false, 5, false},
-		{"OTLP point of a new name", pointForms["otlp"], true, 5, false},
+		{"OTLP point of a new name", pointForms["otlp"], true, 5, true},
 		{"classic burst", pointForms["classic"], true, 9000, true},
 		{"conflicting burst", conflicting, true, 9000, false},
 	} {

@@ -120,9 +120,11 @@ func canonicalBins(from []sketch.ExponentialBin) []sketch.ExponentialBin {
 		return from
 	}
 	bins := slices.Clone(from)
-	slices.SortFunc(bins, func(a, b sketch.ExponentialBin) int { return cmp.Compare(a.Index, b.Index) })
+	slices.SortFunc(bins, compareBins)
 	return downscaleBins(bins, 0)
 }
+
+func compareBins(a, b sketch.ExponentialBin) int { return cmp.Compare(a.Index, b.Index) }
 
 // downscaleBins returns a new slice with the bins converted to a scale that is d steps coarser.
 func downscaleBins(from []sketch.ExponentialBin, d int) []sketch.ExponentialBin {

@@ -2,6 +2,8 @@ package stream
 
 import (
 	"encoding/binary"
+	"math"
+	"slices"
 	"sync"
 	"time"
 
@@ -18,6 +20,10 @@ const (
 	// restartInterval of the one before.
 	suspectRestarts = 3
 	restartInterval = 10 * time.Minute
+
+	// A burst recurs if it has at most recurringBurstFactor times the values of an earlier one. With a
+	// larger factor, a burst hides the total of a larger process.
+	recurringBurstFactor = 2
 )
 
 // Monitor holds the leader's observations of streams that are not worth a log entry: the arrival of
@@ -28,12 +34,41 @@ type Monitor struct {
 	arrivals  recentMap[uint64, int64] // time of the newest point, by arrivalKey
 	restarts  recentMap[Key, restartStreak]
 	otherSums recentMap[Key, summary]
-	replaced  recentMap[Key, bool] // the stream has restarted with a similar histogram
+	replaced  recentMap[Key, bool]   // the stream has restarted with a similar histogram
+	bursts    recentMap[Key, uint64] // values in the largest unexplained rise since the stream last fell
 }
 
 type restartStreak struct {
 	lastAt int64
 	length int
+	counts foldedCounts // of the last restart
+}
+
+// foldedCounts is a histogram of fixed size. It adds up the buckets whose powers of two are equal,
+// modulo its length.
+type foldedCounts [8]uint64
+
+func (h histogram) fold() *foldedCounts {
+	f := &foldedCounts{h.zeroCount}
+	for _, bin := range slices.Concat(h.atScale(0).negativeBins, h.atScale(0).positiveBins) {
+		f[uint(bin.Index)%uint(len(f))] += bin.Count
+	}
+	for i, n := range h.explicitBuckets.counts {
+		_, edge := h.explicitBuckets.bucketEdges(i)
+		_, exponent := math.Frexp(edge)
+		f[uint(exponent)%uint(len(f))] += n
+	}
+	return f
+}
+
+// exceeds reports whether f has all counts of earlier, and more.
+func (f foldedCounts) exceeds(earlier foldedCounts) bool {
+	for i := range f {
+		if f[i] < earlier[i] {
+			return false
+		}
+	}
+	return f != earlier
 }
 
 // summary holds the number and the sum of a point's values.
@@ -45,19 +80,26 @@ type summary struct {
 // Observation is the part of a Result that a Monitor needs once the point is committed.
 type Observation struct {
 	reason    outcome.Reason
-	isRestart bool
+	restart   *foldedCounts // the point's counts, if it counts in full
+	hasFallen bool
+	burst     uint64 // number of values in a rise that counts at the next point
 	isHeld    bool
 	otherSum  *summary
 }
 
 // Observation returns the argument for Monitor.Observe.
 func (r *Result) Observation() Observation {
-	return Observation{
-		reason:    r.Reason(),
-		isRestart: r.FromZero && r.Verdict != Implausible,
-		isHeld:    r.IsHeld,
-		otherSum:  r.otherSum,
+	o := Observation{reason: r.Reason(), isHeld: r.IsHeld, otherSum: r.otherSum}
+	if r.Verdict != Implausible {
+		o.restart = r.restartCounts
 	}
+
+	isBurst := r.IsHeld && !r.FromZero && r.nextState.evidence.held.kind == heldForNextPoint
+	if isBurst {
+		o.burst = r.nextState.evidence.held.values.totalCount()
+	}
+	o.hasFallen = r.FromZero || !isBurst && o.reason.Effect != outcome.Expected
+	return o
 }
 
 // arrivalKey identifies a stream and a Prometheus replica. The end of a key is a hash already.
@@ -88,15 +130,22 @@ func (m *Monitor) HasArrived(s Sibling) bool {
 // Result.Reason, unless the point repeats an earlier event. If the point's values are held, the
 // second result tells whether to list them as ReasonKeepsRestarting once they are confirmed.
 func (m *Monitor) Observe(id *Identity, p *Point, o Observation) (_ outcome.Reason, keepsRestarting bool) {
-	if !o.isRestart && o.otherSum == nil {
+	if !o.hasFallen && o.burst == 0 && o.otherSum == nil {
 		return o.reason, false
 	}
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	keepsRestarting = o.isRestart && m.observeRestart(id, p)
+	// Once a series has fallen, its large rises may lead to another process.
+	if o.hasFallen && m.bursts.get(id.Key) != 0 {
+		m.bursts.set(id.Key, 0, maxRecurrences)
+	}
+
+	keepsRestarting = o.restart != nil && m.observeRestart(id, p, *o.restart)
 	switch {
+	case o.burst != 0 && m.isRecurringBurst(id.Key, o.burst):
+		return reasonExpectedJump, false
 	case keepsRestarting && !o.isHeld:
 		return ReasonKeepsRestarting, true
 	case o.otherSum != nil && m.observeOtherSum(id.Key, *o.otherSum):
@@ -109,27 +158,50 @@ func (m *Monitor) Observe(id *Identity, p *Point, o Observation) (_ outcome.Reas
 
 // ObserveConfirmation returns the reason under which to list n held values that were committed.
 func (m *Monitor) ObserveConfirmation(key Key, n uint64, isUnexplained, keepsRestarting bool) outcome.Reason {
-	switch {
-	case keepsRestarting:
+	if keepsRestarting {
 		return ReasonKeepsRestarting
-	case isUnexplained:
-		return ReasonUnexplainedJump
 	}
-	return ReasonConfirmed
+	if !isUnexplained {
+		return ReasonConfirmed
+	}
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	recurs := m.isRecurringBurst(key, n)
+	m.bursts.set(key, max(n, m.bursts.get(key)), maxRecurrences)
+	if recurs {
+		return ReasonConfirmed
+	}
+	return ReasonUnexplainedJump
+}
+
+func (m *Monitor) isRecurringBurst(key Key, n uint64) bool {
+	return n <= recurringBurstFactor*m.bursts.get(key)
 }
 
 // observeRestart records a point that counts in full, and reports whether its series keeps
 // restarting.
-func (m *Monitor) observeRestart(id *Identity, p *Point) bool {
+func (m *Monitor) observeRestart(id *Identity, p *Point, counts foldedCounts) bool {
 	key := id.LegacyKey // unlike Key, it does not depend on the start time
-	s := m.restarts.get(key)
-	// Short OTLP jobs may share an identity. They have no instance ID, and unrelated start times.
-	mayBeOtherJob := p.Replica == 0 && p.Start != 0 && id.BareFamily == 0 && time.Duration(p.Start-s.lastAt).Abs() > time.Second
-	if mayBeOtherJob || p.At <= s.lastAt || p.At-s.lastAt > int64(restartInterval) {
-		s.length = 0
+	before := m.restarts.get(key)
+	isSoon := before.lastAt < p.At && p.At-before.lastAt <= int64(restartInterval)
+	next := restartStreak{lastAt: p.At, length: 1, counts: counts}
+
+	// With a start time, OTLP counts each run of a job exactly. Its restarts matter only if an SDK may
+	// have moved the start of growing totals. Jobs without an instance ID may share their identity.
+	isSuspect := isSoon
+	if p.Replica == 0 && p.Start != 0 {
+		startsAtPredecessor := time.Duration(p.Start-before.lastAt).Abs() <= time.Second
+		mayContainPredecessor := id.BareFamily != 0 && counts.exceeds(before.counts)
+		isSuspect = isSoon && (startsAtPredecessor || mayContainPredecessor)
 	}
-	m.restarts.set(key, restartStreak{p.At, s.length + 1}, maxRecurrences)
-	return s.length >= suspectRestarts
+
+	if isSuspect {
+		next.length = before.length + 1
+	}
+	m.restarts.set(key, next, maxRecurrences)
+	return next.length > suspectRestarts
 }
 
 // observeOtherSum records a point with the counts of its checkpoint, but another sum. It reports

@@ -32,20 +32,23 @@ var (
 		Remedy: "the values come from another Prometheus replica, or from the native form of the histogram"}
 
 	ReasonJump = outcome.Reason{Kind: outcome.Baseline, Effect: outcome.Loss, Code: "jump",
-		Remedy: "the count rose far faster than before. The values count at the next point or after two minutes of silence, " +
-			"unless they prove to be the total of a second sender; start times, as in remote write 2.0, avoid the wait"}
-	reasonFirstJump = outcome.Reason{Kind: outcome.Baseline, Code: ReasonJump.Code,
-		Remedy: "the first rise of a busy series counts at the next point, because its usual rate is not known yet"}
+		Remedy: "the point has far more values than usual, which may be old. They count once the next point explains them, and " +
+			"are otherwise left out if they look like old values; start times, as in remote write 2.0, make restarts certain"}
+	reasonExpectedJump = outcome.Reason{Kind: outcome.Baseline, Code: ReasonJump.Code,
+		Remedy: "a burst counts at the next point, and so does the first rise of a busy series"}
+	reasonNewName = outcome.Reason{Kind: outcome.Baseline, Code: Ambiguous.String(),
+		Remedy: "the first point of a new metric name may hold old values, so it counts only if the series grows at a similar rate"}
 	reasonForgottenSeries = outcome.Reason{Kind: outcome.Baseline, Effect: outcome.Suspect, Code: Forgotten.String(),
 		Remedy: baselineRemedies[Forgotten]}
 	ReasonUnclearRestart = outcome.Reason{Kind: outcome.Baseline, Effect: outcome.Loss, Code: "unclear_restart",
-		Remedy: "the count fell and stayed lower, but its values may be old, so only later growth counts; " +
+		Remedy: "the count fell but kept old values, as when one of several summed workers exits, so only later growth counts; " +
 			"start times, as in remote write 2.0, make restarts certain. " + pushgatewayRemedy}
 
 	ReasonFall = outcome.Reason{Kind: outcome.Ignored, Effect: outcome.Suspect, Code: "count_fell",
 		Remedy: "the count fell without a clear restart, as when two scrapers race. " + sharedLabelsRemedy}
 	ReasonConflict = outcome.Reason{Kind: outcome.Ignored, Effect: outcome.Loss, Code: "conflict",
-		Remedy: "different histograms arrive under the same labels, and at most one is counted. " + sharedLabelsRemedy}
+		Remedy: "different histograms arrive under the same labels, and at most one is counted. Before that was noticed, " +
+			"old totals may have been counted too. " + sharedLabelsRemedy}
 	ReasonRace = outcome.Reason{Kind: outcome.Ignored, Effect: outcome.Suspect, Code: "race",
 		Remedy: "two points of one time conflict slightly, as when two scrapers race. " + sharedLabelsRemedy}
 	ReasonReplaced = outcome.Reason{Kind: outcome.Ignored, Effect: outcome.Suspect, Code: "replaced",

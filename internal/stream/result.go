@@ -30,7 +30,7 @@ type Result struct {
 	SideStream int64
 
 	// IsHeld is true if the checkpoint keeps the values of this baseline, so that they can be
-	// confirmed later. A Recheck point with this point's time confirms a jump; the caller should
+	// confirmed later. A Recheck point with this point's time settles a jump; the caller should
 	// apply one once the stream has been silent for JumpTimeout.
 	IsHeld bool
 
@@ -48,6 +48,8 @@ type Result struct {
 	nextState streamState
 	// stepValues is the number of new values of a cumulative point, whether counted or held.
 	stepValues uint64
+	// restartCounts describes the point if FromZero is set.
+	restartCounts *foldedCounts
 	// otherSum, if not nil, describes a point that has the checkpoint's counts, but another sum.
 	otherSum *summary
 }
@@ -61,8 +63,9 @@ func isCountable(n uint64, since, at int64) bool {
 // advances even past values that cannot be counted, or they would be part of every later point.
 func (r *Result) setDecision(d *decision, at int64) {
 	r.Verdict, r.reason, r.Omitted, r.FromZero = d.verdict, d.reason, d.omitted, d.move == restart
+	r.IsHeld = d.isHeld
 	r.stepValues = d.added.totalCount()
-	if d.reason != nil && d.reason.Code == ReasonJump.Code {
+	if d.isHeld && d.move != stay {
 		r.stepValues = d.omitted
 	}
 

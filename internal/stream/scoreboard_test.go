@@ -63,7 +63,13 @@ func fillScore(t *testing.T, class streamtest.Class, kind streamtest.Kind, score
 		forms = sampleForms[:3]
 	}
 
-	for i := range *historySeeds {
+	// The rules fail an honest sender only by a rare chance.
+	histories := *historySeeds
+	if class.Name == "honest" {
+		histories *= 3
+	}
+
+	for i := range histories {
 		seed := *firstHistory + i
 		h, form := kind.History(seed), forms[seed%uint64(len(forms))]
 		in := ingest(t, h, form, class.Since)

@@ -44,7 +44,12 @@ type scrapedState struct {
 // they have lasted for replicaTimeout.
 func (c *comparison) applyScrapedPoint(checkpoint []byte, buf *binBuffer) (next []byte, d decision, err error) {
 	s, exists, err := buf.decodeScrapedState(checkpoint)
-	c.last = s.process()
+	last := s.process()
+	if s.countsDecreasedAt != 0 { // the histogram is still that of the previous replica
+		last.lastPointAt = s.countsDecreasedAt - int64(replicaTimeout)
+	}
+	c.setCheckpoint(last)
+
 	switch p := &c.point; {
 	case err != nil:
 		return nil, d, err
@@ -54,8 +59,6 @@ func (c *comparison) applyScrapedPoint(checkpoint []byte, buf *binBuffer) (next 
 		return checkpoint, decision{verdict: Late, reason: &ReasonSuperseded}, nil
 	case p.At < s.lastPointAt:
 		return checkpoint, c.decideLate(), nil
-	case s.countsDecreasedAt != 0: // the histogram is still that of the previous replica
-		c.last.lastPointAt = s.countsDecreasedAt - int64(replicaTimeout)
 	}
 	d, changed := s.applyPoint(c)
 	if !changed {
@@ -88,12 +91,13 @@ func (s *scrapedState) applyPoint(c *comparison) (d decision, changed bool) {
 	if grew && !newStart && added.isEmpty() {
 		var better bool
 		next.lastHistogram, better = s.chooseFinerHistogram(p, all)
-		isRedundant = !better && !c.confirmsRestart() && s.countsDecreasedAt == 0 && s.waitingForNativeSince == 0 && sinceLastPoint < int64(Refresh)
+		isRedundant = !better && s.countsDecreasedAt == 0 && s.waitingForNativeSince == 0 && sinceLastPoint < int64(Refresh)
 	}
 	switch {
 	case !isRedundant && p.Replica != s.activeReplicaHash && sinceLastPoint < int64(replicaTimeout):
 		return decision{verdict: Superseded}, false
 	case newStart:
+		c.settleStep(all.totalCount(), false)
 		d = c.acceptRestart()
 	case !grew && s.mayLackNonFiniteValues(p):
 		d = decision{move: rebase, verdict: Baseline}
@@ -108,7 +112,7 @@ func (s *scrapedState) applyPoint(c *comparison) (d decision, changed bool) {
 			return d, false
 		}
 	}
-	next.valuesIngestedSince = d.ingestedSince(s.valuesIngestedSince, p.At)
+	next.valuesIngestedSince = d.move.ingestedSince(c.last.valuesIngestedSince, p.At)
 	*s = next
 	return d, true
 }
@@ -265,7 +269,7 @@ func (s *scrapedState) waitForNativePoint(c *comparison) (_ move, wait bool) {
 		return stay, false
 	case p.At == s.lastPointAt:
 		return stay, true
-	case p.Replica == s.activeReplicaHash && s.countsDecreasedAt == 0 && (s.startTimeShowsRestart(p) || !c.histogram.contains(s.lastHistogram) && c.isRestart()):
+	case p.Replica == s.activeReplicaHash && s.countsDecreasedAt == 0 && (s.startTimeShowsRestart(p) || !c.histogram.contains(s.lastHistogram) && c.mayBeRestart() && c.isOrdinaryRestart()):
 		// The classic point shows that the process has restarted. Record the restart now, and do
 		// not wait for a native point. By then the counts might have regained their old level,
 		// which would hide the restart.

@@ -266,7 +266,7 @@ func (st *Stream) Next(p Point) (Result, error) {
 	}
 
 	n := &r.nextState
-	r.IsHeld = r.Verdict == Baseline && n.evidence.held.kind != notHeld && n.evidence.held.at == p.At
+	r.IsHeld = r.IsHeld || r.Verdict == Baseline && n.evidence.held.kind != notHeld && n.evidence.held.at == p.At
 	if !bytes.Equal(n.checkpointBody, st.state.checkpointBody) {
 		n.LastMs = max(n.LastMs, ceilMs(p.At))
 	}
@@ -360,7 +360,7 @@ func (s *Session) subtractCheckpoint(p Point, r *Result) error {
 		return r.recordInvalidPointError(err)
 	}
 	n := &r.nextState
-	c := comparison{evidence: n.evidence, storesEvidence: s.StoresEvidence, hasEnded: n.EndedMs != 0, point: p, histogram: all}
+	c := comparison{stored: n.evidence, storesEvidence: s.StoresEvidence, hasEnded: n.EndedMs != 0, point: p, histogram: all}
 	var d decision
 	if p.Replica == 0 {
 		n.checkpointBody, d, err = c.applyCumulativePoint(n.checkpointBody, s.now, &s.binBuffer)
@@ -369,9 +369,14 @@ func (s *Session) subtractCheckpoint(p Point, r *Result) error {
 	}
 	if d.move == restart {
 		n.lastRestartAt = p.At
+		r.restartCounts = all.fold()
 	}
 
-	n.evidence = c.evidence
+	if c.restartedAt != 0 {
+		n.lastRestartAt, r.Since = c.restartedAt, c.restartedAt
+	}
+
+	n.evidence = c.encode()
 	r.setDecision(&d, p.At)
 	r.confirm(c.confirmed)
 	if d.verdict == Repeated && areDifferent(all.sum, c.last.lastHistogram.sum) {

@@ -4,12 +4,11 @@ import "time"
 
 // One point cannot tell a restart or a burst from a second counter under the same labels. But a
 // second counter does not replace the first, so the first returns. After a fall or a jump, a stream
-// therefore watches for the histogram that it has left. It learns no rate meanwhile, because the
-// distance between two counters would pass as traffic ever after.
+// therefore watches for the histogram that it has left, the former counter.
 
 const (
-	// watchPeriod is how long the former histogram is kept. It must exceed the scrape interval.
-	// After it, a return is recognised by its total alone.
+	// watchPeriod is how long the former histogram is kept, unless the stream is wary. It must
+	// exceed the scrape interval. After it, a return is recognised by its total alone.
 	watchPeriod = scrapeSlack
 
 	// minScrapeGap is the least time between two scrapes at the usual interval.
@@ -20,9 +19,9 @@ const (
 	// processes takes longer to be noticed.
 	nearDivisor = 16
 
-	// steadyTolerance is the relative change of rate that still counts as steady. With a larger one,
-	// more groups of three senders pass as a crash loop.
-	steadyTolerance = 0.1
+	// maxAbsence is how long a former counter is recognised by its total. With a longer time, more
+	// bursts end near that total by chance.
+	maxAbsence = time.Hour
 
 	// A scrape interval is a multiple of scheduleUnit, or less than it. Timestamps deviate from the
 	// schedule by up to scheduleTolerance. With a larger tolerance, more pairs of scrapers look like one.
@@ -30,132 +29,107 @@ const (
 	scheduleTolerance = 250 * time.Millisecond
 )
 
-// watch starts to watch for a histogram.
-func (c *comparison) watch(h histogram) {
-	c.forgetOther()
-	c.rememberOther(h)
-	if c.other != nil {
-		c.otherSince = c.watchStart()
-	}
-}
+// returnSign tells how much a point looks like the former counter.
+type returnSign uint8
 
-// watchStart returns the time of a watch that the point starts. It precedes the point, as
-// valuesIngestedSince does after a restart.
-func (c *comparison) watchStart() int64 { return c.point.At - 1 }
+const (
+	noReturn       returnSign = iota
+	possibleReturn            // a single sender may come that near by chance
+	certainReturn
+)
 
-// isWatching reports whether the evidence has a former histogram, and not a lower counter.
-func (c *comparison) isWatching() bool {
-	return c.other != nil && !c.hasLowerCounter() && !c.isInDoubt()
-}
-
-func (c *comparison) hasRestartedDuringWatch() bool {
-	return c.last.valuesIngestedSince >= c.otherSince
-}
-
-// confirmsRestart reports whether a point without new values is worth storing, because it shows
-// that the first point after a fall was no single wrong reading.
-func (c *comparison) confirmsRestart() bool {
-	return c.isWatching() && c.hasJustRestarted() && c.point.At > c.last.lastPointAt
-}
-
-// leaveCounter remembers the checkpoint's counter before the stream turns to a lower one.
-func (c *comparison) leaveCounter() {
-	before := c.last.lastHistogram.totalCount()
-	if c.isWatching() {
-		c.formerTotal = max(c.formerTotal, before)
-		return
+// judgeReturn reports whether the former counter explains a point far better than restarts and
+// traffic do. The point's step has n values.
+func (c *comparison) judgeReturn(n uint64, grew bool) returnSign {
+	if c.doubt == inDoubt || c.isSameProcess() {
+		return noReturn
 	}
 
-	c.formerTotal = before
-	c.forgetOther()
-	if c.point.Start == 0 && !c.hasEnded {
-		c.watch(c.last.lastHistogram)
+	// A failed scrape explains a fall well enough, unless the buckets prove a return.
+	followsEnd := !grew && c.hasEnded
+	if !grew && !followsEnd && c.hasTwoSchedules() {
+		return certainReturn
 	}
+	growth, hasPassed := c.growthOfFormerCounter(grew)
+	if !hasPassed {
+		return noReturn
+	}
+
+	// The buckets can prove a return whatever the rate. That may be a distance, so the growth replaces it.
+	isWatching := c.other.role == formerCounter
+	if isWatching && growth <= c.histogram.totalCount()/nearDivisor && c.histogram.sharesValuesWith(*c.other.values, c.last.lastHistogram) {
+		c.peakRate = encodeRate(float64(growth) / c.secondsSince(c.other.since))
+		return certainReturn
+	}
+
+	var isNear bool
+	switch {
+	case followsEnd:
+	case grew && c.doubt == wary && !c.beganWithRestart(c.last): // mayBeOldRise decides
+	case isWatching:
+		isNear = c.isNearFormerCounter(growth, n, grew)
+	default:
+		// A job that starts empty may repeat the work of its last run.
+		life := time.Duration(c.point.At - c.last.valuesIngestedSince)
+		isRecent := watchPeriod < life && life <= maxAbsence && !c.last.lastHistogram.isEmpty()
+		undoesFall := n >= c.formerTotal/2 && float64(n) > c.plausibleIncrease()
+		isNear = isRecent && undoesFall && !c.held.isStep() && c.isUsualSinceFall(growth)
+	}
+
+	// Chance does not explain a second sign, nor a fall that undoes a held step.
+	switch {
+	case !isNear:
+		return noReturn
+	case c.doubt != trusted, !grew && c.held.isStep():
+		return certainReturn
+	}
+	return possibleReturn
 }
 
-// mayBeDistance reports whether a rise may be the distance to a second counter, and so large that
-// this counter's total would then look like usual traffic. The stream must not learn its rate.
-func (c *comparison) mayBeDistance(increase uint64) bool {
-	hasOnlyRisen := c.point.At-c.last.valuesIngestedSince > int64(watchPeriod)
-	if c.isSameProcess() || c.peakRate == 0 && hasOnlyRisen {
-		return false
-	}
-	return increase > c.histogram.totalCount()/burstFactor
-}
-
-// growthOfFormerCounter returns the growth since the stream left its former counter, if the point
-// may belong to that counter.
-func (c *comparison) growthOfFormerCounter(grew bool) (growth uint64, ok bool) {
+// growthOfFormerCounter returns the growth since the stream left its former counter, if the point is
+// the first to contain that counter again.
+func (c *comparison) growthOfFormerCounter(grew bool) (growth uint64, hasPassed bool) {
 	total := c.histogram.totalCount()
-	if c.isWatching() {
-		hasFallen := !grew || c.hasRestartedDuringWatch()
-		return total - c.other.totalCount(), hasFallen && c.histogram.contains(*c.other)
+	if c.other.role != formerCounter {
+		return total - c.formerTotal, grew && c.last.lastHistogram.totalCount() < c.formerTotal && c.formerTotal <= total
 	}
-	return total - c.formerTotal, grew && c.last.lastHistogram.totalCount() < c.formerTotal && c.formerTotal <= total
+
+	former := *c.other.values
+	hasFallen := !grew || !c.last.lastHistogram.contains(former)
+	return total - former.totalCount(), hasFallen && c.histogram.contains(former)
 }
 
-// returnsToFormerCounter reports whether the former counter explains a point far better than
-// restarts and traffic do.
-func (c *comparison) returnsToFormerCounter(added histogram, grew bool) bool {
-	growth, ok := c.growthOfFormerCounter(grew)
-	switch {
-	case !ok, c.isSameProcess():
-		return false
-	case !c.isWatching() && c.isPossible(added.totalCount()): // a later burst may end anywhere
-		return false
-	}
-
-	step, usual := c.largestRecentStep(added, grew), c.usualIncrease()
-	isBetweenScrapes := c.point.At-c.last.lastPointAt < int64(minScrapeGap)
-	switch {
-	case !grew && isBetweenScrapes && c.isSuspicious(c.point.At) && float64(step) > usual:
-		return true // the point may belong to a third counter
-	case c.peakRate > 1 && float64(step) <= usual*burstFactor/usualFactor: // lower rates are too rough
-		return false
-	case growth == 0 && c.isWatching() && c.isPossible(step):
-		return c.isCopyOfFormerCounter(step, grew)
-	}
-	return growth <= step/nearDivisor
+// isUsualSinceFall reports whether the former counter may have grown by n values since the stream
+// turned to the checkpoint's counter.
+func (c *comparison) isUsualSinceFall(n uint64) bool {
+	return float64(n) <= c.usualIncrease()+c.usualRate()*c.secondsSince(c.last.valuesIngestedSince)
 }
 
-// isCopyOfFormerCounter reports whether a point with the former total has the former values. Runs
-// of equal length repeat a total too. But they repeat a sum only if all values are equal, and then
-// a large step is worth one suspicion.
-func (c *comparison) isCopyOfFormerCounter(step uint64, grew bool) bool {
-	if !c.histogram.mayHoldSameValues(*c.other) {
-		return false
-	}
-	return c.valuesVary() || grew && float64(step) > c.plausibleIncrease() && !c.isSuspicious(c.point.At)
-}
-
-// largestRecentStep returns the most values that a single sender must have added to one of its
-// latest points.
-func (c *comparison) largestRecentStep(added histogram, grew bool) uint64 {
-	step := c.histogram.totalCount()
-	if grew {
-		step = added.totalCount()
-	}
-	if c.hasJustRestarted() {
-		step = max(step, c.last.lastHistogram.totalCount())
-	}
-	if !grew && c.hasHeldStep() {
+// isNearFormerCounter reports whether the growth of the former histogram is small beside the step
+// that a single sender would need.
+func (c *comparison) isNearFormerCounter(growth, step uint64, grew bool) bool {
+	if !grew && c.held.isStep() {
 		step = max(step, c.held.values.totalCount())
 	}
-	return step
-}
 
-// valuesVary reports whether the point and the checkpoint have known and different means.
-func (c *comparison) valuesVary() bool {
-	mean := c.histogram.sum / float64(c.histogram.totalCount())
-	lastMean := c.last.lastHistogram.sum / float64(c.last.lastHistogram.totalCount())
-	return areDifferent(mean, lastMean)
+	switch {
+	case c.peakRate > 1 && float64(step) <= c.usualIncrease()*burstFactor/usualFactor: // lower rates are too rough
+		return false
+	case growth == 0 && c.isPossible(step):
+		// Runs of equal length repeat a total too. But they repeat a sum only if all values are equal, and
+		// then a large step is worth one suspicion.
+		valuesVary := areDifferent(c.histogram.mean(), c.last.lastHistogram.mean())
+		isLarge := grew && c.doubt == trusted && float64(step) > c.plausibleIncrease()
+		return c.histogram.mayHoldSameValues(*c.other.values) && (valuesVary || isLarge)
+	}
+	return growth <= step/nearDivisor
 }
 
 // hasTwoSchedules reports whether a fall follows an unusual rise past the former counter, at times
 // that no single scraper would choose. That reveals processes which are too young to be near.
 func (c *comparison) hasTwoSchedules() bool {
 	total := c.last.lastHistogram.totalCount()
-	hasJustPassed := c.isWatching() && c.other.totalCount() == total
+	hasJustPassed := c.other.role == formerCounter && c.other.values.totalCount() == total
 	if !hasJustPassed || float64(total) <= c.usualIncrease() {
 		return false
 	}
@@ -165,93 +139,61 @@ func (c *comparison) hasTwoSchedules() bool {
 	return untilRise < time.Minute && !isMultipleOf(untilRise, scheduleUnit) && !isMultipleOf(untilRise, untilFall)
 }
 
+// isNextScrape reports whether a point at the given distance more likely comes from the same scraper
+// than from a second one, given the distance before.
+func isNextScrape(gap, previous time.Duration) bool {
+	return gap >= minScrapeGap || gap >= minRestartTime && (gap-previous).Abs() <= scheduleTolerance
+}
+
+// isScrapeInterval reports whether one scraper may keep the given distance between two points.
+func isScrapeInterval(gap time.Duration) bool {
+	return gap > scheduleTolerance && (isMultipleOf(gap, scheduleUnit) || gap < scheduleUnit && isMultipleOf(gap, time.Second))
+}
+
 func isMultipleOf(d, unit time.Duration) bool { return (d - d.Round(unit)).Abs() <= scheduleTolerance }
 
-// decideReturn handles a point that seems to belong to the former counter. One such point may be
-// chance, so it only raises a suspicion. A rise is then held.
-func (c *comparison) decideReturn(added histogram, grew bool) decision {
-	isRepeated := c.isSuspicious(c.point.At)
-	switch {
-	case grew && (isRepeated || !c.canHold(added)):
-		return c.rebaseAfterConflict()
-	case !grew && (isRepeated || c.hasHeldStep() || !c.mayBeRestart()):
-		c.doubt()
-		return c.ignoreFall()
+// watch starts to watch for a histogram, unless it is too large to keep.
+func (c *comparison) watch(h histogram) {
+	c.other = otherCounter{}
+	if kept := h.forEvidence(); kept != nil {
+		c.other = otherCounter{formerCounter, c.point.At, kept}
 	}
-
-	c.suspect()
-	c.forgetOther()
-	if !grew {
-		return c.decideFall()
-	}
-
-	c.watch(c.last.lastHistogram)
-	c.holdStep(added)
-	return decision{move: advance, verdict: Baseline, reason: &ReasonJump, omitted: added.totalCount()}
 }
 
-// suspect records a suspicion, as a doubt that has just ended.
-func (c *comparison) suspect() { c.doubtedAt = max(0, c.point.At-int64(doubtPeriod)) }
-
-// isSuspicious reports whether the stream is in doubt, or was so within watchPeriod before a time.
-func (e *evidence) isSuspicious(at int64) bool {
-	return at-e.doubtedAt <= int64(doubtPeriod+watchPeriod)
-}
-
-// updateWatch ends or renews the watch at a point that is no return.
+// updateWatch ends or renews the watch at a point that is no conflict.
 func (c *comparison) updateWatch(grew bool) {
-	switch _, hasPassed := c.growthOfFormerCounter(grew); {
-	case !c.isWatching():
-		if hasPassed {
-			c.watch(c.last.lastHistogram)
-		}
-	case hasPassed && grew: // the point may still belong to a young counter that grows quickly
+	if c.other.role != formerCounter {
+		return
+	}
+
+	_, hasPassed := c.growthOfFormerCounter(grew)
+	hasExpired := c.doubt != wary && c.point.At-c.other.since > int64(watchPeriod)
+	switch {
+	case hasPassed && grew && c.doubt != wary: // the point may belong to a young counter that grows quickly
 		c.watch(c.histogram)
-	case hasPassed: // likewise, but the fall starts the new watch
-		c.forgetOther()
-	case c.point.At-c.otherSince > int64(watchPeriod):
-		c.endWatch()
+	case hasPassed, hasExpired:
+		c.other = otherCounter{}
 	}
 }
 
-// endWatch forgets the other counter. If it was watched for, the values since then were traffic.
-func (c *comparison) endWatch() {
-	if c.isWatching() {
-		c.learnRate(c.rateDuringWatch())
-	}
-	c.forgetOther()
-}
-
-// isSteadyRise reports whether a rise during a watch continues a process that has grown at the same
-// rate since its restart. Several counters would do that only by chance.
-func (c *comparison) isSteadyRise(increase uint64) bool {
-	life := time.Duration(c.last.lastPointAt - c.last.valuesIngestedSince)
-	if !c.isWatching() || increase == 0 || life < minScrapeGap || !c.isPossible(increase) {
-		return false
+// leaveCounter remembers the checkpoint's counter before the stream restarts.
+func (c *comparison) leaveCounter() {
+	c.rememberFormerTotal()
+	if c.other.role == formerCounter {
+		return
 	}
 
-	// The first point of the process had the values of up to one interval.
-	intervals := float64(life) / float64(c.point.At-c.last.lastPointAt)
-	steps := float64(c.last.lastHistogram.totalCount()) / float64(increase)
-	return (1-steadyTolerance)*intervals <= steps && steps <= (1+steadyTolerance)*(intervals+1)
-}
-
-// rateDuringWatch returns the average rate of the checkpoint's process since the watch began.
-func (c *comparison) rateDuringWatch() float64 {
-	values := c.last.lastHistogram.totalCount()
-	if !c.hasRestartedDuringWatch() {
-		values -= min(values, c.other.totalCount())
-	}
-
-	since := max(c.otherSince, c.last.valuesIngestedSince)
-	return float64(values) / (time.Duration(c.last.lastPointAt-since) + usualInterval).Seconds()
-}
-
-func (c *comparison) rememberOther(h histogram) {
-	c.other = nil
-	if h.fitsEvidence() {
-		c.other = new(h.clone())
+	// A start time or a failed scrape shows that the process is gone.
+	c.other = otherCounter{}
+	if c.point.Start == 0 && !c.hasEnded {
+		c.watch(c.last.lastHistogram)
 	}
 }
 
-func (c *comparison) forgetOther() { c.other, c.otherSince = nil, 0 }
+// rememberFormerTotal records the checkpoint's total. It keeps a higher one that may still return.
+func (c *comparison) rememberFormerTotal() {
+	if c.doubt < wary && c.other.role != formerCounter {
+		c.formerTotal = 0
+	}
+	c.formerTotal = max(c.formerTotal, c.last.lastHistogram.totalCount())
+}

@@ -37,7 +37,10 @@ type heldPoints struct {
 type heldPoint struct {
 	recheck *intake.Point
 	heldAt  time.Time
-	awaits  *stream.Sibling // if not nil, the point is due once this sibling has arrived
+
+	// The point is due once a sibling has arrived, or after the silence that follows a jump.
+	awaits        *stream.Sibling
+	awaitsSilence bool
 
 	reason          outcome.Reason // under which this member has listed the point, or zero
 	keepsRestarting bool           // the point is the latest of many restarts
@@ -57,10 +60,12 @@ func (h *heldPoints) add(p *intake.Point, reason outcome.Reason, keepsRestarting
 	if held := h.insert(p); held != nil {
 		held.reason = reason
 		held.keepsRestarting = keepsRestarting
+		held.awaitsSilence = reason.Code == stream.ReasonJump.Code
 	}
 }
 
-// await lets the stream of p wait for a sibling, or for none if that is nil.
+// await records the sibling that the stream of p waits for, which is nil if a Recheck point p has
+// found none. Such a recheck has also settled its jump, even if it has left the values out.
 func (h *heldPoints) await(p *intake.Point, sibling *stream.Sibling) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -69,8 +74,13 @@ func (h *heldPoints) await(p *intake.Point, sibling *stream.Sibling) {
 	if held == nil && sibling != nil { // another leader has listed the point
 		held = h.insert(p)
 	}
-	if held != nil {
-		held.awaits = sibling
+	if held == nil {
+		return
+	}
+
+	held.awaits = sibling
+	if p.Recheck && p.At == held.recheck.At {
+		held.awaitsSilence = false
 	}
 }
 
@@ -112,12 +122,10 @@ func (h *heldPoints) dueRechecks(jumpTimeout time.Duration, hasArrived func(stre
 	defer h.mu.Unlock()
 
 	for key, held := range h.byStream {
-		age := time.Since(held.heldAt)
-		isOverdueJump := age >= jumpTimeout && held.reason.Code == stream.ReasonJump.Code
-		switch {
+		switch age := time.Since(held.heldAt); {
 		case age > heldPointLifetime:
 			delete(h.byStream, key)
-		case isOverdueJump, held.awaits != nil && hasArrived(*held.awaits):
+		case held.awaitsSilence && age >= jumpTimeout, held.awaits != nil && hasArrived(*held.awaits):
 			rechecks = append(rechecks, *held.recheck)
 		}
 	}

@@ -1,6 +1,7 @@
 package streamtest
 
 import (
+	"cmp"
 	"math"
 	"math/rand/v2"
 	"slices"
@@ -46,9 +47,9 @@ var Honest = []Kind{
 	{"crash loop", func(g *generator) History { return g.scrape(g.crashLoop(g.healthyTime(), quickRestart)) }},
 	{"crash loop with back-off", func(g *generator) History { return g.scrape(g.crashLoop(g.healthyTime(), backOff)) }},
 	{"crash loop from the first scrape", func(g *generator) History { return g.scrape(g.crashLoop(time.Second, quickRestart)) }},
-	{"crash loop in higher traffic", (*generator).crashLoopInHigherTraffic},
+	{"crash loop in higher traffic", likePartialFalls((*generator).crashLoopInHigherTraffic)},
 	{"restart into higher traffic", func(g *generator) History { return g.restartIntoTraffic(time.Hour) }},
-	{"restart into one burst", func(g *generator) History { return g.restartIntoTraffic(10 * time.Second) }},
+	{"restart into one burst", likePartialFalls(func(g *generator) History { return g.restartIntoTraffic(10 * time.Second) })},
 	{"burst under new labels", (*generator).burstUnderNewLabels},
 	{"last burst before silence", (*generator).lastBurst},
 	{"series returns after hours", (*generator).returningSeries},
@@ -59,7 +60,12 @@ var Honest = []Kind{
 	{"restart into a backlog", afterCalm(day, day, restartIntoBacklog)},
 	{"restart into time-outs", afterCalm(10*time.Minute, day, restartIntoTimeouts)},
 	{"burst of time-outs", afterCalm(10*time.Minute, day, burstOfTimeouts)},
-	{"any three troubles", afterCalm(time.Hour, day, anyOf(healthyTroubles, honestTroubles, honestTroubles))},
+	{"crash loop in one bucket", inOneBucket(func(g *generator) History { return g.scrape(g.crashLoop(g.healthyTime(), quickRestart)) })},
+	{"quick crashes in far higher traffic", likePartialFalls((*generator).quickCrashesInHigherTraffic)},
+	{"sparse crash loop in one bucket", inOneBucket(sparse(afterCalm(time.Hour, day, crashes(1))))},
+	{"runs of equal length", inOneBucket(afterCalm(time.Hour, day, equalRuns))},
+	{"runs replace each other", likePartialFalls(replacedRuns)},
+	{"any three troubles", likePartialFalls(afterCalm(time.Hour, day, anyOf(healthyTroubles, honestTroubles, honestTroubles)))},
 }
 
 // Partial lists senders whose total falls, but keeps old values.
@@ -70,6 +76,8 @@ var Partial = []Kind{
 	{"summed worker is missing", afterCalm(time.Hour, 4*time.Hour, workerIsMissing)},
 	{"counts resume from a copy", afterCalm(time.Hour, 4*time.Hour, resumeFromCopy)},
 	{"one bucket is lost", afterCalm(time.Hour, 4*time.Hour, loseOneBucket)},
+	{"summed worker of a sparse series exits", sparse(afterCalm(day, 4*day, workerExits))},
+	{"summed worker exits in one bucket", inOneBucket(afterCalm(time.Hour, 4*time.Hour, workerExits))},
 	{"any two partial falls", afterCalm(time.Hour, day, anyOf(partialFalls, partialFalls))},
 	{"any fall and two troubles", afterCalm(time.Hour, day, anyOf(partialFalls, healthyTroubles, honestTroubles))},
 }
@@ -80,7 +88,9 @@ var Shared = []Kind{
 	{"three replicas at random", lastingConflict(replicasAtRandom)},
 	{"three unlike replicas at random", lastingConflict(unlikeReplicasAtRandom)},
 	{"three replicas in turn", lastingConflict(replicasInTurn)},
+	{"three replicas in one bucket", inOneBucket(lastingConflict(replicasAtRandom))},
 	{"connection moves between two", lastingConflict(connectionMoves(2))},
+	{"connection moves to a young process", lastingConflict(connectionMovesToYoungProcess)},
 	{"connection moves between four", lastingConflict(connectionMoves(4))},
 	{"conflict after any trouble", conflictAfterTrouble},
 }
@@ -90,16 +100,19 @@ var Mended = []Kind{
 	{"steady traffic after a conflict", afterConflict(calm)},
 	{"restarts after a conflict", afterConflict(restartsEveryFiveMinutes)},
 	{"any honest trouble after a conflict", afterConflict(anyOf(honestTroubles))},
+	{"crash loop from the end of a conflict", crashLoopEndsConflict},
 	{"any healthy trouble after a conflict", afterConflict(anyOf(healthyTroubles))},
 }
 
 // Misconfigured lists senders whose old values can be told from new ones.
 var Misconfigured = []Kind{
 	{"racing scrapers", (*generator).racingScrapers},
+	{"racing scrapers of a new process", (*generator).racingScrapersAfterRestart},
 	{"two old processes", func(g *generator) History { return g.sharedLabels(g.interval, g.oldProcesses(2)) }},
 	{"four old processes, 15 s", func(g *generator) History { return g.sharedLabels(15*time.Second, g.oldProcesses(4)) }},
 	{"old process joins", func(g *generator) History { return g.join(g.oldProcesses(2)) }},
 	{"new process joins", func(g *generator) History { return g.join(append(g.oldProcesses(1), span{joinTime, forever})) }},
+	{"the oldest of three processes restarts", (*generator).oldestRestarts},
 	{"one reading too low", (*generator).lowReading},
 	{"filter removed", (*generator).removedFilter},
 }
@@ -111,6 +124,7 @@ var Ambiguous = []Kind{
 		return g.sharedLabels(g.interval, g.youngProcesses(2+g.IntN(2), time.Hour))
 	}},
 	{"four old processes, 60 s", func(g *generator) History { return g.sharedLabels(time.Minute, g.oldProcesses(4)) }},
+	{"two nearly idle processes", sparse(func(g *generator) History { return g.sharedLabels(g.interval, g.youngProcesses(2, 3*time.Hour)) })},
 	{"sixteen workers at random", lastingConflict(workersAtRandom(16))},
 	{"switch to another old process", (*generator).switchOver},
 }
@@ -144,6 +158,56 @@ func atAnyInterval(generate func(*generator) History) func(*generator) History {
 	return func(g *generator) History {
 		g.interval = []time.Duration{5 * time.Second, g.interval, g.interval, 5 * time.Minute}[g.IntN(4)]
 		return generate(g)
+	}
+}
+
+// likePartialFalls marks the falls of a kind that keep over a tenth of the total, unless the next
+// sample grows by half as much. If that sample ends just above the former total, it marks that one,
+// because a missing worker may have returned.
+func likePartialFalls(generate func(*generator) History) func(*generator) History {
+	return func(g *generator) History {
+		h := generate(g)
+		var before Bins
+		for i, s := range h {
+			if s.IsStale {
+				continue
+			}
+
+			former, total := before.Total(), s.Bins.Total()
+			var next uint64
+			if i+1 < len(h) {
+				next = h[i+1].Bins.Total()
+			}
+
+			switch {
+			case !hasFallen(before, s.Bins, false) || total <= former/10:
+			case next < total+total/2:
+				h[i].MayBePartial = true
+			case former <= next && next <= former+former/10:
+				h[i+1].MayBePartial = true
+			}
+			before = s.Bins
+		}
+		return h
+	}
+}
+
+// sparse lowers the traffic of a kind to between 0.003 and 0.1 values a second.
+func sparse(generate func(*generator) History) func(*generator) History {
+	return func(g *generator) History {
+		g.rate = g.logUniform(0.003, minRate)
+		return generate(g)
+	}
+}
+
+// inOneBucket moves all values of a kind into one bucket, so that their distribution tells nothing.
+func inOneBucket(generate func(*generator) History) func(*generator) History {
+	return func(g *generator) History {
+		h := generate(g)
+		for i := range h {
+			h[i].Bins = Bins{h[i].Bins.Total()}
+		}
+		return h
 	}
 }
 
@@ -194,6 +258,20 @@ func (g *generator) crashLoopInHigherTraffic() History {
 	crash := g.healthyTime()
 	t := g.crashLoop(crash, quickRestart)
 	t.traffic = append(t.traffic, traffic{span{crash, forever}, "ok", g.logUniform(g.rate, maxRate)})
+	return g.scrape(t)
+}
+
+// quickCrashesInHigherTraffic has processes that live for one or two scrapes, in which they measure
+// as much as their healthy predecessor did in its whole life.
+func (g *generator) quickCrashesInHigherTraffic() History {
+	crash := g.healthyTime()
+	lives := []span{{-11 * time.Minute, crash}}
+	for i := range 20 {
+		lives = append(lives, span{lives[i].to, lives[i].to + g.between(g.interval, 3*g.interval)})
+	}
+
+	t := g.steady(lives[len(lives)-1].to, lives...)
+	t.traffic = append(t.traffic, traffic{span{crash, forever}, "ok", min(maxRate, g.logUniform(30, 300)*g.rate)})
 	return g.scrape(t)
 }
 
@@ -271,7 +349,15 @@ func (g *generator) otherProcess(life span, from time.Duration) target {
 
 // racingScrapers has a second scraper whose samples are a little later, but sometimes lack a value.
 func (g *generator) racingScrapers() History {
-	first := g.scrape(g.steady(30*time.Minute, g.oldProcesses(1)[0]))
+	return g.addRacingScraper(g.scrape(g.steady(30*time.Minute, g.oldProcesses(1)[0])))
+}
+
+func (g *generator) racingScrapersAfterRestart() History {
+	crash := g.healthyTime()
+	return g.addRacingScraper(g.scrape(g.steady(30*time.Minute, span{g.earlierStart(), crash}, span{crash, forever})))
+}
+
+func (g *generator) addRacingScraper(first History) History {
 	second := slices.Clone(first)
 	for i := range second {
 		s := &second[i]
@@ -297,6 +383,18 @@ func (g *generator) sharedLabels(interval time.Duration, lives []span) History {
 func (g *generator) join(lives []span) History {
 	first := g.steady(30*time.Minute, lives[0])
 	return interleave(g.scrape(first), g.scrape(g.otherProcess(lives[1], joinTime)))
+}
+
+// oldestRestarts leaves a conflict without its highest counter.
+func (g *generator) oldestRestarts() History {
+	g.interval = 15 * time.Second
+	lives := g.oldProcesses(3)
+	slices.SortFunc(lives, func(a, b span) int { return cmp.Compare(a.from, b.from) })
+	lives[0].to = g.healthyTime()
+
+	oldest := g.otherProcess(lives[0], 0)
+	oldest.lives = append(oldest.lives, span{lives[0].to, forever})
+	return interleave(g.scrape(oldest), g.scrape(g.otherProcess(lives[1], 0)), g.scrape(g.otherProcess(lives[2], 0)))
 }
 
 func (g *generator) switchOver() History {

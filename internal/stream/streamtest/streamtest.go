@@ -35,6 +35,8 @@ type Sample struct {
 	// NewValues is the number of values that no earlier sample has shown. It is 0 for the values
 	// that a process measured before its first scrape, if it is older than the history.
 	NewValues uint64
+	// MayBePartial marks a restart that cannot be told from a fall that keeps old values.
+	MayBePartial bool
 }
 
 // History holds the samples that arrive under the labels of one sender, in time order.
@@ -73,6 +75,18 @@ func (h History) ByResetRule(isClassic bool) (n uint64) {
 		}
 	}
 	return n
+}
+
+// LeastCount returns the lower bound for the count of an honest sender. It is 99 % of ByResetRule,
+// without the samples that are marked as MayBePartial.
+func (h History) LeastCount(isClassic bool) uint64 {
+	n := h.ByResetRule(isClassic)
+	for _, s := range h {
+		if s.MayBePartial {
+			n -= min(n, s.Bins.Total())
+		}
+	}
+	return n * 99 / 100
 }
 
 func hasFallen(before, after Bins, isCumulative bool) bool {

@@ -128,6 +128,34 @@ func crashes(factor float64) trouble {
 	}
 }
 
+// equalRuns restarts a process that measures the same number of values in each interval, always after
+// the same time.
+func equalRuns(s *service) {
+	values, scrapes := uint64(1+s.logUniform(1, 20)*s.perScrape()), 2+s.IntN(6)
+	for range 10 {
+		s.restart()
+		for range scrapes {
+			s.add(counter{bins: Bins{values}, sum: float64(values) * (1.4 + 0.2*s.Float64())})
+			s.newValues = values
+			s.scrape()
+		}
+	}
+}
+
+// replacedRuns shows the histogram of a job until its next run replaces it, as a Pushgateway does.
+func replacedRuns(g *generator) History {
+	size, period := g.logUniform(10, 5000), g.between(9*time.Minute, 13*time.Minute)
+	s := &service{generator: g, counter: g.draw(size, shares)}
+	s.start = -time.Hour
+	for range 6 {
+		s.serveFor(period, 0)
+		s.restart()
+		s.measure(&s.counter, size, shares)
+	}
+	s.scrape()
+	return s.history
+}
+
 func restartIntoBacklog(s *service) {
 	s.restart()
 	s.failScrape()
@@ -253,13 +281,19 @@ func replicasInTurn(s *service, until time.Duration) {
 // one of them for about five minutes.
 func connectionMoves(n int) func(*service, time.Duration) {
 	return func(s *service, until time.Duration) {
-		s.share(until, s.unrelatedCounters(n-1, false), func(previous, n int) int {
-			if s.Float64() < s.interval.Minutes()/5 {
-				return (previous + 1 + s.IntN(n-1)) % n
-			}
-			return previous
-		})
+		s.share(until, s.unrelatedCounters(n-1, false), s.keepConnection)
 	}
+}
+
+func connectionMovesToYoungProcess(s *service, until time.Duration) {
+	s.share(until, []counter{s.oldCounter(s.between(time.Minute, 30*time.Minute))}, s.keepConnection)
+}
+
+func (s *service) keepConnection(previous, n int) int {
+	if s.Float64() < s.interval.Minutes()/5 {
+		return (previous + 1 + s.IntN(n-1)) % n
+	}
+	return previous
 }
 
 // lastingConflict returns the generator of a kind whose conflict lasts from the first scrape.
@@ -289,6 +323,16 @@ func afterConflict(t trouble) func(*generator) History {
 		s.serveFor(max(5*time.Minute, time.Hour-s.now), 1)
 		return s.history
 	}
+}
+
+// crashLoopEndsConflict lets the remaining process crash under the traffic of the others.
+func crashLoopEndsConflict(g *generator) History {
+	s := g.newService(g.between(time.Hour, 25*time.Hour))
+	replicasAtRandom(s, conflictEnd-5*time.Minute)
+	for s.now < time.Hour {
+		crashes(20)(s)
+	}
+	return s.history
 }
 
 func restartsEveryFiveMinutes(s *service) {

@@ -1,0 +1,88 @@
+package stream
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
+)
+
+// monitoredStore lists the problems among the outcomes of its points, as the leader does.
+type monitoredStore struct {
+	*fakeStore
+	monitor  Monitor
+	problems []string
+}
+
+func (s *monitoredStore) observe(id Identity, p Point) {
+	r := s.apply(id, p)
+	if c := r.Confirmed; c != nil {
+		s.list(s.monitor.ObserveConfirmation(id.Key, c.Values.Count(), c.IsUnexplained, false))
+	}
+	reason, _ := s.monitor.Observe(&id, &p, r.Observation())
+	s.list(reason)
+}
+
+func (s *monitoredStore) list(reason outcome.Reason) {
+	if reason.Effect != outcome.Expected {
+		s.problems = append(s.problems, reason.Code)
+	}
+}
+
+func TestMonitor_ReportsOnlyTheFirstOfRegularBatches(t *testing.T) {
+	s := monitoredStore{fakeStore: newFormat7Store(t)}
+	var seconds float64
+	var total uint64
+	f := func(batch uint64, want ...string) {
+		t.Helper()
+		s.problems = nil
+		for i := range 20 {
+			seconds += 15
+			total += 30
+			if i == 10 {
+				total += batch
+			}
+			s.observe(scrapedIdentity("a"), scrapedBy(1, seconds, total))
+		}
+		if !slices.Equal(s.problems, want) {
+			t.Errorf("a batch of %d values lists %v, want %v", batch, s.problems, want)
+		}
+	}
+
+	total = 50_000
+	f(80_000, "jump", "unexplained_jump")
+	f(90_000)
+	f(900_000, "jump", "unexplained_jump")
+
+	total = 0 // after a restart, a rise may lead to the former process
+	f(80_000, "jump", "unexplained_jump")
+}
+
+func TestMonitor_ReportsRestartsWithStartTimesOnlyIfValuesMayRepeat(t *testing.T) {
+	for _, c := range []struct {
+		name          string
+		hasInstanceID bool
+		pause, growth int // seconds between a point and the next start; further values in each point
+		want          bool
+	}{
+		{name: "scheduled job", hasInstanceID: true, pause: 56},
+		{name: "start moves to the last point", want: true},
+		{name: "start moves, and totals grow", hasInstanceID: true, pause: 56, growth: 10, want: true},
+		{name: "jobs without an instance ID", pause: 56, growth: 10},
+	} {
+		s := monitoredStore{fakeStore: newFormat7Store(t)}
+		for run := range 6 {
+			id := identityOf(string(rune('a'+run)), 1)
+			id.LegacyKey, id.Group = Key{1}, uint32(1+run)
+			if c.hasInstanceID {
+				id.BareFamily = 1
+			}
+			end := float64(60 * (run + 1))
+			s.observe(id, cumulativePoint(end-60+float64(c.pause), end, uint64(40+run*c.growth)))
+		}
+
+		if got := slices.Contains(s.problems, ReasonKeepsRestarting.Code); got != c.want {
+			t.Errorf("%s: the problems are %v, want keeps_restarting: %t", c.name, s.problems, c.want)
+		}
+	}
+}
