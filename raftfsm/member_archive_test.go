@@ -88,6 +88,9 @@ func TestWithhold_ArchiveWaitsWhileTheUpgradeIsHeld(t *testing.T) {
 		if got := c.leader().running().Status().AlarmDetails; !strings.Contains(fmt.Sprint(got), "without --hold-upgrade") {
 			t.Errorf("alarms = %v, want the flag and the next step", got)
 		}
+		if log := c.log.String(); strings.Count(log, "without --hold-upgrade") != 1 || strings.Contains(log, "too old") {
+			t.Errorf("the log has\n%s\nwant one warning that names the flag, and none about the member's age", log)
+		}
 
 		c.old.restartAs()
 		c.awaitCounts(map[string]uint64{"n": 5})

@@ -145,7 +145,7 @@ func (n *Node) leadershipTransferTargets(id string) ([]raft.Server, error) {
 			return nil, fmt.Errorf("%w: %q is not a voting member", ErrUnknownMember, id)
 		}
 		if n.needsUpgrade(servers[i].ID) {
-			return nil, fmt.Errorf("%w: member %q needs a snapshot that its version is too old to read: upgrade it first", ErrQuorum, id)
+			return nil, fmt.Errorf("%w: member %q needs a snapshot that its version or its --hold-upgrade excludes: upgrade it first", ErrQuorum, id)
 		}
 		return servers[i : i+1], nil
 	}

@@ -155,10 +155,17 @@ func (n *Node) checkSnapshotReceiver(s raft.Server, term uint64) bool {
 		n.peersTooOldForSnapshot.Delete(peerInTerm{s.ID, term})
 		return true
 	}
-	if _, logged := n.peersTooOldForSnapshot.LoadOrStore(peerInTerm{s.ID, term}, nil); !logged {
-		n.log.Warn("member needs a snapshot that it is too old to read: upgrade it",
-			"id", roster.MemberID(s.ID), "address", string(s.Address), "version", h.Version,
-			"holds_upgrade", h.Formats[holdsUpgradeKey] > 0)
+
+	if _, logged := n.peersTooOldForSnapshot.LoadOrStore(peerInTerm{s.ID, term}, nil); logged {
+		return false
+	}
+
+	isHeld := h.Formats[holdsUpgradeKey] > 0
+	log := n.log.With("id", roster.MemberID(s.ID), "address", string(s.Address), "version", h.Version, "holds_upgrade", isHeld)
+	if isHeld {
+		log.Warn("member needs a snapshot that would end its way back to version 0.4.0: start it without --hold-upgrade")
+	} else {
+		log.Warn("member needs a snapshot that it is too old to read: upgrade it")
 	}
 	return false
 }

@@ -52,8 +52,8 @@ Alarms:
   acknowledged_missing
                    acknowledged batches have been lost
   old_member       a member is too old to read the format that the others would write
-  needs_upgrade    a member needs a snapshot that it is too old to read, and stores
-                   nothing until it is upgraded
+  needs_upgrade    a member needs a snapshot that its version or its --hold-upgrade
+                   excludes, and stores nothing until it is upgraded
   removed          this member was removed from the cluster and is stopping
   limit            the number of producers, metrics, nodes or series is near its limit,
                    at which new ones are rejected`,
