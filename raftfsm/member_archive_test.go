@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -98,29 +99,79 @@ func TestWithhold_ArchiveWaitsWhileTheUpgradeIsHeld(t *testing.T) {
 	})
 }
 
+// beforeEndsHoldKey makes a member report the formats of version 0.5.0, which does not announce its archive.
+func beforeEndsHoldKey(o *Options) {
+	secondRelease(o)
+	o.reportedFormats[clusterFormatKey] = uint32(storage.ClusterFormat8)
+	o.reportedFormats[archiveKey] = 1
+}
+
 func TestRepair_HeldMemberRefusesAnArchive(t *testing.T) {
+	f := func(name string, sourceRelease func(*Options), wantDownload bool) {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
+				r := &repairTest{testCluster: startOldCluster(t, holdUpgrade)}
+				converted, absent, damaged := r.members[0], r.members[1], r.members[2]
+
+				var hasDownloaded atomic.Bool
+				r.setTamper(func(b []byte) []byte {
+					hasDownloaded.Store(true)
+					return b
+				})
+				damaged.restartAs(holdUpgrade, func(o *Options) { o.Peers = tamperingPeers{o.Peers.(memPeers), r} })
+				r.ready()
+
+				r.addCrowd()
+				r.write(3)
+				converted.restartAs(sourceRelease)
+				r.ready()
+				converted.wantArchive(true)
+
+				absent.stop()
+				r.write(1)
+				r.wantHealthy()
+
+				r.damageRow(damaged)
+				r.wantAlarm(damaged, "without --hold-upgrade")
+				r.wantRepairs(damaged, 0)
+				if got := hasDownloaded.Load(); got != wantDownload {
+					t.Errorf("the member has downloaded a copy: %v, want %v", got, wantDownload)
+				}
+
+				absent.start(holdUpgrade)
+				r.wantHealthy()
+				r.wantRepairs(damaged, 1)
+				damaged.wantArchive(false)
+			})
+		})
+	}
+	f("announced", func(*Options) {}, false)
+	f("found in the copy", beforeEndsHoldKey, true)
+}
+
+// A member that has converted its file has no way back to protect.
+func TestRepair_HeldMemberWithAnArchiveAcceptsOne(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		r := &repairTest{testCluster: startOldCluster(t, holdUpgrade)}
 		r.addCrowd()
 		r.write(3)
 
-		converted, absent, damaged := r.members[0], r.members[1], r.members[2]
-		converted.restartAs()
-		r.ready()
-		converted.wantArchive(true)
-
-		absent.stop()
+		// At any time, the other members hold the cluster format.
+		for _, m := range r.members {
+			m.restartAs()
+			r.ready()
+			m.restartAs(holdUpgrade)
+			r.ready()
+			m.wantArchive(true)
+		}
 		r.write(1)
 		r.wantHealthy()
+		r.wantFormat(heldClusterFormat)
 
+		damaged := r.followers()[0]
 		r.damageRow(damaged)
-		r.wantAlarm(damaged, "without --hold-upgrade")
-		r.wantRepairs(damaged, 0)
-
-		absent.start(holdUpgrade)
 		r.wantHealthy()
 		r.wantRepairs(damaged, 1)
-		damaged.wantArchive(false)
 	})
 }
 

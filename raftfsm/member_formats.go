@@ -102,6 +102,11 @@ func (n *Node) reportedFormats() map[string]uint32 {
 			delete(formats, archiveKey) // a snapshot with an archive would end the way back
 		}
 	}
+
+	// This spares a held member the download of a copy that its repair would reject.
+	if !n.FormatEnabled(heldClusterFormat+1) && n.db.HasArchive() {
+		formats[endsHoldKey] = 1
+	}
 	return formats
 }
 

@@ -168,6 +168,7 @@ const (
 	stateFileKey     = "state_file"
 	archiveKey       = "archive"       // 1 if the member accepts a state file with an archive
 	holdsUpgradeKey  = "holds_upgrade" // 1 if the member reports an older cluster format than it supports
+	endsHoldKey      = "ends_hold"     // 1 if the member's file has an archive, and its cluster format can still be held
 )
 
 // supportedFormats lists the formats that a member supports, and its program version.

@@ -163,6 +163,7 @@ func (r *repairer) attempt(h storage.Health) error {
 type repairSource struct {
 	raft.Server
 	incarnation string
+	endsHold    bool // see endsHoldKey; older versions do not report it
 }
 
 // findSource returns a healthy member that has reached the current applied index. The candidates take
@@ -188,7 +189,8 @@ func (r *repairer) probe(s raft.Server, index uint64) (repairSource, bool) {
 	ctx, cancel := context.WithTimeout(r.ctx, r.o.quorumRPCTimeout())
 	defer cancel()
 	h, err := r.view.fetchHeartbeat(ctx, s)
-	return repairSource{s, h.Life}, err == nil && h.History == r.memberFile.Identity().History &&
+	source := repairSource{Server: s, incarnation: h.Life, endsHold: h.Formats[endsHoldKey] > 0}
+	return source, err == nil && h.History == r.memberFile.Identity().History &&
 		damageLevelOf(h.Alarms) == intact && h.AppliedIndex >= index && !r.differs(s.ID)
 }
 
@@ -207,6 +209,10 @@ func (r *repairer) checkDiskSpace(moreBytes int64) error {
 
 // repairFrom fetches, checks and installs a copy. The state machine is suspended.
 func (r *repairer) repairFrom(source repairSource) error {
+	if source.endsHold && r.holdsLayout() {
+		return errCopyEndsHold
+	}
+
 	began, from := time.Now(), roster.MemberID(source.ID)
 	r.log.Info("repair begins", "from", from, "applied_index", appliedIndex(r.db))
 	path := filepath.Join(r.dir, datadir.ReceivedSnapshotPrefix+"repair.tmp")
@@ -216,7 +222,7 @@ func (r *repairer) repairFrom(source repairSource) error {
 		return err
 	}
 	// A file does not name its epoch, so make sure that it came from the process that was probed.
-	if now, ok := r.probe(source.Server, 0); !ok || now != source {
+	if now, ok := r.probe(source.Server, 0); !ok || now.incarnation != source.incarnation {
 		return errors.New("that member has restarted, or is no longer healthy")
 	}
 	r.log.Info("repair has received a copy", "from", from)
@@ -258,10 +264,13 @@ func (r *repairer) repairFrom(source repairSource) error {
 var errCopyEndsHold = errors.New("its file has an archive, which would end this member's way back to version 0.4.0: " +
 	"start this member without --hold-upgrade, or make a member that holds the upgrade reachable")
 
-// checkHold refuses a copy that would give an archive to a member that holds the upgrade. It takes the cluster
-// format from the copy, because the damaged file may have lost its own.
+// holdsLayout reports whether this member was told to hold the upgrade, and has no archive yet.
+func (r *repairer) holdsLayout() bool { return r.o.Storage.HoldUpgrade && !r.db.HasArchive() }
+
+// checkHold refuses a copy that would give an archive to a member that holds the upgrade, even if the source has not
+// reported it. It takes the cluster format from the copy, because the damaged file may have lost its own.
 func (r *repairer) checkHold(path string, format storage.ClusterFormat) error {
-	if !r.o.Storage.HoldUpgrade || format > heldClusterFormat || r.db.HasArchive() {
+	if !r.holdsLayout() || format > heldClusterFormat {
 		return nil
 	}
 
