@@ -150,7 +150,7 @@ func (ui *UI) fillExplanation(ctx context.Context, v *metricView, form url.Value
 		return err
 	}
 	v.Warnings, v.Unmatched = e.Warnings, e.Current.Unmatched
-	v.Unit = ui.unitOf(ctx, window.Answer{Metric: q.Metric, Span: e.Current.Span, Units: e.Units})
+	v.Unit = ui.unitOf(ctx, window.Answer{Metric: q.Metric, Span: e.Current.Span, Units: e.Units}).Unit
 	if len(e.Units) > 0 {
 		v.Units = &pageLink{Text: strings.Join(e.Units, ", "), Link: metricLink(withoutBase(form), "quantile", "", "by", unitLabel)}
 	}

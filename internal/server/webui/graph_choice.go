@@ -223,7 +223,7 @@ func (ui *UI) queryPoints(ctx context.Context, form url.Values, s statistic, ste
 }
 
 // queryChosenLines returns the chart of lines for an SVG file, or nil if the file shows the median chart.
-func (ui *UI) queryChosenLines(ctx context.Context, form url.Values, series plot.Series) (*plot.Lines, error) {
+func (ui *UI) queryChosenLines(ctx context.Context, form url.Values, g metricGraphs) (*plot.Lines, error) {
 	if form.Get(graphParam) == "" {
 		return nil, nil // even with groups, so that existing links keep their picture
 	}
@@ -234,9 +234,9 @@ func (ui *UI) queryChosenLines(ctx context.Context, form url.Values, series plot
 
 	q := queryFromForm(form)
 	q.Step = ""
-	groups, err := ui.queryGroups(ctx, form, q, s, series.Unit)
+	groups, err := ui.queryGroups(ctx, form, q, s, g.unit)
 	if err != nil {
 		return nil, err
 	}
-	return ui.queryLines(ctx, form, s, series, groups)
+	return ui.queryLines(ctx, form, s, g.series, groups)
 }

@@ -19,6 +19,7 @@ import (
 type metricGraphs struct {
 	series  plot.Series
 	heatmap *plot.Heatmap // nil if no heat map was requested, or the result has no histogram
+	unit    selectedUnit
 	// before this Unix time, the chart's days begin at midnight UTC, not at local midnight
 	utcDaysUntil int64
 }
@@ -62,7 +63,10 @@ func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeatmap bool
 	if g.series, err = plot.SeriesOf(res, window.Width(q.Step/time.Second)); err != nil {
 		return g, err
 	}
-	g.series.Zone, g.series.Unit, g.utcDaysUntil = q.Zone, ui.unitOf(ctx, res), res.UTCUntil
+	g.unit = ui.unitOf(ctx, res)
+	g.series.Unit = g.unit.Unit
+	g.series.Zone = q.Zone
+	g.utcDaysUntil = res.UTCUntil
 	if withHeatmap {
 		if heat, err := rows.Heatmap(res, g.series); err == nil { // on an error, show the page without the heat map
 			g.heatmap = &heat
@@ -85,20 +89,27 @@ func (ui *UI) parseGraphQuery(ctx context.Context, form url.Values, now time.Tim
 	return q, nil
 }
 
-// unitOf returns the unit of the values in a. It returns the unknown unit if the selected metrics
-// have different units.
-func (ui *UI) unitOf(ctx context.Context, a window.Answer) plot.Unit {
+// selectedUnit is the unit of the selected metrics.
+type selectedUnit struct {
+	plot.Unit
+	isMixed bool // the unit is unknown because the metrics have different ones
+}
+
+// unitOf returns the unit of the values in a.
+func (ui *UI) unitOf(ctx context.Context, a window.Answer) selectedUnit {
 	if len(a.Units) > 0 {
-		return plot.Unit{}
+		return selectedUnit{isMixed: true}
 	}
 
 	switch units, err := ui.statedUnits(ctx, a); {
-	case err != nil || len(units) > 1:
-		return plot.Unit{}
+	case err != nil:
+		return selectedUnit{}
+	case len(units) > 1:
+		return selectedUnit{isMixed: true}
 	case len(units) == 1:
-		return plot.UnitOf(a.Metric.Name(), units[0])
+		return selectedUnit{Unit: plot.UnitOf(a.Metric.Name(), units[0])}
 	}
-	return plot.UnitOf(a.Metric.Name(), "")
+	return selectedUnit{Unit: plot.UnitOf(a.Metric.Name(), "")}
 }
 
 // statedUnits returns the distinct units that the senders of a.Metric have stated in a.Span.
@@ -108,18 +119,26 @@ func (ui *UI) statedUnits(ctx context.Context, a window.Answer) (units []string,
 		return nil, err
 	}
 
-	if _, isSingleMetric := sel.Metric(); isSingleMetric {
-		var variants []query.MetricInfo
-		variants, _, err = ui.Reader.Metrics(ctx, query.Stale, &sel)
-		for _, m := range variants {
-			if m.Span.Overlaps(a.Span) {
-				units = append(units, m.Metric.Unit())
-			}
-		}
-	} else {
+	variants, isSingleMetric, err := ui.listVariants(ctx, sel)
+	if !isSingleMetric {
 		units, err = ui.Reader.LabelValues(ctx, storageFilter(sel.Name(), conditionsOf(sel), a.Span), window.UnitLabel)
+	}
+	for _, m := range variants {
+		if m.Span.Overlaps(a.Span) {
+			units = append(units, m.Metric.Unit())
+		}
 	}
 
 	slices.Sort(units)
 	return slices.DeleteFunc(slices.Compact(units), func(u string) bool { return u == "" }), err
+}
+
+// listVariants returns the stored metrics of a selector that names a single metric. They differ in their resource
+// labels. A storage filter cannot replace this list, because it would also select metrics with further labels. For
+// any other selector, listVariants reads nothing.
+func (ui *UI) listVariants(ctx context.Context, sel window.Selector) (variants []query.MetricInfo, isSingleMetric bool, err error) {
+	if _, isSingleMetric = sel.Metric(); isSingleMetric {
+		variants, _, err = ui.Reader.Metrics(ctx, query.Stale, &sel)
+	}
+	return variants, isSingleMetric, err
 }

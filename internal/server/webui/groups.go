@@ -126,7 +126,7 @@ func (ui *UI) queryGroups(
 	form url.Values,
 	q *dmtv1.QueryRequest,
 	s statistic,
-	unit plot.Unit,
+	unit selectedUnit,
 ) (*groupsView, error) {
 	by := groupLabels(form)
 	if len(by) == 0 {
@@ -150,7 +150,7 @@ func (ui *UI) queryGroups(
 
 	// Values in different units can be ranked only if each group has one.
 	splitBy := ""
-	if unit.String() == "" {
+	if unit.isMixed {
 		if splitBy, err = ui.findMixedUnitLabel(ctx, res, by); err != nil {
 			return nil, err
 		}
@@ -167,7 +167,7 @@ func (ui *UI) queryGroups(
 				return group{r, plot.UnitOf(res.Metric.Name(), l.Value)}
 			}
 		}
-		return group{r, unit}
+		return group{r, unit.Unit}
 	})
 	v.Total = len(groups)
 
@@ -200,7 +200,8 @@ func (ui *UI) queryGroups(
 // findMixedUnitLabel returns the name of the label that tells the units of a apart, or "" if there are not several.
 // That is the short name, unless by has the full one or the metrics have an ordinary label "unit".
 func (ui *UI) findMixedUnitLabel(ctx context.Context, a window.Answer, by []string) (string, error) {
-	units, _ := ui.statedUnits(ctx, a) // without them, the page still warns of the mix
+	// A marked part of the graph may have fewer units than the whole. After an error, the page still warns of the mix.
+	units, _ := ui.statedUnits(ctx, a)
 	if len(units) < 2 {
 		return "", nil
 	}
@@ -264,14 +265,12 @@ func (ui *UI) firstValueTime(ctx context.Context, selector window.Metric) int64 
 	}
 
 	first := window.MaxTime
-	if _, isSingleMetric := sel.Metric(); isSingleMetric { // a filter would also select metrics with further labels
-		var variants []query.MetricInfo
-		variants, _, err = ui.Reader.Metrics(ctx, query.Stale, &sel)
-		for _, m := range variants {
-			first = min(first, m.Span.From)
-		}
-	} else {
+	variants, isSingleMetric, err := ui.listVariants(ctx, sel)
+	if !isSingleMetric {
 		first, err = ui.Reader.FirstValue(ctx, storageFilter(sel.Name(), conditionsOf(sel), window.Span{}))
+	}
+	for _, m := range variants {
+		first = min(first, m.Span.From)
 	}
 
 	if err != nil {

@@ -252,7 +252,7 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 		v.Marked = &pageLink{Text: "Back to the whole window", Link: metricLink(form, "at", "")}
 		tableQuery.Last, tableQuery.From, tableQuery.To = "", formatURLTime(marked.From), formatURLTime(marked.To)
 	}
-	if err := ui.fillSummary(ctx, v, form, tableQuery, compare); err != nil {
+	if err := ui.fillSummary(ctx, v, form, tableQuery, g.unit, compare); err != nil {
 		return err
 	}
 
@@ -295,7 +295,14 @@ func (v *metricView) drawGraphs(g metricGraphs, lines *plot.Lines, marked window
 
 // fillSummary runs tableQuery, and fills in the page's tables of quantiles, groups and nodes. Links
 // in the tables keep the page's URL parameters, which form holds.
-func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, tableQuery *dmtv1.QueryRequest, compare bool) error {
+func (ui *UI) fillSummary(
+	ctx context.Context,
+	v *metricView,
+	form url.Values,
+	tableQuery *dmtv1.QueryRequest,
+	unit selectedUnit,
+	compare bool,
+) error {
 	tableQuery.Quantiles = []float64{0.5, 0.25, 0.75, 0.9, 0.99}
 	if q := v.statistic.quantileOrMedian().q; !slices.Contains(tableQuery.Quantiles, q) {
 		tableQuery.Quantiles = append(tableQuery.Quantiles, q)
@@ -326,7 +333,7 @@ func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, t
 		v.Units = &pageLink{Text: strings.Join(res.Units, ", "), Link: metricLink(form, "by", unitLabel)}
 	}
 	v.Labels = ui.groupByLinks(ctx, form)
-	if v.Groups, err = ui.queryGroups(ctx, form, tableQuery, v.statistic, v.Unit); err != nil {
+	if v.Groups, err = ui.queryGroups(ctx, form, tableQuery, v.statistic, unit); err != nil {
 		return err
 	}
 	var widths display.Widths

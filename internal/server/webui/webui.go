@@ -273,7 +273,7 @@ func (ui *UI) plotPage(ctx context.Context, form url.Values) (*renderedPage, err
 		g.series.Metric = "partial, without " + strings.Join(missing, ", ") + ": " + g.series.Metric
 	}
 
-	lines, err := ui.queryChosenLines(ctx, form, g.series)
+	lines, err := ui.queryChosenLines(ctx, form, g)
 	if err != nil {
 		return nil, err
 	}
