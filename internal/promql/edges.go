@@ -126,8 +126,12 @@ func (v *evaluation) findGroupEdges(r *sketchQuery, isRoot bool) (groupEdges, er
 func (v *evaluation) hasNodeWithFewerEdges(f storage.Filter, n int) (found bool, _ error) {
 	f.Labels = append(slices.Clip(f.Labels), match.Present(match.Node))
 
-	whole := f.Span
-	for _, f.Span = range []window.Span{whole, {From: whole.From, To: whole.From + 1}, {From: whole.To - 1, To: whole.To}} {
+	// Each read returns only a union. The whole span shows a node that never had all edges, even if it lived only in
+	// the middle. The two ends show a node that has changed its edges.
+	firstSecond := window.Span{From: f.Span.From, To: f.Span.From + 1}
+	lastSecond := window.Span{From: f.Span.To - 1, To: f.Span.To}
+	for _, span := range []window.Span{f.Span, firstSecond, lastSecond} {
+		f.Span = span
 		err := v.Source.BucketEdges(v.ctx, f, func(_ storage.Series, edges []float64) {
 			found = found || len(edges) > 0 && len(edges) < n // an idle series has none
 		})

@@ -28,7 +28,9 @@ func (find UnitFinder) unitsOf(ctx context.Context, q window.Query) ([]plot.Unit
 	q.GroupBy = []string{window.UnitLabel}
 
 	var answer window.Answer
-	for _, q.Span = range []window.Span{q.Span, window.Last(time.Hour), window.All()} {
+	for _, span := range []window.Span{q.Span, window.Last(time.Hour), window.All()} {
+		q.Span = span
+
 		var err error
 		answer, err = find(ctx, q)
 		if len(answer.Results) > 0 || errors.Is(err, window.ErrUnknownMetric) {
