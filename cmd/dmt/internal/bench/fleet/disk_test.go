@@ -199,10 +199,6 @@ func drawScrape(r *rand.Rand, kind int, seconds int64) (*histogram, trafficModel
 	return h, t
 }
 
-func podName(service, node int, day int64) string {
-	return fmt.Sprintf("%s-g%d-%d", Service(service), day, node)
-}
-
 func nativeLoad() diskLoad {
 	return diskLoad{
 		name: "native", intervalSeconds: 15, nodes: 10, kinds: SeriesPerPod,

@@ -76,7 +76,12 @@ func (c Config) Services() int { return (c.Series/SeriesPerPod + c.Pods - 1) / c
 
 // Pod returns the name of the pod that runs the given replica of a service at Unix time at.
 func (c Config) Pod(service, replica int, at int64) string {
-	return fmt.Sprintf("%s-g%d-%d", Service(service), c.secondsSinceFirstDeploy(service, replica, at)/c.LifetimeSeconds, replica)
+	return podName(service, replica, c.secondsSinceFirstDeploy(service, replica, at)/c.LifetimeSeconds)
+}
+
+// podName returns the name of a replica's pod after the given number of roll-outs.
+func podName(service, replica int, generation int64) string {
+	return fmt.Sprintf("%s-g%d-%d", Service(service), generation, replica)
 }
 
 // secondsSinceFirstDeploy returns how long a replica of a service has existed at the given Unix
