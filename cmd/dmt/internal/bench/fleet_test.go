@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -10,10 +11,12 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/bench/fleet"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 )
 
 func TestSendRemoteWrite_RetriesLikePrometheus(t *testing.T) {
@@ -145,4 +148,38 @@ func TestRunWithDashboards_ReportsLoadsAndFailedPanels(t *testing.T) {
 	if got := strings.Join(figures, " "); got != want {
 		t.Errorf("figures are\n%s, want\n%s", got, want)
 	}
+}
+
+func TestReloadDashboard_LoadsOnceAStepWithinLimits(t *testing.T) {
+	f := func(timeRange time.Duration, wantLoads int) {
+		t.Helper()
+		synctest.Test(t, func(t *testing.T) {
+			var network memnet.Network
+			listener, err := network.Listen("127.0.0.1:0")
+			if err != nil {
+				t.Fatal(err)
+			}
+			server := &http.Server{Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})}
+			go func() { _ = server.Serve(listener) }()
+			defer server.Close()
+
+			b := &scenarioRun{opts: &options{}, transport: &http.Transport{DialContext: network.DialContext}}
+			defer b.transport.CloseIdleConnections()
+			o := &fleetOptions{seriesCount: 50, podsPerService: 1, podLifetime: time.Hour, queryPattern: "p99_5m"}
+			if err := o.compileQueries(); err != nil {
+				t.Fatal(err)
+			}
+			r := &fleetRun{scenarioRun: b, options: o, servers: []*measuredServer{{run: b, url: "http://" + listener.Addr().String()}}}
+
+			sending, stop := context.WithTimeout(t.Context(), 5*time.Minute+time.Second)
+			defer stop()
+			d := &dashboard{timeRange: timeRange}
+			if err := r.reloadDashboard(t.Context(), sending, o.config(), d); err != nil || len(d.loadTimes) != wantLoads {
+				t.Errorf("a dashboard of %v loads %d times, %v, want %d", timeRange, len(d.loadTimes), err, wantLoads)
+			}
+		})
+	}
+	f(time.Hour, 11)
+	f(4*time.Hour, 6)
+	f(30*24*time.Hour, 2)
 }
