@@ -55,7 +55,7 @@ func (o *fleetOptions) declareFlags(cmd *cobra.Command) {
 	f.StringVar(&o.victoriaBinary, "victoriametrics", "", "in fleet, with --local and --classic: VictoriaMetrics `file` to compare with")
 	f.BoolVar(&o.sendsClassic, "classic", false, "in fleet: send classic histograms with a pod label, and query with several filters")
 	f.StringVar(&o.dirToKeepDataIn, "keep", "", "in fleet, with --local: new `directory` in which the data is kept for --reuse")
-	f.StringVar(&o.dirWithDataToReuse, "reuse", "", "in fleet, with --local: send nothing, and query the data that --keep left in this `directory`")
+	f.StringVar(&o.dirWithDataToReuse, "reuse", "", "in fleet, with --local: query the data that --keep left in this `directory`; only --resume sends more")
 	f.BoolVar(&o.resumesSending, "resume", false, "in fleet, with --reuse: replace all pods, and add their history and live data")
 	f.StringSliceVar(&o.dashboardTexts, "dashboards", nil, "in fleet: time `ranges` of dashboards that keep reloading during --live, such as 1h,30d")
 	cli.Must(cmd.MarkFlagFilename("baseline"))
