@@ -157,7 +157,7 @@ type Client struct {
 	// No further lock is acquired while one of the following is held:
 	//
 	//   - flushedLocalValues.mu, which is acquired after Handle.mu
-	//   - Recorder.mu or trackerShard.mu, which are acquired after sender.drainMu
+	//   - Recorder.mu, trackerShard.mu or burstDetector.mu, which are acquired after sender.drainMu
 	//
 	// The remaining mutexes, such as metricsMu and memberList.mu, are never nested.
 

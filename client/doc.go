@@ -113,6 +113,18 @@
 // A kill -9 then loses only the open bucket, which holds at most ten seconds of
 // values. [Client.Sync] writes those to disk too.
 //
+// # Processes that are frozen
+//
+// A serverless function is frozen between calls, and a laptop is suspended. Values
+// recorded afterwards get the present time, with one exception. After 64 recording
+// calls within 10 ms, the client skips the clock for the next 50 ms. If the process
+// is frozen in such a burst, values from up to about 50 ms after it resumes may get
+// the time before the freeze.
+//
+// [Client.Flush], [Recorder.Flush] and [Client.Sync] end a burst. So call Flush
+// before a function returns, which also delivers its values in case it never
+// resumes. Values with a timestamp, as from [Handle.AddIntAt], are never affected.
+//
 // # Jobs that may run again
 //
 // A Recorder cannot tell that an earlier run has recorded the same values. A job

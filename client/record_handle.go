@@ -25,10 +25,12 @@ const tallyThreshold = 4096
 // At high rates AddInt is lock-free, so goroutines that record different values do not block each
 // other. Each value lands in exactly one bucket, even if the bucket ends concurrently.
 //
-// A value goes into the current bucket, which a background goroutine advances every ten seconds.
-// This avoids reading the clock, which costs several times as much as recording a value. AddIntAt
-// and AddAt take a timestamp from the caller instead.
+// A value goes into the bucket of the present time. At high rates the client skips the clock, which
+// costs several times as much as recording a value; see "Processes that are frozen" in the package
+// documentation. AddIntAt and AddAt take a timestamp from the caller instead.
 type Handle struct {
+	sender *sender // the recorder's sender; this copy saves a load for each value
+
 	// lockFreeCounters counts integers without a lock. It is nil while the rate of values is low.
 	//
 	// To replace it, hold mu and close the old sketch.Tally first. A concurrent Add on the old
@@ -59,6 +61,7 @@ type Handle struct {
 
 // AddInt records v.
 func (h *Handle) AddInt(v int64) {
+	h.sender.prepareBucket()
 	if t := h.lockFreeCounters.Load(); t == nil || !t.Add(v) {
 		h.addUnderLock(v)
 	}
@@ -96,6 +99,7 @@ func (h *Handle) drainLockFreeCounters() *sketch.Tally {
 
 // AddInts records every value in vs. It is faster than calling AddInt for each.
 func (h *Handle) AddInts(vs []int64) {
+	h.sender.prepareBucket()
 	h.mu.Lock()
 	if h.rejectErr != nil {
 		h.unlockAndRejectValues(uint64(len(vs)))
@@ -111,6 +115,7 @@ func (h *Handle) AddIntN(v int64, n uint64) {
 	if n == 0 {
 		return
 	}
+	h.sender.prepareBucket()
 	h.mu.Lock()
 	if h.rejectErr != nil {
 		h.unlockAndRejectValues(n)
@@ -132,6 +137,7 @@ func (h *Handle) AddN(f float64, n uint64) error {
 	if n == 0 {
 		return nil
 	}
+	h.sender.prepareBucket()
 	h.mu.Lock()
 	if h.rejectErr != nil {
 		return h.unlockAndRejectValues(n)
@@ -150,6 +156,7 @@ func (h *Handle) AddN(f float64, n uint64) error {
 // Adds records every finite value in fs. It is faster than calling Add for each. If any value is
 // NaN or infinite, Adds skips it and returns ErrNotFinite.
 func (h *Handle) Adds(fs []float64) (err error) {
+	h.sender.prepareBucket()
 	for len(fs) > 0 {
 		n := h.addUntilNonFinite(fs)
 		if n == len(fs) {

@@ -11,9 +11,10 @@ import (
 // value and gains little, since flushing already costs only 0.1 ns per value.
 const localBufferLen = 128
 
-// Local is a buffer in front of a Handle for use by one goroutine. It needs no lock and only one
-// atomic load per value, so it is faster than Handle.AddInt at any number of goroutines. It is NOT
-// safe for concurrent use: each goroutine gets its own from Handle.Local, and must close it.
+// Local is a buffer in front of a Handle for use by one goroutine. At high rates it needs no lock
+// and only one atomic load per value, so it is faster than Handle.AddInt at any number of
+// goroutines. It is NOT safe for concurrent use: each goroutine gets its own from Handle.Local, and
+// must close it.
 //
 // A Local buffers up to 128 values. It passes them to the Handle when the buffer is full, when the
 // first value of a new bucket is added, and on Flush or Close. Values keep their original bucket,
@@ -22,9 +23,8 @@ const localBufferLen = 128
 // A goroutine that is about to pause should call Flush. Buffered values are not sent, and are lost
 // if the process exits. Recorder.Flush and Recorder.Close do not wait for them.
 type Local struct {
-	// start of the client's current bucket, in Unix seconds; shared with the sender
-	clientBucketStart   *atomic.Int64
-	bufferedBucketStart int64 // start of the bucket that the buffered values belong to
+	burstBucketStart    *atomic.Int64 // the sender's burstDetector.bucketStart
+	bufferedBucketStart int64         // start of the bucket that the buffered values belong to
 	bufferedCount       int
 	buffer              [localBufferLen]int64
 	flushedValues       *flushedLocalValues
@@ -50,36 +50,44 @@ type flushedLocalValues struct {
 // takes as much memory as a Handle.
 func (h *Handle) Local() *Local {
 	h.recorder.openBufferCount.Add(1)
-	open := &h.recorder.sender.lockFreeOpenBucketStart
 	s := &flushedLocalValues{handle: h}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	s.rejectErr = h.rejectErr
 	h.flushedValues = append(h.flushedValues, s)
-	return &Local{clientBucketStart: open, bufferedBucketStart: open.Load(), flushedValues: s}
+	return &Local{
+		burstBucketStart:    &h.sender.burst.bucketStart,
+		bufferedBucketStart: h.sender.lockFreeOpenBucketStart.Load(),
+		flushedValues:       s,
+	}
 }
 
 // AddInt records v.
 func (l *Local) AddInt(v int64) {
 	n := l.bufferedCount
-	if uint(n) < localBufferLen && l.bufferedBucketStart == l.clientBucketStart.Load() {
+	if uint(n) < localBufferLen && l.bufferedBucketStart == l.burstBucketStart.Load() {
 		l.buffer[n] = v
 		l.bufferedCount = n + 1
 		return
 	}
-	l.flushAndAdd(v)
+	l.addSlow(v)
 }
 
-// flushAndAdd is the slow path of AddInt. It flushes the buffer and then buffers v.
-func (l *Local) flushAndAdd(v int64) {
-	l.Flush()
+// addSlow is the path of AddInt for a full buffer, a new bucket, or a value outside a burst.
+func (l *Local) addSlow(v int64) {
+	h := l.flushedValues.handle
 	if l.closed {
-		h := l.flushedValues.handle
 		h.mu.Lock()
 		_ = h.unlockAndRejectValuesWithError(errAddedAfterClose, 1) // the loss is recorded, and AddInt cannot return an error
 		return
 	}
-	l.buffer[0], l.bufferedCount = v, 1
+
+	h.sender.prepareBucket()
+	if l.bufferedCount == localBufferLen || l.bufferedBucketStart != h.sender.lockFreeOpenBucketStart.Load() {
+		l.Flush()
+	}
+	l.buffer[l.bufferedCount] = v
+	l.bufferedCount++
 }
 
 // AddInts flushes the buffer and records every value in vs directly in the Handle.
@@ -97,7 +105,7 @@ func (l *Local) Flush() {
 		l.flushedValues.addValues(l.bufferedBucketStart, l.buffer[:l.bufferedCount])
 		l.bufferedCount = 0
 	}
-	l.bufferedBucketStart = l.clientBucketStart.Load()
+	l.bufferedBucketStart = l.flushedValues.handle.sender.lockFreeOpenBucketStart.Load()
 }
 
 // Close flushes and closes the Local. Values added later are rejected. A second Close does nothing.
@@ -120,7 +128,7 @@ func (l *Local) Close() {
 func (s *flushedLocalValues) addValues(bucketStart int64, vs []int64) {
 	h := s.handle
 	s.mu.Lock()
-	if s.rejectErr == nil && bucketStart == h.recorder.sender.lockFreeOpenBucketStart.Load() {
+	if s.rejectErr == nil && bucketStart == h.sender.lockFreeOpenBucketStart.Load() {
 		s.currentBucketValues.AddInts(vs)
 		s.mu.Unlock()
 		return

@@ -104,7 +104,7 @@ func (r *Recorder) Metric(name string) *Handle {
 	}
 	metric, err := window.ParseMetric(name)
 	if err != nil {
-		return &Handle{recorder: r, metric: window.Metric(name), rejectErr: newRefusedError(err, ReasonBadMetric)}
+		return &Handle{sender: r.sender, recorder: r, metric: window.Metric(name), rejectErr: newRefusedError(err, ReasonBadMetric)}
 	}
 
 	// Clone the metric, which may be a substring that keeps a large string alive.
@@ -116,7 +116,7 @@ func (r *Recorder) Metric(name string) *Handle {
 	if h := r.handleByMetric[string(metric)]; h != nil {
 		return h // the metric already has a handle, created for a different spelling of the same name and labels
 	}
-	h = &Handle{recorder: r, metric: metric, rejectErr: r.nodeErr}
+	h = &Handle{sender: r.sender, recorder: r, metric: metric, rejectErr: r.nodeErr}
 	if h.rejectErr == nil && r.closed.Load() {
 		h.rejectErr = errAddedAfterClose
 	}

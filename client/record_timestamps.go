@@ -104,7 +104,7 @@ func (h *Handle) unlockAndApplyBackpressure() {
 	h.needsBackpressure = false
 	h.mu.Unlock()
 	if mustWait {
-		h.recorder.sender.awaitMemoryCapacity()
+		h.sender.awaitMemoryCapacity()
 	}
 }
 
@@ -138,7 +138,7 @@ func (h *Handle) openTimestampedBucket(start int64) *timestampedBucket {
 	if b := h.timestampedBuckets.find(start); b != nil {
 		return b
 	}
-	s := h.recorder.sender
+	s := h.sender
 	full := len(h.timestampedBuckets.spareRecorders) == 0 && s.timestampedBucketCount.Load()*timestampedBucketBytes >= s.options.MaxPendingBytes
 	if len(h.timestampedBuckets.byStart) >= maxTimestampedBuckets || len(h.timestampedBuckets.byStart) > 0 && full {
 		h.enqueueTimestampedBuckets()
@@ -155,7 +155,7 @@ func (h *Handle) enqueueTimestampedBuckets() {
 	out := newDeltaList(&h.recorder.sourceState)
 	h.timestampedBuckets.drain(func(start int64, s *sketch.Sketch) { out.addSketch(h.metric, h.recorder.node, start, s) })
 	h.needsBackpressure = true
-	h.recorder.sender.enqueue(out)
+	h.sender.enqueue(out)
 }
 
 // detachTimestampedBuckets removes the buckets of values with a timestamp from the handle, and
@@ -163,7 +163,7 @@ func (h *Handle) enqueueTimestampedBuckets() {
 func (h *Handle) detachTimestampedBuckets() timestampedBucketSet {
 	timestamped := h.timestampedBuckets
 	h.timestampedBuckets = timestampedBucketSet{}
-	h.recorder.sender.timestampedBucketCount.Add(-int64(len(timestamped.byStart) + len(timestamped.spareRecorders)))
+	h.sender.timestampedBucketCount.Add(-int64(len(timestamped.byStart) + len(timestamped.spareRecorders)))
 	return timestamped
 }
 

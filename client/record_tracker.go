@@ -87,6 +87,9 @@ func newEmptyTracker(metric window.Metric) *MedianTracker {
 // string of 1 to 256 bytes of printable UTF-8. If it is invalid, the value is rejected, and Median
 // and Err report the loss.
 func (t *MedianTracker) AddValue(nodeID string, value int64) {
+	if t.client != nil {
+		t.sender.prepareBucket()
+	}
 	s := &t.shards[maphash.String(t.shardHashSeed, nodeID)%trackerShards]
 	s.mu.Lock()
 	r := s.recorderByNode[nodeID]
@@ -112,6 +115,9 @@ func (t *MedianTracker) AddFloat(nodeID string, value float64) error {
 	if math.IsNaN(value) || math.IsInf(value, 0) {
 		t.rejectValue(notFiniteError(value), nodeID)
 		return ErrNotFinite
+	}
+	if t.client != nil {
+		t.sender.prepareBucket()
 	}
 	s := &t.shards[maphash.String(t.shardHashSeed, nodeID)%trackerShards]
 	s.mu.Lock()

@@ -27,7 +27,9 @@ type sender struct {
 	options     Options
 	log         *slog.Logger
 	conn        *clusterConn
-	randomFloat func() float64 // returns a random number in [0, 1)
+	randomFloat func() float64   // returns a random number in [0, 1)
+	now         func() time.Time // reads the clock that decides the current bucket
+	burst       burstDetector
 
 	ctx          context.Context // cancelled by Close to stop background work
 	cancel       context.CancelFunc
@@ -40,6 +42,8 @@ type sender struct {
 	recoveredSource sourceState // owns the deltas that an earlier process left in the spool
 
 	lockFreeOpenBucketStart atomic.Int64 // copy of openBucketStart for readers that do not hold mu
+	// Unix time from which a recording call starts the next bucket instead of relying on the ticker
+	rotationDeadlineNanos atomic.Int64
 	// number of open buckets of values with explicit timestamps, summed over all handles
 	timestampedBucketCount atomic.Int64
 
@@ -78,11 +82,13 @@ func newSender(conn *clusterConn, o Options) *sender {
 		log:          o.Logger,
 		conn:         conn,
 		randomFloat:  rand.Float64,
+		now:          time.Now,
 		tickerWakeup: make(chan struct{}, 1),
 		sources:      make(map[*sourceState]struct{}),
 		producer:     newProducer(),
 		batchDone:    make(chan struct{}),
 	}
+	s.burst.init()
 	s.recoveredSource = sourceState{sender: s, source: emptyValueSource{}, flushEvery: o.FlushEvery}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s

@@ -20,11 +20,12 @@ func (s *sender) registerSource(a *sourceState) bool {
 	if s.closed {
 		return false
 	}
-	now := time.Now()
+	now := s.now()
 	if !s.tickerStarted {
 		s.tickerStarted = true
 		s.openBucketStart = bucketStartOf(now)
 		s.lockFreeOpenBucketStart.Store(s.openBucketStart)
+		s.setRotationDeadline(s.openBucketStart)
 		s.flushJitter = s.randomFloat()
 		s.wg.Go(s.runTicker)
 	}
@@ -114,10 +115,9 @@ func (s *sender) runTicker() {
 // rotateAndFlushDue starts a new bucket if the current bucket has ended, and flushes the recorders
 // and trackers whose flush is due. It returns the time until it must run again.
 func (s *sender) rotateAndFlushDue() time.Duration {
-	now := time.Now()
-	s.rotateBucket(bucketStartOf(now))
-
 	s.drainMu.Lock()
+	now := s.rotateBucket()
+
 	s.mu.Lock()
 	open := s.openBucketStart
 	var due []*sourceState
@@ -159,27 +159,40 @@ func (s *sender) rotateAndFlushDue() time.Duration {
 	return max(0, next.Sub(now))
 }
 
-// rotateBucket makes the bucket that begins at start the current bucket, and queues the values of
-// the previous bucket for sending. It does nothing if the bucket is already current.
-func (s *sender) rotateBucket(start int64) {
-	s.drainMu.Lock()
-	defer s.drainMu.Unlock()
+// rotateBucket makes the bucket of the present time the current bucket, and queues the values of
+// the previous bucket for sending. It does nothing if the bucket is already current. It returns the
+// time that it has used. The caller holds sender.drainMu.
+func (s *sender) rotateBucket() time.Time {
+	// Read the clock under drainMu. A time from before the wait for the lock could reopen a bucket
+	// that another goroutine has ended meanwhile.
+	now := s.now()
+	start := bucketStartOf(now)
+
 	s.mu.Lock()
 	old := s.openBucketStart
+	if old == start {
+		s.mu.Unlock()
+		return now
+	}
 	s.openBucketStart = start
 	s.lockFreeOpenBucketStart.Store(start)
+	s.sendSpread = max(s.requestedSpread, s.sendSpread-maxSpreadDecrease)
+	s.flushJitter = s.randomFloat()
 	sources := s.listSources()
-	if old != start {
-		s.sendSpread = max(s.requestedSpread, s.sendSpread-maxSpreadDecrease)
-		s.flushJitter = s.randomFloat()
-	}
 	s.mu.Unlock()
-	if old == start {
-		return
+	s.burst.end()
+
+	// A series puts new values into the old bucket until it is drained. If the rotation is on time,
+	// that error is small, and recording must not wait. Otherwise the old bucket may be hours ago,
+	// so the deadline stays expired, and recording calls wait for drainMu.
+	if !s.isRotationOverdue(now) {
+		s.setRotationDeadline(start)
 	}
 	for _, a := range sources {
 		s.drainSource(a, old)
 	}
+	s.setRotationDeadline(start)
+	return now
 }
 
 // drainSource takes all recorded values from a recorder or tracker, encodes them and queues them
@@ -228,6 +241,7 @@ func (s *sender) flush(ctx context.Context, sources []*sourceState) error {
 // sendAndWait sends the values of the given recorders and trackers, and waits until they are
 // acknowledged or lost. It returns nil unless ctx ends or the client is closed first.
 func (s *sender) sendAndWait(ctx context.Context, sources []*sourceState) *UnsentError {
+	defer s.burst.end() // a program that is about to be frozen flushes last
 	s.drainOpenBucket(sources)
 
 	s.mu.Lock()

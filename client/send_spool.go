@@ -310,6 +310,7 @@ func (s *sender) syncSpool(ctx context.Context) error {
 	case sp == nil:
 		return ErrNoSpool
 	}
+	defer s.burst.end() // a program that is about to be frozen may sync instead of flushing
 	s.drainOpenBucket(sources)
 	done := make(chan error, 1)
 	s.mu.Lock()
