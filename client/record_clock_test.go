@@ -7,6 +7,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
 )
 
 // wallClock is a client's clock that can jump. During a jump no timer advances, as if the process
@@ -303,5 +305,23 @@ func TestRecording_SlowCallsDoNotAddUpToABurst(t *testing.T) {
 
 		mustClose(t, c)
 		checkBuckets(t, f, map[int64]uint64{first: burstCalls, clock.bucketStart(): 1})
+	})
+}
+
+func TestCheckClock_NoticesAFreezeInABurst(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c, f, _ := newTestClient(t, Options{})
+		clock := injectWallClock(c)
+		rec := c.Recorder("n", RecorderOptions{})
+		h := makeLockFree(rec.Metric("m"))
+		first := clock.bucketStart()
+
+		clock.freeze(time.Hour)
+		clienthook.CheckClock(rec)
+		h.AddInt(7)
+
+		mustClose(t, c)
+		checkBuckets(t, f, map[int64]uint64{first: tallyThreshold + 2, clock.bucketStart(): 1})
 	})
 }

@@ -90,3 +90,14 @@ func TestSummary_ReportsUncountableDrops(t *testing.T) {
 		}
 	}
 }
+
+func TestSocket_ChecksTheClockWhileDraining(t *testing.T) {
+	s := floodedSocket(t, 2, new(strings.Builder))
+	defer closeSockets([]*socket{s})
+	k, c := testSink(t, 1)
+	checks := spyOnClockChecks(t, c)
+	if err := s.drain(k, make([]byte, maxPacket+1)); err != nil {
+		t.Fatal(err)
+	}
+	wantClockChecks(t, checks, 0, 1)
+}

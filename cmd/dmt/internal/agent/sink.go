@@ -31,6 +31,8 @@ var (
 
 // lineIngester parses lines from any number of inputs and adds their values to one recorder.
 type lineIngester struct {
+	recorder *client.Recorder
+
 	mu     sync.Mutex // guards the fields below
 	closed bool
 	intake *intake.Intake
@@ -41,7 +43,7 @@ type lineIngester struct {
 
 func newLineIngester(r *client.Recorder, maxSeries int, log *slog.Logger) *lineIngester {
 	open := func(m window.Metric) intake.Target { return r.Metric(string(m)) }
-	return &lineIngester{intake: newIntake(open, maxSeries, log)}
+	return &lineIngester{recorder: r, intake: newIntake(open, maxSeries, log)}
 }
 
 // plainLabels replaces the StatsD tags in the cache key of a line from stdin. Such lines need their
@@ -128,7 +130,7 @@ func (k *lineIngester) addStatsDLine(line string) error {
 // readLines ingests the lines of r until EOF. A line is "METRIC VALUE", or only a value if metric
 // is set.
 func (k *lineIngester) readLines(r io.Reader, metric string) error {
-	err := cli.EachLine(r, maxLine, func(line string, whole bool) {
+	err := cli.EachLine(cli.ClockCheckingReader(r, k.recorder), maxLine, func(line string, whole bool) {
 		k.mu.Lock()
 		defer k.mu.Unlock()
 		switch {

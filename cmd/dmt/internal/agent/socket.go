@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
 )
 
 const (
@@ -103,7 +104,7 @@ func (s *socket) read(k *lineIngester) error {
 	for {
 		n, err := s.conn.Read(buffer)
 		if n > 0 {
-			k.addPacket(s.network, string(buffer[:n]), n > maxPacket)
+			s.ingestDatagram(k, buffer[:n])
 		}
 		switch {
 		case errors.Is(err, os.ErrDeadlineExceeded):
@@ -132,12 +133,18 @@ func (s *socket) drain(k *lineIngester, buffer []byte) error {
 				break
 			}
 			if n > 0 {
-				k.addPacket(s.network, string(buffer[:n]), false)
+				s.ingestDatagram(k, buffer[:n])
 			}
 			left -= int64(max(n, minDatagramCost))
 		}
 		return nil
 	})
+}
+
+// ingestDatagram passes a datagram that has just been read to k.
+func (s *socket) ingestDatagram(k *lineIngester, datagram []byte) {
+	clienthook.CheckClock(k.recorder) // the process may have been frozen since the last datagram
+	k.addPacket(s.network, string(datagram), len(datagram) > maxPacket)
 }
 
 // stop makes read return after it has drained the queued datagrams.

@@ -8,6 +8,9 @@ import (
 	"os"
 	"strings"
 	"sync"
+
+	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
 )
 
 type readerFunc func([]byte) (int, error)
@@ -45,6 +48,16 @@ func newCancellableReader(ctx context.Context, open func() (io.ReadCloser, error
 	return readerFunc(func(p []byte) (int, error) {
 		begin()
 		return r.Read(p)
+	})
+}
+
+// ClockCheckingReader returns a reader of in for input that is recorded to r. The values of each
+// read get the present time, even if the process was frozen just before.
+func ClockCheckingReader(in io.Reader, r *client.Recorder) io.Reader {
+	return readerFunc(func(p []byte) (int, error) {
+		n, err := in.Read(p)
+		clienthook.CheckClock(r)
+		return n, err
 	})
 }
 

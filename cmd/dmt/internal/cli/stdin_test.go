@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
 )
 
 func TestUntil_EndsWithTheInputOrTheContext(t *testing.T) {
@@ -43,5 +45,22 @@ func TestEachLine_DropsInterruptedLine(t *testing.T) {
 	err = EachLine(io.MultiReader(strings.NewReader("1\n12"), iotest.ErrReader(context.Canceled)), 16, take)
 	if want := []string{"1 true"}; !errors.Is(err, context.Canceled) || !slices.Equal(got, want) {
 		t.Errorf("EachLine of an input that breaks gives %q, %v; want %q", got, err, want)
+	}
+}
+
+// A process spends a freeze inside the read, so a check before the read would come too early.
+func TestClockCheckingReader_ChecksAfterTheRead(t *testing.T) {
+	defer func(f func(any)) { clienthook.CheckClock = f }(clienthook.CheckClock)
+	var got []string
+	clienthook.CheckClock = func(any) { got = append(got, "check") }
+	in := readerFunc(func([]byte) (int, error) {
+		got = append(got, "read")
+		return 1, io.EOF
+	})
+
+	n, err := ClockCheckingReader(in, nil).Read(make([]byte, 1))
+
+	if want := []string{"read", "check"}; n != 1 || err != io.EOF || !slices.Equal(got, want) {
+		t.Errorf("Read = %d, %v after %q, want 1, EOF after %q", n, err, got, want)
 	}
 }
