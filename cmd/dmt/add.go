@@ -118,10 +118,11 @@ func runAdd(ctx context.Context, s cli.Streams, a *addArgs) error {
 		warn.Do(func() { cli.Notef(s.Err, "waiting for a new token in %s: %v", a.Token.File, err) })
 	})
 	defer stop()
-	h := c.Recorder(a.node, client.RecorderOptions{}).Metric(string(metric))
+	rec := c.Recorder(a.node, client.RecorderOptions{})
+	h := rec.Metric(string(metric))
 	var inputErr, flushErr error
 	if stdin {
-		s.In = cli.ReaderUntil(allowed, s.In)
+		s.In = cli.ClockCheckingReader(cli.ReaderUntil(allowed, s.In), rec)
 		// Send the first value immediately, to detect a token without write permission early.
 		inputErr = addNumbersFromStdin(s, h, at, sync.OnceFunc(func() { flushErr = startFlush(ctx, c.Client) }))
 	} else {

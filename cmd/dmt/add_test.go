@@ -3,6 +3,9 @@ package main
 import (
 	"strings"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
 )
 
 func TestShieldNegatives_OnlyValuesOfAdd(t *testing.T) {
@@ -19,4 +22,17 @@ func TestShieldNegatives_OnlyValuesOfAdd(t *testing.T) {
 	f("add m 1 -o json", "add m 1 -o json --")
 	f("query m -q 0.5", "query m -q 0.5")
 	f("", "")
+}
+
+func TestAdd_ChecksTheClockWhenItReadsStdin(t *testing.T) {
+	addr, _ := startSkewedServer(t)
+	defer func(f func(any)) { clienthook.CheckClock = f }(clienthook.CheckClock)
+	checks := 0
+	clienthook.CheckClock = func(any) { checks++ }
+
+	code, _, stderr := runAt(t, addr, cli.Streams{In: strings.NewReader("1\n")}, "add", "m", "-", "--node", "a")
+
+	if code != cli.ExitOK || checks == 0 {
+		t.Errorf("add exits with %d after %d clock checks, want 0 after at least 1: %s", code, checks, stderr)
+	}
 }
