@@ -144,6 +144,7 @@ func TestConfirmGaps_KeepsOnlyUnusualSilences(t *testing.T) {
 		{"another stream returned first", "v100 v110 v400", 115, 410, 115},
 		{"another stream stayed", "v100 v250 v400 v550 v700 v850", 105, 900, 105},
 		{"unknown series", "", 105, 3700, 105},
+		{"unknown series, after three minutes", "", 115, 290, 115},
 	} {
 		for _, where := range []string{"request", "head", "file", "format 6"} {
 			format, want := ClusterFormat7, c.at+10-c.want

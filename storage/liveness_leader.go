@@ -194,8 +194,12 @@ func measureGap(d *Delta, spans []rows.LiveSpan, base window.Width) uint32 {
 }
 
 // usualInterval returns the interval in seconds of a sender so slow that each of its points begins
-// a live span. It returns 0 for other senders.
+// a live span. It returns 0 for other senders, and for a series without earlier points.
 func usualInterval(spans []rows.LiveSpan) int64 {
+	if len(spans) == 0 {
+		return 0
+	}
+
 	interval := int64(assumedIntervalSeconds)
 	// Examine two intervals, so that a single point between two gaps does not hide the second.
 	for i := len(spans) - 1; i >= max(0, len(spans)-2); i-- {
