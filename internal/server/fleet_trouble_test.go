@@ -192,8 +192,10 @@ func (s troubledSender) checkMinutes(t *testing.T, c *client.Client, begin time.
 }
 
 // checkQuietTimes checks that PromQL spreads no errors, and no traffic, over half an hour without any.
+// Only a scrape or an OTLP start time can show that there was none.
 func (s troubledSender) checkQuietTimes(t *testing.T, addr string, begin time.Time) {
 	t.Helper()
+	scrapedSteps := s.newValuesByStep(begin, 30*time.Minute)
 	for _, route := range []string{"ok", "error"} {
 		form := url.Values{
 			"query": {fmt.Sprintf(`sum(increase(%s_count{route=%q}[30m])) > 0`, s.name, route)},
@@ -212,7 +214,8 @@ func (s troubledSender) checkQuietTimes(t *testing.T, addr string, begin time.Ti
 		want := ofRoute.newValuesByStep(begin, 30*time.Minute)
 		for _, series := range response.Data.Result {
 			for _, p := range series.Values {
-				if want[p.Timestamp.Add(-30*time.Minute).Unix()] == 0 {
+				step := p.Timestamp.Add(-30 * time.Minute).Unix()
+				if _, wasScraped := scrapedSteps[step]; want[step] == 0 && (wasScraped || s.protocol == "otlp") {
 					t.Errorf("%s = %v at %v, want no values", form["query"], p.Value, p.Timestamp.Time().Sub(begin))
 				}
 			}

@@ -104,3 +104,76 @@ func TestGaps_AreApportionedOnEveryMember(t *testing.T) {
 		}
 	})
 }
+
+// scrapeUntilFirstErrors returns the scrapes of a target from second 0 to 1800, by their second. The
+// last one has the target's first 40 errors. Only the target "steady" is scraped in the 20 minutes
+// before. Meanwhile "failing" gets stale markers, and "restarted" restarts.
+func scrapeUntilFirstErrors(t *testing.T, instance string, begin time.Time) map[int][][]byte {
+	scrapes := make(map[int][][]byte)
+	good, failed := startDualProcess(t), startDualProcess(t)
+	goodLabels, failedLabels := []string{"instance", instance, "code", "200"}, []string{"instance", instance, "code", "500"}
+	for second := 0; second <= 1800; second += 30 {
+		if instance == "restarted" && second == 900 {
+			good = startDualProcess(t)
+		}
+		good.Observe(float64(1 + second/900))
+		for i := 0; second == 1800 && i < 40; i++ {
+			failed.Observe(7)
+		}
+
+		at := begin.Add(time.Duration(second) * time.Second)
+		switch {
+		case instance == "steady" || second <= 600 || second == 1800:
+			scrapes[second] = writetest.Classic("lat", at, good.snapshot(), goodLabels...)
+			if second == 1800 || instance == "restarted" {
+				scrapes[second] = append(scrapes[second], writetest.Classic("lat", at, failed.snapshot(), failedLabels...)...)
+			}
+		case instance == "failing":
+			scrapes[second] = writetest.StaleClassic("lat", at, good.snapshot(), goodLabels...)
+		}
+	}
+	return scrapes
+}
+
+func TestGaps_AreDroppedOnlyIfTheTargetWasScraped(t *testing.T) {
+	t.Parallel()
+	for _, changesLeader := range []bool{false, true} {
+		inBubble(t, func(t *testing.T) {
+			c := startCluster(t, 3)
+			begin := time.Now().Truncate(time.Minute).Add(-time.Hour)
+			send := func(series [][]byte) {
+				if status, response := remoteWrite(t, c.Addr(c.Leader()), writetest.Compressed(series...)); status != http.StatusNoContent {
+					t.Fatalf("write = %d %q, want 204", status, response)
+				}
+				time.Sleep(15 * time.Second) // the leader waits for the rest of a first scrape
+			}
+
+			lastMinute := map[string]string{"steady": "40", "silent": "0", "failing": "0", "restarted": "0"}
+			var earlier, last [][]byte
+			for instance := range lastMinute {
+				scrapes := scrapeUntilFirstErrors(t, instance, begin)
+				for second := range 1800 {
+					earlier = append(earlier, scrapes[second]...)
+				}
+				last = append(last, scrapes[1800]...)
+			}
+			send(earlier)
+			if leader := c.Leader(); changesLeader {
+				c.Stop(leader)
+				c.Restart(leader)
+			}
+			send(last)
+
+			g := grafanaClient{t, "http://" + c.Addr(c.Leader()), httpClient(t)}
+			for instance, want := range lastMinute {
+				for length, want := range map[string]string{"1m": want, "25m": "40"} {
+					query := fmt.Sprintf(`sum(increase(lat_count{instance=%q,code="500",dmt_bound="lower"}[%s]))`, instance, length)
+					_, response := g.call(http.MethodPost, "query", fmt.Sprintf("time=%d&query=%s", begin.Unix()+1800, url.QueryEscape(query)))
+					if !strings.Contains(response, `,"`+want+`"]`) {
+						t.Errorf("with a new leader: %t: %s = %s, want %s", changesLeader, query, response, want)
+					}
+				}
+			}
+		})
+	}
+}

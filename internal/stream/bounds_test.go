@@ -67,10 +67,12 @@ type ingestion struct {
 	newValues map[sampleID]uint64
 	latestAt  map[string]int64 // time of the newest applied point of each route
 	held      map[Key]heldSample
+	// previousScrape holds, for each scrape, the time up to which the sender's past is known.
+	previousScrape map[int64]int64
 
 	counted uint64
 	// misdated is the number of values that were stored at another scrape than their own, spread
-	// over half an hour or more, or still missing after the following scrape.
+	// over half an hour that the scrapes rule out, or still missing after the following scrape.
 	misdated   uint64
 	hasProblem bool // a lasting outcome tells the user of a doubt
 	log        []string
@@ -97,9 +99,12 @@ func ingest(t *testing.T, h streamtest.History, form sampleForm, since time.Dura
 		newValues: make(map[sampleID]uint64),
 		latestAt:  make(map[string]int64),
 		held:      make(map[Key]heldSample),
+
+		previousScrape: make(map[int64]int64),
 	}
 	in.store.hasArrived = in.monitor.HasArrived
 
+	var lastScrape int64
 	for _, s := range h {
 		if s.IsStale && !form.isScraped {
 			continue
@@ -107,6 +112,10 @@ func ingest(t *testing.T, h streamtest.History, form sampleForm, since time.Dura
 
 		id, p := form.toPoint(s)
 		in.monitor.RecordArrival(id.Key, &p)
+		if !s.IsStale && p.At > lastScrape {
+			in.previousScrape[p.At] = max(lastScrape, p.Start)
+			lastScrape = p.At
+		}
 		if s.Name != "" {
 			in.store.apply(id, p)
 			continue
@@ -164,7 +173,7 @@ func (in *ingestion) count(sample sampleID, since int64, n uint64) {
 	}
 	in.counted += n
 
-	isSpread := since != 0 && sample.at-since >= int64(30*time.Minute)
+	isSpread := since != 0 && in.previousScrape[sample.at]-since >= int64(30*time.Minute)
 	if isSpread || sample.at < in.latestAt[sample.route] {
 		in.misdated += n
 	} else {

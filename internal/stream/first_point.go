@@ -116,15 +116,6 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 	return nil
 }
 
-// measuredSince returns Result.Since for a first point that is counted. The start time may be that
-// of the process, but the series had no values while the sender's exports lacked it.
-func (st *Stream) measuredSince(p Point, sender *cachedSender) int64 {
-	if p.At-p.Start > int64(MaxStartAge) || sender.hasExportedBefore(p) && p.Start < sender.firstPointAt {
-		return 0
-	}
-	return p.Start
-}
-
 // hasExportedBefore reports whether the series of a first point has appeared after the sender's
 // first export or scrape.
 func (c *cachedSender) hasExportedBefore(p Point) bool {

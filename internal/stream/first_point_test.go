@@ -80,7 +80,7 @@ func TestFirstPoint_OfANewNameWarnsOnlyIfItIsLarge(t *testing.T) {
 		}
 
 		// A small rise does not explain the point, but a similar one does.
-		for _, next := range []struct{ total, want uint64 }{{c.total + 1, 1}, {2*c.total + 1, 2 * c.total}} {
+		for _, next := range []struct{ total, want uint64 }{{c.total + 1, 1}, {2 * c.total, 2*c.total - 1}} {
 			c.seconds += 5
 			if got := countedValues(s.apply(otherName, scrapedBy(1, c.seconds, next.total))); got != next.want {
 				t.Errorf("after %d values, Next(%d values) counts %d, want %d", c.total, next.total, got, next.want)

@@ -12,7 +12,7 @@ import (
 
 const (
 	// These limits bound the tables of a Monitor. With smaller limits, more baselines are confirmed
-	// only at a later point, and more recurring problems go unreported.
+	// only at a later point, more new series get a gap, and more recurring problems go unreported.
 	maxArrivals    = 1 << 18
 	maxRecurrences = 1 << 16
 
@@ -27,11 +27,13 @@ const (
 )
 
 // Monitor holds the leader's observations of streams that are not worth a log entry: the arrival of
-// idle points, and events that matter only if they recur. Losing them never counts a value twice.
+// idle points, the times of scrapes, and events that matter only if they recur. Losing them never
+// counts a value twice, and only widens gaps.
 // The zero value is ready for use. It is safe for concurrent use.
 type Monitor struct {
 	mu        sync.Mutex
 	arrivals  recentMap[uint64, int64] // time of the newest point, by arrivalKey
+	scrapes   recentMap[Source, ScrapeTimes]
 	restarts  recentMap[Key, restartStreak]
 	otherSums recentMap[Key, summary]
 	replaced  recentMap[Key, bool]   // the stream has restarted with a similar histogram
@@ -124,6 +126,22 @@ func (m *Monitor) HasArrived(s Sibling) bool {
 	defer m.mu.Unlock()
 
 	return m.arrivals.get(arrivalKey(s.Key, s.Replica)) >= s.NotBefore
+}
+
+// RecordScrapes records that a source was scraped without an outage from first to last.
+func (m *Monitor) RecordScrapes(source Source, first, last int64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	m.scrapes.set(source, m.scrapes.get(source).Add(first, last), maxArrivals)
+}
+
+// ScrapedUntil returns ScrapeTimes.ScrapedUntil for the recorded scrapes of a source.
+func (m *Monitor) ScrapedUntil(source Source, t int64) int64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	return m.scrapes.get(source).ScrapedUntil(t)
 }
 
 // Observe records a committed point, and returns the reason under which to list it. That is

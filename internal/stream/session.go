@@ -101,6 +101,9 @@ type Session struct {
 	// HasArrived, if not nil, reports whether the leader has received a point. The checkpoints do
 	// not show that for a point without new values.
 	HasArrived func(Sibling) bool
+	// ScrapedUntil, if not nil, returns ScrapeTimes.ScrapedUntil for the scrapes that the leader
+	// knows of. Without it, Result.Since is only earlier.
+	ScrapedUntil func(source Source, t int64) int64
 
 	store            Store
 	now              time.Time
@@ -326,31 +329,7 @@ func (st *Stream) applyPointToCheckpoint(p Point, r *Result) error {
 	if err := st.session.subtractCheckpoint(p, r); err != nil {
 		return err
 	}
-	return st.ruleOutGap(p, r)
-}
-
-// ruleOutGap clears the time since which a point's values were measured, if its series has returned
-// after an absence. The values would otherwise be spread over a time in which they did not exist.
-func (st *Stream) ruleOutGap(p Point, r *Result) error {
-	if r.stepValues == 0 || p.Start != 0 || p.At-r.Since <= int64(scrapeSlack) {
-		return nil
-	}
-	sender, err := st.session.loadSender(st.id.Sender.ID)
-	if err != nil {
-		return err
-	}
-
-	// A new counter may be seconds old, unless its total shows that it ran without being scraped.
-	mayBeYoung := st.state.EndedMs != 0 || float64(r.stepValues) <= maxScrapeValues(st.state.evidence.peakRate)
-	hasSenderRestarted := r.Since < sender.lastRestartAt
-	wasMissingFromScrape := hasSenderRestarted && sender.lastRestartAt < p.At
-	if (r.FromZero || hasSenderRestarted) && mayBeYoung || wasMissingFromScrape {
-		r.Since = 0
-		if held := &r.nextState.evidence.held; held.at == p.At {
-			held.since = 0
-		}
-	}
-	return nil
+	return st.shortenGap(p, r)
 }
 
 // subtractCheckpoint applies a cumulative point to the checkpoint in r.nextState.

@@ -18,9 +18,12 @@ type fakeStore struct {
 
 	storesEvidence bool
 	hasArrived     func(Sibling) bool
+	scrapes        map[Source]ScrapeTimes // the leader's memory
 }
 
-func newFakeStore(t *testing.T) *fakeStore { return &fakeStore{t: t, values: make(map[Key][]byte)} }
+func newFakeStore(t *testing.T) *fakeStore {
+	return &fakeStore{t: t, values: make(map[Key][]byte), scrapes: make(map[Source]ScrapeTimes)}
+}
 
 func (s *fakeStore) Read(keys []Key) (values [][]byte, _ error) {
 	for _, k := range keys {
@@ -51,6 +54,7 @@ func (s *fakeStore) ForgottenMs() int64 { return s.forgottenMs }
 func (s *fakeStore) session() *Session {
 	session := NewSession(s, noon.Add(24*time.Hour), nil)
 	session.StoresEvidence, session.HasArrived = s.storesEvidence, s.hasArrived
+	session.ScrapedUntil = func(source Source, t int64) int64 { return s.scrapes[source].ScrapedUntil(t) }
 	return session
 }
 
@@ -76,6 +80,9 @@ func (s *fakeStore) send(id Identity, p Point, want string) {
 // apply applies and commits a point.
 func (s *fakeStore) apply(id Identity, p Point) Result {
 	s.t.Helper()
+	if source := (Source{id.Sender.ID, p.Replica}); p.Cumulative && !p.End && !p.Recheck {
+		s.scrapes[source] = s.scrapes[source].Add(p.At, p.At)
+	}
 	st, err := s.session().Open(id, s.values[id.Key], p)
 	if err != nil {
 		s.t.Fatalf("Open = %v", err)

@@ -104,10 +104,7 @@ func (in *Ingester) commitPoints(ctx context.Context, token string, points []int
 	if !in.raftNode.FormatEnabled(storage.ClusterFormat3) {
 		points = flattenPoints(points, report)
 	}
-	for i := range points {
-		in.monitor.RecordArrival(points[i].Stream.Key, &points[i].Point)
-	}
-
+	in.recordArrivals(points)
 	c.enqueueByStream(points)
 	for len(c.pendingUpdates) > 0 {
 		if c.isBelowClusterFormat2 && in.raftNode.FormatEnabled(storage.ClusterFormat2) {
@@ -222,6 +219,7 @@ func (c *pointCommitter) prepareNextLogEntry(ctx context.Context) (prepared []*s
 	now := c.ingester.raftNode.Now()
 	session := stream.NewSession(streamStore{ctx, c.ingester.raftNode.Store()}, now, c.newestPointTimeByStream)
 	session.StoresEvidence, session.HasArrived = c.ingester.raftNode.FormatEnabled(storage.ClusterFormat7), c.ingester.monitor.HasArrived
+	session.ScrapedUntil = c.ingester.monitor.ScrapedUntil
 	limits := entryLimits{&validator, c.ingester.cardinalityLimiter.SpareValues()}
 	prepared = make([]*streamUpdate, 0, len(c.pendingUpdates))
 	var deferred []*streamUpdate
@@ -236,6 +234,7 @@ func (c *pointCommitter) prepareNextLogEntry(ctx context.Context) (prepared []*s
 		if err != nil {
 			return nil, err
 		}
+		c.ingester.recoverScrapes(validator.Tiers.Base(), group, checkpoints)
 		for i, u := range group {
 			if c.isBelowClusterFormat2 {
 				err = u.prepareFormat1Batch(c.ingester, &limits, checkpoints[i], now)
