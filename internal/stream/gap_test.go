@@ -266,3 +266,21 @@ func TestScrapeTimes_KeepsTheSpanJustAdded(t *testing.T) {
 		}
 	}
 }
+
+func TestSince_IsNotAdvancedByAPointWhoseValuesWait(t *testing.T) {
+	native, classic := pointForms["native"], pointForms["classic"]
+	for name, points := range map[string][]Point{
+		"classic form first":                  {classic(3600, 550), native(3600, 550)},
+		"classic form first, after a restart": {classic(3600, 40), native(3600, 40)},
+		"other replica, after a restart":      {scrapedBy(2, 3600, 40), scrapedBy(2, 3615, 41), scrapedBy(2, 3630, 42)},
+	} {
+		s := newFormat7Store(t)
+		r := s.playTarget("a@0=500 a@15=510", native)
+		for _, p := range points {
+			r = s.apply(scrapedIdentity("a"), p)
+		}
+		if r.NewValues == nil || r.Since != at(15) {
+			t.Errorf("%s: Next = %s since %g s, want values since 15 s", name, describeResult(r), secondsOf(r.Since))
+		}
+	}
+}

@@ -13,7 +13,7 @@ type Key = [16]byte
 // 1 have no header.
 type Header struct {
 	// LastMs is the time of the newest point that has changed the checkpoint, in Unix
-	// milliseconds, rounded up.
+	// milliseconds, rounded up. It omits points that have left their values to a later point.
 	LastMs int64
 	// EndedMs is the time of the stream's end marker in Unix milliseconds, or 0 if the stream has
 	// not ended.

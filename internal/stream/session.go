@@ -270,7 +270,8 @@ func (st *Stream) Next(p Point) (Result, error) {
 
 	n := &r.nextState
 	r.IsHeld = r.IsHeld || r.Verdict == Baseline && n.evidence.held.kind != notHeld && n.evidence.held.at == p.At
-	if !bytes.Equal(n.checkpointBody, st.state.checkpointBody) {
+	// A later point brings the values of a superseded or late one, so their gap must stay open.
+	if r.Verdict != Superseded && r.Verdict != Late && !bytes.Equal(n.checkpointBody, st.state.checkpointBody) {
 		n.LastMs = max(n.LastMs, ceilMs(p.At))
 	}
 	if n.firstAppliedPoint.timestamp == 0 && n.checkpointBody != nil {
