@@ -34,7 +34,7 @@ func asNative(_ testing.TB, points ...fleetPoint) fleetRequest {
 func asClassic(_ testing.TB, points ...fleetPoint) fleetRequest {
 	var series [][]byte
 	for _, p := range points {
-		series = append(series, p.scrapedSeries(true, false)...)
+		series = append(series, p.scrapedSeries(p.name, true, false)...)
 	}
 	return fleetRequest{remoteWrite: true, body: writetest.Compressed(series...)}
 }

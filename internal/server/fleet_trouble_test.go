@@ -2,10 +2,9 @@ package server_test
 
 import (
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
-	"maps"
-	"math"
 	"net/http"
 	"net/url"
 	"slices"
@@ -22,7 +21,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-var memberAddr = flag.String("dmt.member", "", "address of an empty member of any release, for BenchmarkShareCounted")
+var (
+	memberAddr   = flag.String("dmt.member", "", "address of an empty member of any release, for BenchmarkShareCounted")
+	firstHistory = flag.Uint64("dmt.first-history", 0, "seed of the first history of each kind of sender")
+)
 
 // settlingTime is long enough for the leader to commit all classic scrapes and all last jumps.
 const settlingTime = stream.JumpTimeout + 2*assemblyTime
@@ -36,8 +38,8 @@ type troubledSender struct {
 
 func troubledSenders(kinds []streamtest.Kind, seeds uint64, protocols ...string) (senders []troubledSender) {
 	for _, kind := range kinds {
-		for seed := range seeds {
-			protocol := protocols[seed%uint64(len(protocols))]
+		for i := range seeds {
+			seed, protocol := *firstHistory+i, protocols[i%uint64(len(protocols))]
 			name := strings.NewReplacer(" ", "_", "-", "_", ",", "").Replace(fmt.Sprint(kind.Name, " ", protocol, seed))
 			senders = append(senders, troubledSender{name, kind.Name, protocol, kind.History(seed)})
 		}
@@ -57,12 +59,12 @@ func sendHistories(t testing.TB, addr string, begin time.Time, senders []trouble
 	exports := make(map[time.Duration][]byte) // concatenated protobuf messages merge
 	for _, sender := range senders {
 		for _, s := range sender.history {
-			p := fleetPoint{fleetMetric: fleetMetric{sender.name, s.Route}, start: begin.Add(s.Start), at: begin.Add(s.At)}
+			p := fleetPoint{fleetMetric: fleetMetric{sender.name + s.Name, s.Route}, start: begin.Add(s.Start), at: begin.Add(s.At)}
 			p.bins, p.sum = fleetBins(s.Bins), s.Sum
 
 			slot := s.At.Truncate(15 * time.Second)
 			if sender.protocol != "otlp" {
-				series[slot] = append(series[slot], p.scrapedSeries(sender.protocol == "classic", s.IsStale)...)
+				series[slot] = append(series[slot], p.scrapedSeries(sender.name, sender.protocol == "classic", s.IsStale)...)
 			} else if !s.IsStale {
 				exports[slot] = append(exports[slot], asOTLP(t, p).body...)
 			}
@@ -86,13 +88,13 @@ func sendHistories(t testing.TB, addr string, begin time.Time, senders []trouble
 }
 
 // scrapedSeries encodes the point, or its stale markers, as a native or classic histogram.
-func (p fleetPoint) scrapedSeries(isClassic, isStale bool) (series [][]byte) {
-	target := []string{"instance", p.name}
+func (p fleetPoint) scrapedSeries(instance string, isClassic, isStale bool) (series [][]byte) {
+	target := []string{"instance", instance}
 	switch {
 	case isClassic && isStale:
-		return writetest.StaleClassic(p.name, p.at, p.classicHistogram(), "instance", p.name, "route", p.route)
+		return writetest.StaleClassic(p.name, p.at, p.classicHistogram(), "instance", instance, "route", p.route)
 	case isClassic:
-		return writetest.Classic(p.name, p.at, p.classicHistogram(), "instance", p.name, "route", p.route)
+		return writetest.Classic(p.name, p.at, p.classicHistogram(), "instance", instance, "route", p.route)
 	case isStale:
 		return [][]byte{p.staleMarker(target)}
 	}
@@ -124,7 +126,7 @@ func TestFleet_CountsSendersInTrouble(t *testing.T) {
 		waitForStreamFormat(t, c.Server(0))
 		honest := troubledSenders(streamtest.Honest, 6, "classic", "native", "otlp")
 		misconfigured := troubledSenders(streamtest.Misconfigured, 2, "classic", "native")
-		ambiguous := troubledSenders(streamtest.Ambiguous[:3], 2, "classic", "native")
+		ambiguous := troubledSenders(streamtest.Ambiguous, 2, "classic", "native")
 		sendHistories(t, c.Addr(0), begin, slices.Concat(honest, misconfigured, ambiguous))
 		time.Sleep(settlingTime)
 
@@ -223,8 +225,8 @@ func (s troubledSender) checkQuietTimes(t *testing.T, addr string, begin time.Ti
 	}
 }
 
-// BenchmarkShareCounted prints the share of the new values that a running member counts, for each
-// kind of sender: the lowest, the median and the highest of 40 histories.
+// BenchmarkShareCounted prints the scoreboard of a running member for classic and for native
+// histograms, with 20 histories of each kind of sender.
 func BenchmarkShareCounted(b *testing.B) {
 	if *memberAddr == "" {
 		b.Skip("needs -dmt.member")
@@ -235,26 +237,44 @@ func BenchmarkShareCounted(b *testing.B) {
 	}
 	defer c.Close(b.Context())
 
-	kinds := slices.Concat(streamtest.Honest, streamtest.Misconfigured, streamtest.Ambiguous)
-	senders := slices.Concat(troubledSenders(kinds, 40, "classic", "native"), troubledSenders(streamtest.Honest, 40, "otlp"))
-	sendHistories(b, *memberAddr, troubleStart(), senders)
+	const histories = 20
+	protocols, begin := []string{"classic", "native"}, troubleStart()
+	var senders []troubledSender
+	for _, class := range streamtest.Classes {
+		for _, protocol := range protocols {
+			senders = append(senders, troubledSenders(class.Kinds, histories, protocol)...)
+		}
+	}
+	sendHistories(b, *memberAddr, begin, senders)
 	time.Sleep(settlingTime)
 
-	counts := countsByName(b, c)
-	shares := make(map[string][]float64)
-	for _, s := range senders {
-		add := func(row string, count uint64) {
-			shares[row] = append(shares[row], 100*float64(count)/math.Max(1, float64(s.history.NewValues())))
+	for _, protocol := range protocols {
+		var scores []*streamtest.Score
+		for _, class := range streamtest.Classes {
+			for _, kind := range class.Kinds {
+				score := class.NewScore(kind)
+				for _, s := range troubledSenders([]streamtest.Kind{kind}, histories, protocol) {
+					count, warns := s.query(b, c, begin.Add(class.Since))
+					score.Add(s.history, protocol == "classic", count, warns)
+				}
+				scores = append(scores, score)
+			}
 		}
-		if s.protocol == "otlp" {
-			add(s.kind+", OTLP", counts[s.name])
-			continue
-		}
-		add(s.kind, counts[s.name])
-		add(s.kind+", by Prometheus' rule", s.history.ByResetRule(s.protocol == "classic"))
+		fmt.Printf("%s histograms\n%s\n", protocol, streamtest.FormatScores(scores))
 	}
-	for _, row := range slices.Sorted(maps.Keys(shares)) {
-		percent := slices.Sorted(slices.Values(shares[row]))
-		fmt.Printf("%-60s %9.1f %9.1f %9.1f\n", row, percent[0], percent[len(percent)/2], percent[len(percent)-1])
+}
+
+// query returns the sender's count from a time on, and whether the query warns of the sender.
+func (s troubledSender) query(t testing.TB, c *client.Client, from time.Time) (count uint64, warns bool) {
+	t.Helper()
+	span := window.Span{From: from.Unix(), To: from.Add(streamtest.MaxDuration).Unix()}
+	answer, err := c.Query(t.Context(), window.Query{Metric: window.Metric(s.name + "{*}"), Span: span})
+	if err != nil && !errors.Is(err, client.ErrNoData) && !errors.Is(err, client.ErrUnknownMetric) {
+		t.Fatalf("Query(%s) = %v", s.name, err)
 	}
+
+	for _, r := range answer.Results {
+		count += r.Count
+	}
+	return count, slices.ContainsFunc(answer.Warnings, func(w string) bool { return strings.Contains(w, "dmt senders") })
 }

@@ -98,7 +98,7 @@ func TestRules_AreTheSameForAllProtocols(t *testing.T) {
 		"old second sender":   running + "22:20000=jump 30:50200=100 37:20100=jump 45:50300=100 52:20200=conflict",
 		"new second sender":   running + "22:60=60 30:50200=jump 37:160=conflict 45:50300=100",
 		"small senders":       "0:900=unknown_age 15:910=10 22:100=jump 30:920=10 37:110=jump 45:930=10 52:120=conflict",
-		"first sender ends":   old + "22:200000=count_fell 30:500200=100 37:200100=count_fell 45:500300=100 52:200200=conflict 300:201800=conflict 360:202200=unclear_restart+2000",
+		"first sender ends":   old + "22:200000=count_fell 30:500200=100 37:200100=count_fell 45:500300=100 52:200200=conflict 160:200900=conflict 175:201000=unclear_restart+800",
 		"two new senders":     "0:0=no_new_values 7:70=70 15:300=230 22:220=jump 30:600=300 37:370=jump 45:900=300",
 		"loop at 7 s":         "0:0=no_new_values 7:70=70 14:300=230 21:220=jump 28:600=380+220 35:370=370",
 		"loop without pause":  "0:0=no_new_values 15:70=70 30:300=230 37:220=jump 52:600=380+220 54:370=370",

@@ -30,6 +30,10 @@ const (
 	// exceed the scrape interval, and also the time for which package assembly delays a scrape.
 	scrapeSlack = 2 * time.Minute
 
+	// The first point of a new metric name counts if it has at most newNameFactor times the values of
+	// its next rise. A larger factor counts more old values after a filter is removed.
+	newNameFactor = 4
+
 	// maxRoutineValues limits the first point of a new metric name that an old sender may lose without
 	// a warning. With a smaller limit, queries warn of more histograms that are rarely used.
 	maxRoutineValues = 100
@@ -187,14 +191,15 @@ func (st *Stream) hasOnlyNewValues(p Point, all histogram, sender *cachedSender,
 		return false, 0, err
 	}
 	total := all.totalCount()
-	isExplainedByGrowth := r.stepValues > 0 && total/supportFactor <= r.stepValues
-	if !startedRecently && !isExplainedByGrowth && float64(total) > maxScrapeValues(g.peakRate) {
+	isExplained := float64(total) <= maxScrapeValues(g.peakRate) || total/supportFactor <= r.stepValues
+	if !startedRecently && !isExplained {
 		return false, Ambiguous, nil // a filter may have hidden an old series until now
 	}
 
 	sinceRestart := time.Duration(appeared - lastRestartAt)
 	restartedRecently := -scrapeSlack < sinceRestart && sinceRestart <= MaxStartAge
-	if !startedRecently && !restartedRecently && !isExplainedByGrowth && p.Start < sender.firstPointAt && !g.hasStreamIngestedBefore(appeared) {
+	hasOnlyRecentValues := startedRecently || restartedRecently || float64(total) <= newNameFactor*float64(r.stepValues)
+	if !hasOnlyRecentValues && p.Start < sender.firstPointAt && !g.hasStreamIngestedBefore(appeared) {
 		// This metric name is new for a long-running sender. Its values may still be old, because a
 		// filter may have dropped the metric until now. But most histograms appear with their first
 		// value, so a small point is no more suspect than one in the sender's first scrape.

@@ -60,7 +60,7 @@ func TestSince_AdvancesOnlyToAScrapeWithoutTheSeries(t *testing.T) {
 		want         float64
 	}{
 		{"outage", "b@3600=990 a@3600=550", 15},
-		{"restart before the outage", "b@30=1 a@30=0 b@45=2 a@45=0 b@3600=50 a@3600=40", 45},
+		{"restart before the outage", "b@30=1 a@30=0 b@45=2 a@45=0 b@3600=50 a@3600=40", 30}, // an idle point is not stored
 		{"restart of an idle series before the outage", "a@30-60=0 b@75=1 a@75=0 b@3600=50 a@3600=40", 75},
 		{"restart in the outage", "b@3600=50 a@3600=40", 15},
 		{"restart after failed scrapes", "b@30=end a@30=end b@3600=50 a@3600=40", 15},

@@ -5,12 +5,15 @@ import "time"
 // A fall that may be old values is ignored, and its histogram is kept as the lower counter. The
 // checkpoint stays at the higher counter, whose growth is therefore not lost if it returns.
 
-// A stream follows a lower counter that has continued alone for followTimeout, or for
-// followTimeoutInDoubt. Shorter times lose more growth of the higher counter, and longer ones delay
-// the values of the lower one. The second must be less than the period of inDoubt.
+// A stream follows a lower counter that has continued alone for followTimeout. In doubt, it waits for
+// followIntervals scrapes, within two limits. Shorter times lose more growth of the higher counter,
+// and longer ones delay the values of the lower one.
 const (
-	followTimeout        = replicaTimeout
-	followTimeoutInDoubt = 5 * time.Minute
+	followTimeout = replicaTimeout
+
+	followIntervals         = 8
+	minFollowTimeoutInDoubt = scrapeSlack
+	maxFollowTimeoutInDoubt = 5 * time.Minute
 )
 
 // ignoreFall ignores a point that lacks values of the checkpoint. Once the checkpoint's counter has
@@ -22,9 +25,9 @@ func (c *comparison) ignoreFall() decision {
 		c.recordConflict()
 	}
 
-	ignored, timeout := decision{verdict: Conflict, reason: &ReasonFall}, followTimeout
+	ignored := decision{verdict: Conflict, reason: &ReasonFall}
 	if c.doubt == inDoubt {
-		ignored.reason, timeout = &ReasonConflict, followTimeoutInDoubt
+		ignored.reason = &ReasonConflict
 	}
 
 	// The point is the first lower one, or continues the lower counter, or belongs to a third.
@@ -60,7 +63,7 @@ func (c *comparison) ignoreFall() decision {
 	// stream must turn to the remaining counters before its doubt ends, or they would pass as restarts.
 	silentSince := min(c.other.since, c.last.lastPointAt+int64(Refresh+scrapeSlack))
 	isDoubtEnding := isThird && c.doubt == inDoubt && c.doubtEndsAt-at <= int64(scrapeSlack)
-	if at-silentSince < int64(timeout) && !isDoubtEnding {
+	if at-silentSince < int64(c.timeToFollow()) && !isDoubtEnding {
 		return ignored
 	}
 
@@ -71,6 +74,16 @@ func (c *comparison) ignoreFall() decision {
 	c.raiseDoubt(wary, at)
 	c.watch(c.last.lastHistogram)
 	return decision{move: rebase, verdict: Baseline, reason: &ReasonUnclearRestart, omitted: total}
+}
+
+// timeToFollow returns how long the lower counter must continue alone.
+func (c *comparison) timeToFollow() time.Duration {
+	if c.doubt != inDoubt {
+		return followTimeout
+	}
+
+	interval := min(time.Duration(c.other.since-c.last.lastPointAt), maxFollowTimeoutInDoubt)
+	return min(max(followIntervals*interval, minFollowTimeoutInDoubt), maxFollowTimeoutInDoubt)
 }
 
 // continuesLowerCounter reports whether the point may be a later state of the lower counter.

@@ -64,6 +64,9 @@ func (c *fakeCluster) commit(b *Batch, now time.Time) {
 		if r.NewValues != nil {
 			c.counted += r.NewValues.Count()
 		}
+		if r.Confirmed != nil {
+			c.counted += r.Confirmed.Values.Count()
+		}
 		change, err := st.Change()
 		if err != nil {
 			c.t.Fatal(err)
