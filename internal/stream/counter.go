@@ -197,6 +197,7 @@ func (c *comparison) decideSameTime() decision {
 // distance between two of them, and is discarded.
 func (c *comparison) recordConflict() {
 	c.raiseDoubt(inDoubt, c.point.At)
+	c.revokeRestart()
 	if c.held.isStep() {
 		c.held = heldValues{}
 	}
@@ -225,7 +226,7 @@ func (c *comparison) decideRiseInDoubt(step histogram, seconds float64) decision
 			c.peakRate = encodeRate(max(rate, float64(c.peakRate)/4))
 		}
 		return decision{move: advance, verdict: Counted, added: step}
-	case c.last.hasJustRebased() && c.formerTotal < before && isSteady(before-c.formerTotal, n, 1, 1):
+	case c.last.hasJustRebased() && c.formerTotal < before && hasEqualSteps(before-c.formerTotal, n, 1, 1):
 		// The rise equals the one that was just left out, so both were traffic.
 		c.learnRate(float64(n) / seconds)
 		return decision{move: advance, verdict: Counted, added: step}

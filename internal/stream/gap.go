@@ -70,13 +70,8 @@ func (s ScrapeTimes) ScrapedUntil(t int64) int64 {
 // stream. The time is 0 for any other value.
 func LastScrapeOf(checkpoint []byte) (replica uint64, at int64) {
 	_, body := Split(checkpoint)
-	if s, exists, _ := decodeScrapedState(body); exists {
-		return s.activeReplicaHash, s.lastPointAt
-	}
-	if processes, _ := decodeProcessStates(body); len(processes) > 0 {
-		return 0, newestPointAt(processes)
-	}
-	return 0, 0
+	last, replica, _ := decodeLastProcess(body) // the time is 0 after an error
+	return replica, last.lastPointAt
 }
 
 // absentUntil returns the time up to which the sender was scraped without the series of p, and at
@@ -94,9 +89,13 @@ func (st *Stream) absentUntil(p Point, since int64) int64 {
 	return max(since, st.session.ScrapedUntil(Source{st.id.Sender.ID, p.Replica}, before))
 }
 
-// shortenGap advances r.Since, and the time of a step that p has begun, if the series of p returns
+// shortenGap advances r.Since, and the time of a step that p has begun or confirmed, if the series of p returns
 // after an absence.
 func (st *Stream) shortenGap(p Point, r *Result) error {
+	if c := r.Confirmed; c != nil && r.confirmsRestart {
+		c.Since = st.absentUntil(Point{At: c.At, Replica: p.Replica}, c.Since)
+	}
+
 	held := &r.nextState.evidence.held
 	isHeld := r.Verdict == Baseline && held.at == p.At
 	if p.At-r.Since <= int64(AbsenceDelay) || r.NewValues == nil && !isHeld {

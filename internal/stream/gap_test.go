@@ -82,6 +82,8 @@ func TestSince_AdvancesOnlyToAScrapeWithoutTheSeries(t *testing.T) {
 		{"held step after an outage", "b@3600=1 a@3600=90000000 a@3615=end", 15},
 		{"held step after an absence", "b@30-3600=1 a@3600=90000000 a@3615=end", 3480},
 
+		{"large first scrape after an absence", "b@30-7200=1 a@6600=520 a@6615=end a@7200=450 a@7215=900", 7080},
+
 		{"new series", "b@30-3600=990 c@3600=40", 3480},
 		{"new series after an outage", "b@30-900=990 b@3600=990 c@3600=40", 900},
 		{"new series with a new leader", "b@30-3585=990 forget b@3600=990 c@3600=40", 0},

@@ -1,7 +1,6 @@
 package stream
 
 import (
-	"cmp"
 	"math"
 	"time"
 
@@ -176,7 +175,7 @@ func (s *counterState) releaseStep(total, following uint64, at int64) confirmati
 
 // settleLastStep decides about a held step after which the stream has ended or fallen silent.
 func (st *Stream) settleLastStep(at int64, r *Result) error {
-	last, err := decodeLastProcess(st.state.checkpointBody)
+	last, _, err := decodeLastProcess(st.state.checkpointBody)
 	if err != nil {
 		return err
 	}
@@ -185,18 +184,6 @@ func (st *Stream) settleLastStep(at int64, r *Result) error {
 	r.confirm(s.releaseStep(last.lastHistogram.totalCount(), 0, at))
 	r.nextState.evidence = s.encode()
 	return nil
-}
-
-// decodeLastProcess returns the last point in the checkpoint body of a cumulative stream.
-func decodeLastProcess(body []byte) (processState, error) {
-	if s, exists, _ := decodeScrapedState(body); exists {
-		return s.process(), nil
-	}
-	processes, err := decodeProcessStates(body)
-	if len(processes) == 0 {
-		return processState{}, cmp.Or(err, ErrCorrupt)
-	}
-	return processes[len(processes)-1], nil
 }
 
 // holdFirstPoint keeps the values of a baseline if a later point may show them to be new.
@@ -228,7 +215,9 @@ func (st *Stream) reviewHeldValues(p Point, r *Result) error {
 	switch {
 	case before.kind == notHeld || e.held.kind == notHeld || r.Confirmed != nil:
 	case before.isStep():
-		if r.Verdict == Ended && p.At > before.at || p.Recheck && p.At == before.at {
+		// A leader also rechecks before it steps down, when the next point may yet explain old-looking values.
+		isSilent := before.kind == heldForNextPoint || st.session.now.UnixNano()-before.at >= int64(JumpTimeout)
+		if r.Verdict == Ended && p.At > before.at || p.Recheck && p.At == before.at && isSilent {
 			return st.settleLastStep(p.At, r)
 		}
 	case before.kind == heldForEarlierScrape && p.At < before.at: // the series is older than it seemed

@@ -3,6 +3,7 @@ package stream
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"pgregory.net/rapid"
 
@@ -123,5 +124,21 @@ func TestHeld_FirstPointWaitsOnlyIfAnotherPointCanProveItNew(t *testing.T) {
 		if r := s.apply(id, c.form(15, c.total)); r.Verdict != Baseline || r.IsHeld != c.want {
 			t.Errorf("Next(%s) = %v, held: %t, want a baseline, held: %t", c.name, r.Verdict, r.IsHeld, c.want)
 		}
+	}
+}
+
+func TestHeld_ReturnSurvivesTheRecheckOfALeaderThatStepsDown(t *testing.T) {
+	s := newFormat7Store(t)
+	s.play("0:50000=unknown_age 15:50100=100 30:50=50 45:150=100 60:50400=jump", pointForms["native"])
+
+	recheck, id := Point{At: at(60), Cumulative: true, Replica: 1, Recheck: true}, scrapedIdentity("a")
+	session := s.session()
+	session.now = time.Unix(0, at(61))
+	st, err := session.Open(id, s.values[id.Key], recheck)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if r, err := st.Next(recheck); err != nil || r.nextState.evidence.held.kind != heldReturn {
+		t.Errorf("Next(early recheck) = %v, and holds kind %d, want the return still held", err, r.nextState.evidence.held.kind)
 	}
 }

@@ -19,6 +19,8 @@ const (
 // ignoreFall ignores a point that lacks values of the checkpoint. Once the checkpoint's counter has
 // been silent long enough, the stream follows the lower counter instead.
 func (c *comparison) ignoreFall() decision {
+	c.revokeRestart()
+
 	at, total := c.point.At, c.histogram.totalCount()
 	isRace := AreClose(total, c.last.lastHistogram.totalCount())
 	if c.held.isStep() && !isRace {
@@ -42,6 +44,8 @@ func (c *comparison) ignoreFall() decision {
 		if c.storesEvidence {
 			return ignored
 		}
+	case at == c.other.since && c.other.values != nil && c.histogram.mayHoldSameValues(*c.other.values): // a retry
+		return decision{verdict: Repeated}
 	case at <= c.other.since:
 		return ignored
 	case c.other.values == nil:
@@ -120,9 +124,7 @@ func (c *comparison) showsRestartAtLowerCounter(added histogram, grew bool) bool
 		return false
 	case !isNextScrape(gap, time.Duration(c.other.since-c.last.lastPointAt)): // a second scraper has sent the point
 		return false
-	case grew && float64(added.totalCount()) <= c.usualRate()*c.elapsedSeconds(): // the higher counter has sent it
-		return false
-	case !c.isPossible(lower.totalCount()):
+	case !c.isPossible(lower.totalCount()), c.other.since-c.last.lastPointAt < int64(minRestartTime):
 		return false
 	case AreClose(lower.totalCount(), c.last.lastHistogram.totalCount()) && c.last.lastHistogram.contains(*lower): // a race
 		return false
@@ -134,8 +136,15 @@ func (c *comparison) showsRestartAtLowerCounter(added histogram, grew bool) bool
 		return !grew && c.doubt == trusted && !c.keepsOldValues()
 	}
 
-	n := growth.totalCount()
-	return n >= lower.totalCount()/2 && float64(n) <= c.possibleRate()*c.secondsSince(c.other.since)
+	// The higher counter may explain the point better.
+	n, ownGrowth := growth.totalCount(), added.totalCount()
+	isUsual := float64(ownGrowth) <= c.usualRate()*c.elapsedSeconds()
+	isNear := ownGrowth <= n/nearDivisor && c.histogram.mayShareValuesWith(c.last.lastHistogram)
+	if grew && (isNear || isUsual && ownGrowth <= n/jumpFactor) {
+		return false
+	}
+
+	return n > 0 && n >= lower.totalCount()/2 && float64(n) <= c.possibleRate()*c.secondsSince(c.other.since)
 }
 
 // restartAtLowerCounter counts the lower counter as a restart, and makes it the checkpoint's point.
@@ -148,6 +157,13 @@ func (c *comparison) restartAtLowerCounter() {
 	c.last.lastPointAt = lower.since
 	c.last.lastHistogram = *lower.values
 	c.last.valuesIngestedSince = restart.ingestedSince(c.last.valuesIngestedSince, lower.since)
+}
+
+// revokeRestart undoes the count of restartAtLowerCounter, because the point has not led on from it.
+func (c *comparison) revokeRestart() {
+	if c.restartedAt != 0 {
+		c.confirmed, c.restartedAt = confirmation{}, 0
+	}
 }
 
 // outliveLowerCounter handles a rise of the checkpoint's counter after lower points. One lower point

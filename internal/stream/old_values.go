@@ -3,22 +3,28 @@ package stream
 import "time"
 
 // A step that may be old values is left out unless the next point explains it. That loses at most
-// one scrape, while an old total adds hours. So the evidence is the share of the former total, the
-// size beside the usual traffic, and the distribution. A step must have all three.
+// one scrape, while an old total adds hours. The evidence is its share of the former total, its size
+// beside the usual traffic, and its distribution.
 
 const (
-	// A fall keeps old values if more than 1/keptShareDivisor of the total remains. A larger divisor
-	// leaves out more restarts into a burst, and a smaller one counts larger old totals.
-	keptShareDivisor         = 10
-	keptShareDivisorAfterEnd = 4 // after a failed scrape
+	// A fall keeps old values if more than keptShare of the total remains. A smaller share leaves out
+	// more restarts into a burst, and a larger one counts larger old totals. A failed scrape speaks for a
+	// restart, and an absence of the series even more.
+	keptShare             = 0.1
+	keptShareAfterEnd     = 0.25
+	keptShareAfterAbsence = 0.75
 
-	// While a stream is wary, any step of more than 1/waryShareDivisor of the total may be old. A
-	// larger divisor leaves out more batches after a conflict.
-	waryShareDivisor = 32
+	// While a stream is wary, any step of more than waryShare of the total may be old. A smaller share
+	// leaves out more batches after a conflict.
+	waryShare = 1.0 / 32
 
 	// A rise of at most 1/smallShareDivisor of the total is traffic, since the process has had far more.
 	// With a smaller divisor, a larger distance between two processes passes without a warning.
 	smallShareDivisor = 16
+
+	// Without evidence, a fall keeps old values only if it lacks at most 1/copyDivisor of them. A smaller
+	// divisor loses more restarts.
+	copyDivisor = 64
 
 	// A total of at most fewValues is not worth leaving out. With a smaller number, more restarts of
 	// sparse series are lost.
@@ -27,10 +33,6 @@ const (
 	// A process is young for youngIntervals after its restart, which is too short to know its rate.
 	// With a larger number, its partial falls count again for longer.
 	youngIntervals = 3.5
-
-	// A burst shares the values of its predecessor unless their distance has a chance of more than
-	// maxBurstCoincidence. With a larger chance, more distances between processes pass as bursts.
-	maxBurstCoincidence = 0.25
 )
 
 func isSmallShare(n, total uint64) bool { return n <= total/smallShareDivisor }
@@ -40,6 +42,12 @@ func isSmallShare(n, total uint64) bool { return n <= total/smallShareDivisor }
 func (c *comparison) keepsOldValues() bool {
 	total, last := c.histogram.totalCount(), c.last.lastHistogram
 	life := time.Duration(c.point.At - c.last.valuesIngestedSince)
+
+	// Without evidence, any process may be young, and no later point can confirm its restart.
+	if !c.storesEvidence {
+		isCopy := total >= last.totalCount()-last.totalCount()/copyDivisor && last.contains(c.histogram)
+		return isCopy && !c.hasEnded && float64(total) > c.usualIncrease()
+	}
 
 	// The total of a young process has no old values.
 	if c.isYoung() {
@@ -53,8 +61,8 @@ func (c *comparison) keepsOldValues() bool {
 		}
 	}
 
-	// The rest of an idle series has no values that it lacked before. Otherwise another run has replaced it.
-	hasNoRate := c.peakRate == 0 && life > scrapeSlack && c.storesEvidence
+	// The rest of an idle series has hardly any values that it lacked before. Otherwise another run has replaced it.
+	hasNoRate := c.peakRate == 0 && life > scrapeSlack
 	if c.doubt != inDoubt && (c.wasIdle() || hasNoRate) && !c.histogram.isPartOf(last) {
 		return false
 	}
@@ -63,16 +71,17 @@ func (c *comparison) keepsOldValues() bool {
 	rate := min(c.usualRate(), usualFactor*float64(last.totalCount())/life.Seconds())
 	isUnusual := total > fewValues && float64(total) > unusualFactor*rate*c.activeSeconds()
 
-	// A failed scrape speaks for a restart, and recent old values speak against one.
-	divisor := uint64(keptShareDivisor)
+	share := keptShare
 	switch {
+	case c.hasEnded && c.wasIdle():
+		share = keptShareAfterAbsence
 	case c.hasEnded:
-		divisor = keptShareDivisorAfterEnd
+		share = keptShareAfterEnd
 	case c.doubt == wary:
-		divisor = waryShareDivisor
+		share = waryShare
 	}
 
-	return total > last.totalCount()/divisor && isUnusual && c.histogram.resembles(last)
+	return float64(total) > share*float64(last.totalCount()) && isUnusual && c.histogram.resembles(last)
 }
 
 // isYoung reports whether the checkpoint's process has restarted within the last few intervals.
@@ -88,7 +97,7 @@ func (c *comparison) mayBeOldRise(step histogram) bool {
 	if c.doubt != wary || c.isSameProcess() || !isBelowHighest {
 		return false
 	}
-	if n <= c.formerTotal/waryShareDivisor || !c.isUnusual(n, c.activeSeconds()) {
+	if float64(n) <= waryShare*float64(c.formerTotal) || !c.isUnusual(n, c.activeSeconds()) {
 		return false
 	}
 
@@ -99,6 +108,6 @@ func (c *comparison) mayBeOldRise(step histogram) bool {
 	}
 
 	// It may also lead to a third process, whose values are independent of the checkpoint's.
-	isIndependent := chanceOfDistance(c.histogram.shapeDistance(last)) > maxBurstCoincidence
+	isIndependent := chanceOfDistance(c.histogram.shapeDistance(last)) > maxLikelyCoincidence
 	return isIndependent && step.resembles(last)
 }

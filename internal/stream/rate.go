@@ -157,7 +157,7 @@ func (c *comparison) isSteadyRise(increase uint64) bool {
 	if c.held.isStep() && c.held.values.totalCount() < before {
 		intervals := math.Round(float64(c.held.at-c.held.since) / interval)
 		isOnSchedule := isMultipleOf(time.Duration(c.held.at-c.held.since), time.Duration(interval))
-		if isOnSchedule && isSteady(c.held.values.totalCount(), increase, intervals, intervals) {
+		if isOnSchedule && hasEqualSteps(c.held.values.totalCount(), increase, intervals, intervals) {
 			return true
 		}
 	}
@@ -165,11 +165,11 @@ func (c *comparison) isSteadyRise(increase uint64) bool {
 	// The first point of the process had the values of up to one interval.
 	life := time.Duration(c.last.lastPointAt - c.last.valuesIngestedSince)
 	intervals := float64(life) / interval
-	return c.beganWithRestart(c.last) && life >= minScrapeGap && c.isPossible(increase) && isSteady(before, increase, intervals, intervals+1)
+	return c.beganWithRestart(c.last) && life >= minScrapeGap && c.isPossible(increase) && hasEqualSteps(before, increase, intervals, intervals+1)
 }
 
-// isSteady reports whether a total consists of steps of the given size, with a number between two limits.
-func isSteady(total, step uint64, fewest, most float64) bool {
+// hasEqualSteps reports whether a total consists of steps of the given size, with a number between two limits.
+func hasEqualSteps(total, step uint64, fewest, most float64) bool {
 	steps := float64(total) / float64(step)
 	return (1-steadyTolerance)*fewest <= steps && steps <= (1+steadyTolerance)*most
 }

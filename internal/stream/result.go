@@ -30,8 +30,9 @@ type Result struct {
 	SideStream int64
 
 	// IsHeld is true if the checkpoint keeps the values of this baseline, so that they can be
-	// confirmed later. A Recheck point with this point's time settles a jump; the caller should
-	// apply one once the stream has been silent for JumpTimeout.
+	// confirmed later. A Recheck point with this point's time settles a held step, and the caller
+	// should apply one once the stream has been silent for JumpTimeout. Only a next point confirms a
+	// fall that seems to keep old values.
 	IsHeld bool
 
 	// Confirmed, if not nil, holds further new values, whatever the verdict.
@@ -48,6 +49,8 @@ type Result struct {
 	nextState streamState
 	// stepValues is the number of new values of a cumulative point, whether counted or held.
 	stepValues uint64
+	// confirmsRestart is true if Confirmed holds an ignored fall that was a restart.
+	confirmsRestart bool
 	// restartCounts describes the point if FromZero is set.
 	restartCounts *foldedCounts
 	// otherSum, if not nil, describes a point that has the checkpoint's counts, but another sum.

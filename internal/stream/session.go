@@ -2,9 +2,11 @@ package stream
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
+	"slices"
 	"time"
 )
 
@@ -353,7 +355,9 @@ func (s *Session) subtractCheckpoint(p Point, r *Result) error {
 	}
 
 	if c.restartedAt != 0 {
-		n.lastRestartAt, r.Since = c.restartedAt, c.restartedAt
+		n.lastRestartAt = max(n.lastRestartAt, c.restartedAt)
+		r.Since = c.restartedAt
+		r.confirmsRestart = true
 	}
 
 	n.evidence = c.encode()
@@ -447,14 +451,25 @@ func (st *Stream) addNewStreamToSession(c *Change) error {
 // lastPointTime returns the time of the newest point in a checkpoint body, or 1 if the body is
 // invalid.
 func lastPointTime(body []byte) int64 {
-	if processes, err := decodeProcessStates(body); err == nil {
-		return newestPointAt(processes)
-	}
-	if s, _, err := decodeScrapedState(body); err == nil {
-		return s.lastPointAt
+	if last, _, err := decodeLastProcess(body); err == nil {
+		return last.lastPointAt
 	}
 	if segments, err := decodeIngestedIntervals(body); err == nil {
 		return segments[len(segments)-1].end
 	}
 	return 1
+}
+
+// decodeLastProcess returns the newest point in the checkpoint body of a cumulative stream, and its
+// Prometheus replica.
+func decodeLastProcess(body []byte) (_ processState, replica uint64, _ error) {
+	if s, exists, _ := decodeScrapedState(body); exists {
+		return s.process(), s.activeReplicaHash, nil
+	}
+
+	processes, _ := decodeProcessStates(body)
+	if len(processes) == 0 {
+		return processState{}, 0, ErrCorrupt
+	}
+	return slices.MaxFunc(processes, func(a, b processState) int { return cmp.Compare(a.lastPointAt, b.lastPointAt) }), 0, nil
 }

@@ -20,12 +20,20 @@ const (
 	// small samples of the same distribution differ by chance.
 	resemblingScale = 1
 
+	// A part of a histogram may gain 1/gainedDivisor as many values as it loses. With a smaller
+	// divisor, more runs of a job pass as a part of the last one.
+	gainedDivisor = 32
+
 	// minComparedCount is the least count of a bucket whose noise can be estimated.
 	minComparedCount = 5
 
 	// maxCoincidence is the chance with which independent samples may pass as states of one counter.
 	// With a larger one, more crash loops are taken for conflicts.
 	maxCoincidence = 1e-3
+
+	// maxLikelyCoincidence is that chance where either reading is likely. With a larger one, more
+	// distances between processes pass as bursts.
+	maxLikelyCoincidence = 0.25
 )
 
 // resembles reports whether the values of h are distributed like those of old. It is true if the two
@@ -36,9 +44,13 @@ func (h histogram) resembles(old histogram) bool {
 	return h.atScale(resemblingScale).countFitting(old.atScale(resemblingScale), weight) >= resemblingShare*total
 }
 
-// isPartOf reports whether no bucket of h has more values than in o. Unlike contains, it does not
-// tolerate values that have moved between explicit buckets.
-func (h histogram) isPartOf(o histogram) bool { return h.countFitting(o, 1) >= float64(h.totalCount()) }
+// isPartOf reports whether h has gained almost no values beside those that it lacks of o. Unlike
+// contains, it does not tolerate values that have moved between explicit buckets.
+func (h histogram) isPartOf(o histogram) bool {
+	common := h.countFitting(o, 1)
+	gained, lost := float64(h.totalCount())-common, float64(o.totalCount())-common
+	return gained <= lost/gainedDivisor
+}
 
 // countFitting returns the number of values of h that fit into the counts of o, multiplied by a weight.
 func (h histogram) countFitting(o histogram, weight float64) (n float64) {
@@ -79,6 +91,12 @@ func (h histogram) shapeDistance(o histogram) (distance float64, degrees int) {
 // It is Chernoff's bound for the lower tail of a chi-squared distribution.
 func chanceOfDistance(distance float64, degrees int) float64 {
 	return math.Pow(math.E*distance, float64(degrees)/2)
+}
+
+// mayShareValuesWith reports whether the buckets of h are close to those of earlier, or too few to tell.
+func (h histogram) mayShareValuesWith(earlier histogram) bool {
+	distance, degrees := h.shapeDistance(earlier)
+	return degrees == 0 || chanceOfDistance(distance, degrees) <= maxLikelyCoincidence
 }
 
 // sharesValuesWith reports whether the buckets of h are too close to those of former for chance. Some

@@ -30,7 +30,8 @@ func TestHistogram_ResemblesOldValuesOfAnySize(t *testing.T) {
 		{[]uint64{60_000, 30_000, 9000, 1000}, true, false},
 		{[]uint64{0, 3000, 900, 100}, true, true}, // a bucket is lost
 		{[]uint64{0, 0, 50, 50}, false, true},
-		{[]uint64{5000, 2000, 800, 101}, true, false},
+		{[]uint64{5000, 2000, 800, 101}, true, true},
+		{[]uint64{5900, 3050, 880, 110}, true, false},
 	} {
 		for _, isExplicit := range []bool{false, true} {
 			old, h := histogramInForm(t, isExplicit, 6000, 3000, 900, 100), histogramInForm(t, isExplicit, c.counts...)

@@ -56,8 +56,11 @@ func (c *comparison) judgeReturn(n uint64, grew bool) returnSign {
 	}
 
 	// The buckets can prove a return whatever the rate. That may be a distance, so the growth replaces it.
+	// But a process that grows steadily to the same values has replayed them, as a load test does.
 	isWatching := c.other.role == formerCounter
-	if isWatching && growth <= c.histogram.totalCount()/nearDivisor && c.histogram.sharesValuesWith(*c.other.values, c.last.lastHistogram) {
+	isClose := growth <= c.histogram.totalCount()/nearDivisor
+	isReplay := grew && c.continuesRun(n)
+	if isWatching && isClose && !isReplay && c.histogram.sharesValuesWith(*c.other.values, c.last.lastHistogram) {
 		c.peakRate = encodeRate(float64(growth) / c.secondsSince(c.other.since))
 		return certainReturn
 	}
@@ -69,11 +72,7 @@ func (c *comparison) judgeReturn(n uint64, grew bool) returnSign {
 	case isWatching:
 		isNear = c.isNearFormerCounter(growth, n, grew)
 	default:
-		// A job that starts empty may repeat the work of its last run.
-		life := time.Duration(c.point.At - c.last.valuesIngestedSince)
-		isRecent := watchPeriod < life && life <= maxAbsence && !c.last.lastHistogram.isEmpty()
-		undoesFall := n >= c.formerTotal/2 && float64(n) > c.plausibleIncrease()
-		isNear = isRecent && undoesFall && !c.held.isStep() && c.isUsualSinceFall(growth)
+		isNear = c.undoesFall(growth, n)
 	}
 
 	// Chance does not explain a second sign, nor a fall that undoes a held step.
@@ -84,6 +83,26 @@ func (c *comparison) judgeReturn(n uint64, grew bool) returnSign {
 		return certainReturn
 	}
 	return possibleReturn
+}
+
+// continuesRun reports whether a rise of n values is at most twice the average of a process that has
+// risen for several intervals since its restart.
+func (c *comparison) continuesRun(n uint64) bool {
+	intervals := float64(c.last.lastPointAt-c.last.valuesIngestedSince) / float64(c.point.At-c.last.lastPointAt)
+	return c.beganWithRestart(c.last) && intervals >= 2 && float64(n) <= usualFactor*float64(c.last.lastHistogram.totalCount())/intervals
+}
+
+// undoesFall reports whether a rise of n values leads back to the former total, after the watch. A
+// batch after a restart can do so too, but then the earlier values fit the process's life.
+func (c *comparison) undoesFall(growth, n uint64) bool {
+	life := time.Duration(c.point.At - c.last.valuesIngestedSince)
+	if life <= watchPeriod || life > maxAbsence || c.held.isStep() {
+		return false
+	}
+
+	wasOlder := float64(c.last.lastHistogram.totalCount()) > float64(max(1, c.peakRate))*life.Seconds()
+	isLarge := n >= c.formerTotal-c.formerTotal/4 && growth <= n/4 && float64(n) > c.plausibleIncrease()
+	return (wasOlder || !c.isPossible(n)) && isLarge && c.isUsualSinceFall(growth)
 }
 
 // growthOfFormerCounter returns the growth since the stream left its former counter, if the point is
@@ -142,7 +161,9 @@ func (c *comparison) hasTwoSchedules() bool {
 // isNextScrape reports whether a point at the given distance more likely comes from the same scraper
 // than from a second one, given the distance before.
 func isNextScrape(gap, previous time.Duration) bool {
-	return gap >= minScrapeGap || gap >= minRestartTime && (gap-previous).Abs() <= scheduleTolerance
+	isEqual := (gap - previous).Abs() <= scheduleTolerance
+	followsFailedScrape := gap > scheduleUnit/2 && isMultipleOf(gap, scheduleUnit) && previous > gap && isMultipleOf(previous, gap)
+	return gap >= minScrapeGap || gap >= minRestartTime && isEqual || followsFailedScrape
 }
 
 // isScrapeInterval reports whether one scraper may keep the given distance between two points.

@@ -62,6 +62,12 @@ func TestWatch_TellsOneSenderFromSeveral(t *testing.T) {
 		"burst off the schedule":            running + "22:4000=jump 37:4100=100 142:4800=700+4000",
 		"traffic off the schedule":          running + "22:20000=jump 37:40000=20000+20000",
 		"burst at 1 s":                      running + "16:70100=jump 31:70200=100+20000?",
+		"busy worker returns":               "0:200000=unknown_age 15:200100=100 30:100000=jump 45:200600=500 60:200700=100",
+		"batch after a deploy":              "0:0=no_new_values 15:10=10 180:5010=5000 195:end 210:5=5 390:30=25 405:5030=5000 420:5032=2",
+		"errors return after a restart":     "0:500=unknown_age 300:550=50 600:600=50 615:end 630:400=jump 645:800=400+400",
+		"retry of a fall":                   "0:5000=unknown_age 15:5020=20 30:2000=jump 30:2000=no_new_values 45:4000=2000+2000",
+		"failed scrape at 10 s":             "0:5000=unknown_age 10:5020=20 20:5040=20 30:end 40:2000=jump 50:4000=2000+2000",
+		"idle after a quick fall":           "0:5000=unknown_age 15:5100=100 15.3:1=count_fell 30.3:1=count_fell 45.3:1=unclear_restart",
 		"rise from zero":                    "0:0=no_new_values 15:900000=900000",
 		"rate of a young process":           "0:0=no_new_values 60:20000=20000 121:40000=20000 136:5000=jump 151:10000=5000+5000",
 		"jump of a young process":           "0:0=no_new_values 15:5000=5000 30:3000=jump",
@@ -122,6 +128,7 @@ func TestRules_HoldNothingThatTheEvidenceCannotKeep(t *testing.T) {
 
 	// Without evidence, the total alone suggests a rate.
 	newFakeStore(t).play("0:3600000=unknown_age 15:200000=200000", equalValues)
+	newFakeStore(t).play("0:1000=unknown_age 15:5000=4000 30:1000=1000 45:2000=1000", equalValues)
 	newFakeStore(t).play("0:36000=unknown_age 15:20000=count_fell", equalValues)
 }
 
@@ -155,5 +162,16 @@ func TestRules_ReportARunThatReplacesAnother(t *testing.T) {
 		if r := s.apply(scrapedIdentity("a"), nextRun); r.Reason().Code != c.want || countedValues(r) != c.total {
 			t.Errorf("after %s, Next(%d values at %g s) = %s, want them counted as %s", c.script, c.total, c.seconds, r.Reason().Code, c.want)
 		}
+	}
+}
+
+// The checkpoint stays at the former process, so the next point would count the restart again.
+func TestRules_CountNoRestartThatTheCheckpointLacks(t *testing.T) {
+	s := newFormat7Store(t)
+	s.apply(scrapedIdentity("a"), scrapedBy(1, 0, 500_000, 0))
+	s.apply(scrapedIdentity("a"), scrapedBy(1, 15, 500_100, 0))
+	s.apply(scrapedIdentity("a"), scrapedBy(1, 30, 100_000, 0))
+	if r := s.apply(scrapedIdentity("a"), scrapedBy(1, 45, 0, 900_000)); countedValues(r) != 0 {
+		t.Errorf("Next(an impossible second fall) = %s, want nothing counted", describeResult(r))
 	}
 }

@@ -43,12 +43,13 @@ type heldPoint struct {
 	awaitsSilence bool
 
 	reason          outcome.Reason // under which this member has listed the point, or zero
+	listedValues    uint64         // under that reason, by this point and the steps that it has joined
 	keepsRestarting bool           // the point is the latest of many restarts
 }
 
 // add records a point that was listed under a reason, unless it is the routine first point of a
 // sender.
-func (h *heldPoints) add(p *intake.Point, reason outcome.Reason, keepsRestarting bool) {
+func (h *heldPoints) add(p *intake.Point, reason outcome.Reason, values uint64, keepsRestarting bool) {
 	if reason.Code == stream.UnknownAge.String() {
 		return
 	}
@@ -56,9 +57,14 @@ func (h *heldPoints) add(p *intake.Point, reason outcome.Reason, keepsRestarting
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
+	if earlier := h.byStream[p.Stream.Key]; earlier != nil && earlier.reason == reason {
+		values = outcome.AddValues(values, earlier.listedValues)
+	}
+
 	delete(h.byStream, p.Stream.Key)
 	if held := h.insert(p); held != nil {
 		held.reason = reason
+		held.listedValues = values
 		held.keepsRestarting = keepsRestarting
 		held.awaitsSilence = reason.Code == stream.ReasonJump.Code
 	}

@@ -304,7 +304,7 @@ func (c *pointCommitter) reportVerdict(p *intake.Point, o *pointOutcome) {
 	reason, keepsRestarting := c.ingester.monitor.Observe(&p.Stream, &p.Point, o.observation)
 	switch {
 	case o.isHeld:
-		c.ingester.heldPoints.add(p, reason, keepsRestarting)
+		c.ingester.heldPoints.add(p, reason, o.values, keepsRestarting)
 	case o.exceedsValueRate:
 		reason = reasonValueRate
 	}
@@ -319,7 +319,8 @@ func (c *pointCommitter) reportVerdict(p *intake.Point, o *pointOutcome) {
 func (c *pointCommitter) reportConfirmation(p *intake.Point, o *pointOutcome) {
 	held := c.ingester.heldPoints.remove(p.Stream.Key)
 	if held.reason.Code != "" {
-		c.report.Outcomes().Retract(outcome.Retraction{Reason: held.reason, Point: held.recheck.Describe(o.confirmedValues)})
+		listed := held.recheck.Describe(min(o.confirmedValues, held.listedValues))
+		c.report.Outcomes().Retract(outcome.Retraction{Reason: held.reason, Point: listed})
 	}
 
 	reason := c.ingester.monitor.ObserveConfirmation(p.Stream.Key, o.confirmedValues, o.isUnexplained, held.keepsRestarting)

@@ -64,6 +64,9 @@ var Honest = []Kind{
 	{"quick crashes in far higher traffic", likePartialFalls((*generator).quickCrashesInHigherTraffic)},
 	{"sparse crash loop in one bucket", inOneBucket(sparse(afterCalm(time.Hour, day, crashes(1))))},
 	{"runs of equal length", inOneBucket(afterCalm(time.Hour, day, equalRuns))},
+	{"runs replay the same values", afterCalm(time.Hour, day, replayedRuns)},
+	{"batches between deploys", batchesBetweenDeploys},
+	{"equal bursts between deploys", likePartialFalls(inOneBucket(burstsBetweenDeploys))},
 	{"runs replace each other", likePartialFalls(replacedRuns)},
 	{"any three troubles", likePartialFalls(afterCalm(time.Hour, day, anyOf(healthyTroubles, honestTroubles, honestTroubles)))},
 }
@@ -71,6 +74,7 @@ var Honest = []Kind{
 // Partial lists senders whose total falls, but keeps old values.
 var Partial = []Kind{
 	{"summed worker exits", afterCalm(time.Hour, 4*time.Hour, workerExits)},
+	{"the same at other intervals", atAnyInterval(afterCalm(4*time.Hour, day, workerExits))},
 	{"summed worker exits in an outage", afterCalm(time.Hour, 4*time.Hour, workerExitsInOutage)},
 	{"summed workers are recycled", afterCalm(time.Hour, 4*time.Hour, workersAreRecycled)},
 	{"summed worker is missing", afterCalm(time.Hour, 4*time.Hour, workerIsMissing)},

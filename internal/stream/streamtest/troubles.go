@@ -142,6 +142,55 @@ func equalRuns(s *service) {
 	}
 }
 
+// replayedRuns restarts a process that measures the same values in each run, as a seeded load test does.
+func replayedRuns(s *service) {
+	steps := make([]counter, 4+s.IntN(5))
+	for i := range steps {
+		steps[i] = s.draw(max(100, s.perScrape()), shares)
+	}
+
+	for range 10 {
+		s.restart()
+		for _, step := range steps {
+			s.add(step)
+			s.newValues = step.bins.Total()
+			s.scrape()
+		}
+	}
+}
+
+// batchesBetweenDeploys has light traffic, a batch every ten minutes, and a restart after one to three.
+func batchesBetweenDeploys(g *generator) History {
+	g.rate = g.logUniform(minRate, 1)
+	s, size := g.newService(time.Hour), g.logUniform(2000, 20_000)
+	for range 6 {
+		s.restart()
+		s.failScrape()
+		for range 1 + g.IntN(3) {
+			s.serveFor(5*time.Minute, 1)
+			s.measure(&s.counter, size, shares)
+			s.serveFor(5*time.Minute, 1)
+		}
+	}
+	return s.history
+}
+
+// burstsBetweenDeploys has a series that appears with its first burst, long after each restart.
+func burstsBetweenDeploys(g *generator) History {
+	s, size := g.newService(time.Hour), g.logUniform(40, 500)
+	for range 4 {
+		s.restart()
+		for end := s.now + 10*time.Minute; s.now < end; {
+			s.failScrape()
+		}
+		for range 2 + g.IntN(4) {
+			s.measure(&s.counter, size, shares)
+			s.serveFor(10*time.Minute, 0)
+		}
+	}
+	return s.history
+}
+
 // replacedRuns shows the histogram of a job until its next run replaces it, as a Pushgateway does.
 func replacedRuns(g *generator) History {
 	size, period := g.logUniform(10, 5000), g.between(9*time.Minute, 13*time.Minute)
