@@ -61,7 +61,8 @@ func (c *comparison) keepsOldValues() bool {
 		}
 	}
 
-	// The rest of an idle series has hardly any values that it lacked before. Otherwise another run has replaced it.
+	// The rest of an idle series has hardly any values that it lacked before. Otherwise another run of
+	// a job has replaced it.
 	hasNoRate := c.peakRate == 0 && life > scrapeSlack
 	if c.doubt != inDoubt && (c.wasIdle() || hasNoRate) && !c.histogram.isPartOf(last) {
 		return false

@@ -109,7 +109,7 @@ func (m move) ingestedSince(before, at int64) int64 {
 }
 
 // hasJustRebased reports whether the checkpoint's point was a baseline.
-func (p *processState) hasJustRebased() bool { return p.valuesIngestedSince == p.lastPointAt }
+func (r processState) hasJustRebased() bool { return r.valuesIngestedSince == r.lastPointAt }
 
 // beganWithRestart reports whether the stream has seen all values of a process. A stream that turns
 // to an old counter is wary from then on, so any later beginning was a restart.
