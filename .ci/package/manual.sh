@@ -8,7 +8,7 @@ to=$(cd "$1" && pwd)
 cd "$(dirname "$0")/../.."
 
 {
-	printf '%s\n' README.md CHANGELOG.md LICENSE .github/*.md go.mod internal/render/plot/testdata/day.svg
+	printf '%s\n' README.md CHANGELOG.md LICENSE .github/*.md go.mod internal/render/plot/testdata/day.svg internal/stream/testdata/scoreboard.txt
 	find docs -type f
 	find client cmd internal raftfsm storage window -name DESIGN.md
 } | tar -cf - -T - | tar -C "$to" -xf - --no-same-owner --no-same-permissions

@@ -23,6 +23,7 @@ import (
 
 var (
 	memberAddr   = flag.String("dmt.member", "", "address of an empty member of any release, for BenchmarkShareCounted")
+	sendsClassic = flag.Bool("dmt.classic", false, "let BenchmarkShareCounted send classic histograms instead of native ones")
 	firstHistory = flag.Uint64("dmt.first-history", 0, "seed of the first history of each kind of sender")
 )
 
@@ -225,8 +226,8 @@ func (s troubledSender) checkQuietTimes(t *testing.T, addr string, begin time.Ti
 	}
 }
 
-// BenchmarkShareCounted prints the scoreboard of a running member for classic and for native
-// histograms, with 20 histories of each kind of sender.
+// BenchmarkShareCounted prints the scoreboard of a running member, with 20 histories of each kind of
+// sender. Many more would fill the member's table of problems, and hide warnings.
 func BenchmarkShareCounted(b *testing.B) {
 	if *memberAddr == "" {
 		b.Skip("needs -dmt.member")
@@ -238,30 +239,30 @@ func BenchmarkShareCounted(b *testing.B) {
 	defer c.Close(b.Context())
 
 	const histories = 20
-	protocols, begin := []string{"classic", "native"}, troubleStart()
+	protocol, begin := "native", troubleStart()
+	if *sendsClassic {
+		protocol = "classic"
+	}
+
 	var senders []troubledSender
 	for _, class := range streamtest.Classes {
-		for _, protocol := range protocols {
-			senders = append(senders, troubledSenders(class.Kinds, histories, protocol)...)
-		}
+		senders = append(senders, troubledSenders(class.Kinds, histories, protocol)...)
 	}
 	sendHistories(b, *memberAddr, begin, senders)
 	time.Sleep(settlingTime)
 
-	for _, protocol := range protocols {
-		var scores []*streamtest.Score
-		for _, class := range streamtest.Classes {
-			for _, kind := range class.Kinds {
-				score := class.NewScore(kind)
-				for _, s := range troubledSenders([]streamtest.Kind{kind}, histories, protocol) {
-					count, warns := s.query(b, c, begin.Add(class.Since))
-					score.Add(s.history, protocol == "classic", count, warns)
-				}
-				scores = append(scores, score)
+	var scores []*streamtest.Score
+	for _, class := range streamtest.Classes {
+		for _, kind := range class.Kinds {
+			score := class.NewScore(kind)
+			for _, s := range troubledSenders([]streamtest.Kind{kind}, histories, protocol) {
+				count, warns := s.query(b, c, begin.Add(class.Since))
+				score.Add(s.history, *sendsClassic, count, warns)
 			}
+			scores = append(scores, score)
 		}
-		fmt.Printf("%s histograms\n%s\n", protocol, streamtest.FormatScores(scores))
 	}
+	fmt.Print(streamtest.FormatScores(scores))
 }
 
 // query returns the sender's count from a time on, and whether the query warns of the sender.

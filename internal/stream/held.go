@@ -153,7 +153,14 @@ func (c *comparison) settleStep(n uint64, grew bool) {
 	if !grew && c.held.kind == heldReturn && c.isPossible(c.held.values.totalCount()) {
 		c.held.kind = heldForNextPoint
 	}
-	c.confirmed = c.releaseStep(c.last.lastHistogram.totalCount(), n, c.point.At)
+
+	// Many fast scrapes may have joined a rise before their steady rate was learned. That rate explains it.
+	held, total := c.held.values.totalCount(), c.last.lastHistogram.totalCount()
+	isJoinedRise := c.held.kind == heldForNextPoint && held < total && c.point.At-c.last.lastPointAt < int64(minScrapeGap)
+	if isJoinedRise && float64(held) <= jumpFactor*c.plausibleIncrease() {
+		n = held
+	}
+	c.confirmed = c.releaseStep(total, n, c.point.At)
 }
 
 // releaseStep removes the held step, and returns it unless it is left out. The arguments are the

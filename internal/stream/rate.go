@@ -155,9 +155,19 @@ func (c *comparison) isSteadyRise(increase uint64) bool {
 	}
 
 	if c.held.isStep() && c.held.values.totalCount() < before {
-		intervals := math.Round(float64(c.held.at-c.held.since) / interval)
-		isOnSchedule := isMultipleOf(time.Duration(c.held.at-c.held.since), time.Duration(interval))
-		if isOnSchedule && hasEqualSteps(c.held.values.totalCount(), increase, intervals, intervals) {
+		span := time.Duration(c.held.at - c.held.since)
+
+		// After an idle time, only the watch knows when the rise began. Uneven rises are traffic too,
+		// if they outlast it.
+		if c.other.role == formerCounter && c.last.lastHistogram.contains(*c.other.values) {
+			span = min(span, time.Duration(c.held.at-c.other.since)+time.Duration(interval))
+			if c.point.At-c.other.since > int64(watchPeriod) && c.held.at > c.other.since {
+				return true
+			}
+		}
+
+		intervals := math.Round(float64(span) / interval)
+		if isMultipleOf(span, time.Duration(interval)) && hasEqualSteps(c.held.values.totalCount(), increase, intervals, intervals) {
 			return true
 		}
 	}

@@ -36,6 +36,7 @@ var Healthy = []Kind{
 	{"hourly batches", hourlyBatches},
 	{"failed scrapes", afterCalm(day, day, failedScrapes)},
 	{"traffic rises", atAnyInterval(afterCalm(3*time.Hour, 3*time.Hour, trafficRises))},
+	{"idle, then busy, at 5 s", idleThenBusy},
 	{"cached page", afterCalm(day, day, cachedPage)},
 	{"name appears in a new pod", nameAppearsInNewPod},
 	{"deploys with lazy labels", deploysWithLazyLabels},

@@ -103,6 +103,22 @@ func failedScrapes(s *service) {
 
 func trafficRises(s *service) { s.serveFor(15*time.Minute, s.logUniform(500, 20_000)/s.rate) }
 
+func idleThenBusy(g *generator) History {
+	g.interval = 5 * time.Second
+	g.rate = minRate
+	s := g.newService(3 * time.Hour)
+	s.serveFor(5*time.Minute, 1)
+	s.serveFor(g.between(time.Second, 30*time.Second), 0)
+
+	// In some histories, no step resembles the average.
+	factor, swing := g.logUniform(500, 20_000)/s.rate, float64(1+2*g.IntN(2))
+	for range 30 {
+		s.serve(factor)
+		s.serve(factor / swing)
+	}
+	return s.history
+}
+
 // cachedPage shows new values only every five minutes.
 func cachedPage(s *service) {
 	for range 5 {
