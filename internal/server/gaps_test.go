@@ -158,7 +158,8 @@ func TestGaps_AreDroppedOnlyIfTheTargetWasScraped(t *testing.T) {
 				last = append(last, scrapes[1800]...)
 			}
 			send(earlier)
-			if leader := c.Leader(); changesLeader {
+			leader := c.Leader()
+			if changesLeader {
 				c.Stop(leader)
 				c.Restart(leader)
 			}

@@ -80,7 +80,8 @@ func (s *fakeStore) send(id Identity, p Point, want string) {
 // apply applies and commits a point.
 func (s *fakeStore) apply(id Identity, p Point) Result {
 	s.t.Helper()
-	if source := (Source{id.Sender.ID, p.Replica}); p.Cumulative && !p.End && !p.Recheck {
+	source := (Source{id.Sender.ID, p.Replica})
+	if p.Cumulative && !p.End && !p.Recheck {
 		s.scrapes[source] = s.scrapes[source].Add(p.At, p.At)
 	}
 	st, err := s.session().Open(id, s.values[id.Key], p)
