@@ -10,7 +10,7 @@ import (
 // A cumulative point normally contains its predecessor, and a lower one shows a restart. The rules
 // count points in that way, as Prometheus does, unless there is evidence of old values. They are the
 // same for OTLP and remote write. comparison.decide has their order, and DESIGN.md explains them
-// under "Rules". Each rule has a row in testdata/scoreboard.txt that needs it.
+// under "Rules". testdata/scoreboard.txt shows their effects.
 
 const (
 	// Two totals are close if they differ by at most 1/closeDivisor, and by at most

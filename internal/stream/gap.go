@@ -8,7 +8,7 @@ import (
 // The new values of a point may date from any time since the previous point of its series. Queries
 // derive certain bounds from that interval, so only one kind of evidence may shorten it: a later
 // scrape of the sender that lacked the series. A restart, an end marker or a small total is no such
-// evidence, because the process may have measured values while nobody scraped it. In this file, an
+// evidence, because the process may have measured values while it was not scraped. In this file, an
 // OTLP export is a scrape too.
 
 // AbsenceDelay is the age that a scrape must have before it shows that a series was absent. The

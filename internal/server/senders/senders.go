@@ -237,7 +237,7 @@ func (v *View) Warnings(ctx context.Context, name string) (warnings []string) {
 	return warnings
 }
 
-// describeConsequence says what a problem means for the count of its metric name.
+// describeConsequence returns the effect of a problem on the count of its metric name.
 func describeConsequence(r *dmtv1.SenderOutcome) string {
 	switch {
 	// Old totals may have been counted before the conflict was noticed.
