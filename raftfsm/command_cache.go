@@ -12,6 +12,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // The response to an admin command, such as a delete, can be lost in the network or with its
@@ -41,6 +42,7 @@ type appliedCommand struct {
 	cacheKey                 string // the command's kind and arguments as text; a retry has the same key
 	index                    uint64
 	clockMs                  int64            // log clock when the command was applied
+	span                     window.Span      // of a delete or quarantine, as logged
 	deleteOrQuarantineResult *storage.Removal // result of a delete or quarantine; nil for other commands
 }
 
@@ -94,8 +96,10 @@ func (c *commandCache) recordEntry(e *storage.Entry, outcomes []storage.Outcome)
 	switch e.Kind {
 	case storage.KindDelete:
 		o.cacheKey = deleteCacheKey(e.Deletion)
+		o.span = e.Deletion.Span
 	case storage.KindQuarantine:
 		o.cacheKey = quarantineCacheKey(e.Quarantine)
+		o.span = e.Quarantine.Span
 	case storage.KindSetClock:
 		o.cacheKey = setClockCacheKey(e.SetMs)
 	default:
@@ -135,6 +139,26 @@ func (c *commandCache) earlierAttempts(ctx context.Context, key string, index ui
 		return o.cacheKey != key || o.index >= index || o.clockMs < from
 	})
 	return done, !c.recordingStartedAt.Before(began)
+}
+
+// findCoveringAttempt returns a delete or quarantine that has done all the work of a retried one: it has the
+// same key, was logged after the first attempt began, and covers the span that was requested then.
+func (c *commandCache) findCoveringAttempt(ctx context.Context, key string, requested window.Span, now time.Time) (appliedCommand, bool) {
+	began, ok := ctx.Value(firstAttemptContextKey{}).(time.Time)
+	if !ok {
+		return appliedCommand{}, false
+	}
+
+	// There is no margin, because an earlier command would leave the values that arrived after it.
+	first := time.UnixMilli(max(now.UnixMilli(), c.clockMs())).Add(-time.Since(began))
+	span, err := requested.At(first)
+	attempts, _ := c.earlierAttempts(ctx, key, math.MaxUint64)
+	for _, a := range slices.Backward(attempts) {
+		if err == nil && a.clockMs >= first.UnixMilli() && a.span.From <= span.From && span.To <= a.span.To {
+			return a, true
+		}
+	}
+	return appliedCommand{}, false
 }
 
 // isRetryOfAppliedCommand reports whether ctx is a retry and an earlier attempt of the command is

@@ -160,6 +160,12 @@ func (n *Node) Verify(ctx context.Context) (VerificationID, uint64, error) {
 	if id, found, ok := n.verifier.latestResult(); ok && found.Phase.isRunning() && n.IsLeader() {
 		return id, found.Index, nil
 	}
+
+	// The entry waits in Apply for any pending delete, and so would hold up all writes.
+	if err := n.flushRemovals(ctx); err != nil {
+		return VerificationID{}, 0, fmt.Errorf("wait for a delete: %w", err)
+	}
+
 	var id VerificationID
 	_, _ = rand.Read(id[:]) // crypto/rand.Read never returns an error
 	err := n.commitCommand(ctx, codec.KindVerify, func(clockMs int64) []byte { return codec.EncodeVerify(clockMs, id) })
@@ -195,11 +201,13 @@ func (n *Node) Backup(ctx context.Context, read window.Read) (io.ReadCloser, sto
 	if !n.isInitialised() {
 		return nil, storage.FlushedState{}, 0, storage.ErrNotInitialised
 	}
-	// Flush until no delete is pending, because a file with an unfinished delete cannot be queried.
-	for first := true; first || n.db.Removing() > 0; first = false {
-		if err := n.db.Flush(ctx); err != nil {
-			return nil, storage.FlushedState{}, 0, err
-		}
+	if err := n.db.Flush(ctx); err != nil {
+		return nil, storage.FlushedState{}, 0, err
+	}
+	// A file with a pending delete cannot be queried. The backup does not wait for further steps, which need a
+	// leader and may take long. A restored cluster continues them.
+	if err := n.flushRemovals(ctx); err != nil {
+		return nil, storage.FlushedState{}, 0, err
 	}
 	return n.db.OpenStream(ctx)
 }

@@ -48,9 +48,13 @@ type Deleted struct {
 	Matches []window.NodeMatch
 }
 
-// removalCountTimeout is how long a delete waits for the flush that counts the removed values,
-// enough for a few million rows. The delete takes effect regardless.
+// removalCountTimeout is how long after its arrival a delete waits for the flush that counts the removed
+// values, enough for a few million rows. It is below the time that a follower gives a forwarded request. The
+// delete takes effect regardless.
 const removalCountTimeout = 3 * time.Second
+
+// minRemovalCountWait is the wait for that flush if the delete has been slow to commit.
+const minRemovalCountWait = 500 * time.Millisecond
 
 // Delete permanently removes values from all members. Deleting values that do not exist is not an
 // error. A client's retry of a deleted batch is still deduplicated, and does not bring the values
@@ -63,6 +67,7 @@ const removalCountTimeout = 3 * time.Second
 // another span. Followers return a NotLeaderError. After ErrIndeterminate the delete may or may not
 // be committed. It can be retried, and then also removes values ingested in between.
 func (n *Node) Delete(ctx context.Context, d Delete) (Deleted, error) {
+	began := time.Now()
 	deletion, matches, err := n.resolveDeletion(ctx, d)
 	if err != nil {
 		return Deleted{}, err
@@ -71,9 +76,8 @@ func (n *Node) Delete(ctx context.Context, d Delete) (Deleted, error) {
 		return Deleted{}, err
 	}
 	cmd := removalCommand{
-		kind: codec.KindDelete, verbForErrors: "deleted", align: d.Align, deletesWholeMetric: deletion.Whole(), cacheKey: deleteCacheKey(deletion), nodeMatches: matches,
-		encode: func(clockMs int64) []byte { return codec.EncodeDelete(clockMs, deletion) },
-		entry:  &storage.Entry{Kind: storage.KindDelete, Deletion: deletion},
+		verbForErrors: "deleted", align: d.Align, deletesWholeMetric: deletion.Whole(), cacheKey: deleteCacheKey(deletion), nodeMatches: matches,
+		entry: &storage.Entry{Kind: storage.KindDelete, Deletion: deletion}, began: began, requestedSpan: d.Span,
 	}
 	return n.commitRemoval(ctx, deletion, cmd)
 }
@@ -111,15 +115,16 @@ func (n *Node) MatchNodes(ctx context.Context, sel window.Selector, syntax windo
 
 // removalCommand describes a delete, quarantine or release to be committed.
 type removalCommand struct {
-	kind                 byte
 	verbForErrors        string // "deleted", "quarantined" or "released", for error messages
 	align                window.Align
 	deletesWholeMetric   bool // the whole metric is deleted, so the span needs no alignment
 	allowExpiredNodeRows bool // the command may proceed even if some node rows in its span have expired
 	// key under which the command cache holds earlier attempts of the same command
 	cacheKey string
-	encode   func(clockMs int64) []byte
-	entry    *storage.Entry // the content of the encoded command
+	entry    *storage.Entry
+
+	began         time.Time   // when the request arrived
+	requestedSpan window.Span // may be relative
 
 	nodeMatches []window.NodeMatch // nodes that each name or pattern selected, for Deleted.Matches
 }
@@ -127,61 +132,94 @@ type removalCommand struct {
 // commitRemoval aligns the span of a delete, quarantine or release to whole buckets, commits the
 // command and returns its result.
 func (n *Node) commitRemoval(ctx context.Context, deletion *storage.Deletion, o removalCommand) (Deleted, error) {
-	if err := n.checkCanPropose(o.kind); err != nil {
+	o.entry.InSteps = n.FormatEnabled(storage.ClusterFormat9)
+	if err := n.checkCanPropose(codec.KindOfRemoval(o.entry)); err != nil {
 		return Deleted{}, err
 	}
 	if err := n.checkSelector(deletion.Metric); err != nil {
 		return Deleted{}, err
 	}
+
+	// A retry would have to wait for all steps of its own earlier attempt, so it reports that one instead.
+	if attempt, ok := n.commandCache.findCoveringAttempt(ctx, o.cacheKey, o.requestedSpan, n.o.Now()); ok && o.entry.InSteps {
+		return n.countRemoved(ctx, attempt.deleteOrQuarantineResult, attempt.index, o), nil
+	}
+
+	outcome, err := n.submitRemoval(ctx, deletion, o)
+	if err != nil {
+		return Deleted{}, err
+	}
+	return n.countRemoved(ctx, outcome.Removal, outcome.Index, o), nil
+}
+
+// submitRemoval commits a command as soon as the earlier ones of its name allow it. It returns an error if
+// the command is refused.
+func (n *Node) submitRemoval(ctx context.Context, deletion *storage.Deletion, o removalCommand) (storage.Outcome, error) {
+	name := window.Metric(deletion.Metric).Name()
+	unlock, err := n.removalQueue.lock(ctx, name)
+	if err != nil {
+		return storage.Outcome{}, fmt.Errorf("wait for an earlier delete or quarantine of %s: %w", name, err)
+	}
+	defer unlock()
+
 	requested := deletion.Span
-	for tries := 0; ; tries++ {
+	command := proposer.Command{Encode: func(clockMs int64) []byte { return codec.EncodeRemoval(clockMs, o.entry) }, OutcomeCount: 1}
+	for realignments := 0; ; {
 		if err := n.alignDeleteSpan(ctx, deletion, requested, o); err != nil {
-			return Deleted{}, err
+			return storage.Outcome{}, err
 		}
 		if err := n.db.CheckRemovalSize(ctx, o.entry); err != nil {
-			return Deleted{}, err
+			return storage.Outcome{}, err
+		}
+		outcomes, err := n.submitCommand(ctx, codec.KindOfRemoval(o.entry), command)
+		if err != nil {
+			return storage.Outcome{}, err
 		}
 
-		outcomes, err := n.submitCommand(ctx, o.kind, proposer.Command{Encode: o.encode, OutcomeCount: 1})
-		if err != nil {
-			return Deleted{}, err
-		}
-		res, index := outcomes[0].Removal, outcomes[0].Index
-		switch {
+		switch res := outcomes[0].Removal; {
 		case res == nil:
-			return Deleted{}, fmt.Errorf("%w: the delete or quarantine entry returned no result", ErrIndeterminate)
+			return storage.Outcome{}, fmt.Errorf("%w: the delete or quarantine entry returned no result", ErrIndeterminate)
+		case !res.Refused:
+			return outcomes[0], nil
 		case res.Full:
-			return Deleted{}, tooManyQuarantinesError()
-		case res.Refused && tries < 3:
-			continue // older rows expired since the span was aligned, so align it again
-		case res.Refused:
-			return Deleted{}, o.notAlignedError(requested, res.Aligned)
+			return storage.Outcome{}, tooManyQuarantinesError()
+		case outcomes[0].Status == storage.Moved: // another command has begun meanwhile
+		case realignments < 3: // older rows expired since the span was aligned
+			realignments++
+		default:
+			return storage.Outcome{}, o.notAlignedError(requested, res.Aligned)
 		}
-		done := Deleted{Span: res.Aligned, Index: index, Known: res.Known, Matches: o.nodeMatches}
-		removals := []*storage.Removal{res}
-		earlier, incomplete := n.commandCache.earlierAttempts(ctx, o.cacheKey, index)
-		for _, before := range earlier {
-			removals = append(removals, before.deleteOrQuarantineResult)
-		}
-		wait, cancel := context.WithTimeout(ctx, removalCountTimeout)
-		defer cancel()
-		for _, r := range removals {
-			removed, err := r.Wait(wait)
-			if err != nil {
-				n.log.Warn("number of removed values is not known yet", "index", index, "error", err)
-				done.Removed, done.Uncounted = storage.Removed{}, true
-				break
-			}
-			done.add(&removed)
-			done.Known = done.Known && r.Known
-		}
-		// This retry removed nothing, but an earlier attempt that is missing from the cache may
-		// have removed values.
-		if incomplete && done.Values == 0 {
-			done.Known, done.Uncounted = false, true
-		}
-		return done, nil
 	}
+}
+
+// countRemoved returns the result of a committed command, together with that of its earlier attempts.
+func (n *Node) countRemoved(ctx context.Context, res *storage.Removal, index uint64, o removalCommand) Deleted {
+	done := Deleted{Span: res.Aligned, Index: index, Known: res.Known, Matches: o.nodeMatches}
+	removals := []*storage.Removal{res}
+	earlier, incomplete := n.commandCache.earlierAttempts(ctx, o.cacheKey, index)
+	for _, before := range earlier {
+		removals = append(removals, before.deleteOrQuarantineResult)
+	}
+
+	wait, cancel := context.WithTimeout(ctx, max(removalCountTimeout-time.Since(o.began), minRemovalCountWait))
+	defer cancel()
+	for _, r := range removals {
+		removed, err := r.Wait(wait)
+		if err != nil {
+			n.log.Warn("number of removed values is not known yet", "index", index, "error", err)
+			done.Removed, done.Uncounted = storage.Removed{}, true
+			break
+		}
+		done.add(&removed)
+		done.Known = done.Known && r.Known
+	}
+
+	// This retry removed nothing, but an earlier attempt that is missing from the cache may
+	// have removed values.
+	if incomplete && done.Values == 0 {
+		done.Known, done.Uncounted = false, true
+	}
+	return done
 }
 
 // checkSelector returns a *FormatError if the valid selector of a delete or quarantine may not enter the
@@ -280,6 +318,7 @@ type Quarantine struct {
 // Repeating a command changes nothing and sets Deleted.Known. Quarantine returns the same errors as
 // Delete, and a *window.InputError if too many quarantines are in effect.
 func (n *Node) Quarantine(ctx context.Context, q Quarantine) (Deleted, error) {
+	began := time.Now()
 	deletion, matches, err := n.resolveDeletion(ctx, q.Delete)
 	if err != nil {
 		return Deleted{}, err
@@ -293,9 +332,8 @@ func (n *Node) Quarantine(ctx context.Context, q Quarantine) (Deleted, error) {
 		done = "released"
 	}
 	return n.commitRemoval(ctx, &rule.Deletion, removalCommand{
-		kind: codec.KindQuarantine, verbForErrors: done, align: q.Align, allowExpiredNodeRows: q.Release, cacheKey: quarantineCacheKey(rule), nodeMatches: matches,
-		encode: func(clockMs int64) []byte { return codec.EncodeQuarantine(clockMs, rule) },
-		entry:  &storage.Entry{Kind: storage.KindQuarantine, Quarantine: rule},
+		verbForErrors: done, align: q.Align, allowExpiredNodeRows: q.Release, cacheKey: quarantineCacheKey(rule), nodeMatches: matches,
+		entry: &storage.Entry{Kind: storage.KindQuarantine, Quarantine: rule}, began: began, requestedSpan: q.Span,
 	})
 }
 

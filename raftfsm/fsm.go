@@ -42,6 +42,9 @@ type fsm struct {
 	// onVerifyEntry is called after a Verify entry is applied and before the next entry is.
 	onVerifyEntry func(id VerificationID, index uint64)
 
+	// onRemovalBegun is called after an entry whose command needs further steps.
+	onRemovalBegun func()
+
 	// applySem is held while the applied index of storage changes, which may wait for a flush. It
 	// is a channel because a goroutine blocked on a mutex would stop the fake clock of
 	// testing/synctest.
@@ -169,6 +172,9 @@ func (f *fsm) applyCommand(entry *raft.Log) any {
 	}
 	if e.Kind == storage.KindVerify {
 		f.onVerifyEntry(e.Verification, e.Index)
+	}
+	if e.InSteps {
+		f.onRemovalBegun()
 	}
 	f.commandCache.recordEntry(&e, outcomes)
 	return outcomes

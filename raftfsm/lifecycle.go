@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/diskreserve"
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
@@ -170,7 +171,7 @@ func (n *Node) buildParts() (err error) {
 	n.fsm = &fsm{
 		db: n.db, logStore: n.logStore, memberFile: n.memberFile, commandCache: &n.commandCache,
 		applySem: make(chan struct{}, 1), replaceSem: make(chan struct{}, 1),
-		onFatal: n.stopProcess, onApplied: n.onApplied, onVerifyEntry: n.verifier.beginVerification,
+		onFatal: n.stopProcess, onApplied: n.onApplied, onVerifyEntry: n.verifier.beginVerification, onRemovalBegun: n.stateChanged.fire,
 		onSnapshotInstalled: func() { n.counters.snapshotsInstalled.Add(1) }, onSnapshotLacksBatches: n.onLeaderSnapshotLacksBatches,
 	}
 	n.repairer = &repairer{
@@ -193,6 +194,7 @@ func (n *Node) buildParts() (err error) {
 func (n *Node) storageOptions() storage.Options {
 	so := n.o.Storage
 	so.DiskLow = n.isDiskTooFullToBuildTotals
+	so.DiskFull = n.isDiskTooFullToArchive
 	so.OnFatal = n.stopProcess
 	so.OnHealthChange = n.stateChanged.fire
 	so.Logger = cmp.Or(so.Logger, n.o.Logger)
@@ -206,7 +208,7 @@ func (n *Node) storageOptions() storage.Options {
 
 // isDiskTooFullToBuildTotals reports whether the member lacks its reserve, or has less than twice
 // Options.MinFreeDisk in free disk and reusable pages. Storage then stops building totals (pre-aggregated
-// metrics) and archiving, so that they never use up the reserve.
+// metrics), so that they never use up the reserve.
 func (n *Node) isDiskTooFullToBuildTotals() bool {
 	free := n.o.freeDiskBytes(n.dir)
 	if free < 0 || free/2 >= n.o.MinFreeDisk {
@@ -216,6 +218,13 @@ func (n *Node) isDiskTooFullToBuildTotals() bool {
 		return true
 	}
 	return n.isLowOnDisk() || (free+n.db.ReusableBytes())/2 < n.o.MinFreeDisk
+}
+
+// isDiskTooFullToArchive reports whether even the floor of the reserve is missing. Archiving frees more pages
+// than it takes, and a delete on a full disk needs it to bound its memory.
+func (n *Node) isDiskTooFullToArchive() bool {
+	free := n.o.freeDiskBytes(n.dir)
+	return free >= 0 && n.o.MinFreeDisk > 0 && free < diskreserve.Floor(n.o.MinFreeDisk)
 }
 
 func (n *Node) openRaft() error {
@@ -305,6 +314,7 @@ func (n *Node) start() {
 	n.backgroundLoops.Go(n.monitorMembers)
 	n.backgroundLoops.Go(func() { n.runEvery(progressCheckInterval, n.checkLeaderProgress) })
 	n.backgroundLoops.Go(n.upgradeFormatLoop)
+	n.backgroundLoops.Go(n.continueRemovalsLoop)
 	n.backgroundLoops.Go(func() { n.runEvery(healthCheckInterval, n.verifier.watchVerifications) })
 	n.backgroundLoops.Go(n.bootstrapOrJoin)
 	n.backgroundLoops.Go(n.discoverAddresses)

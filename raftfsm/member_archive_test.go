@@ -166,7 +166,7 @@ func TestRepair_HeldMemberWithAnArchiveAcceptsOne(t *testing.T) {
 		}
 		r.write(1)
 		r.wantHealthy()
-		r.wantFormat(heldClusterFormat)
+		r.wantFormat(formatOfVersion0_4)
 
 		damaged := r.followers()[0]
 		r.damageRow(damaged)
@@ -249,10 +249,13 @@ func TestRestore_KeepsTheLayoutOfTheBackup(t *testing.T) {
 	}
 }
 
-// Apply has no limit, so a command that reached the log could exhaust the memory of every member.
+// Before format 9, Apply has no limit, so a command that reached the log could exhaust the memory of every member.
 func TestRemoval_LeaderRejectsTooManyPastLabelSets(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		c := startInmemCluster(t, 1, func(o *Options) { o.Storage.ArchiveMemoryBytes = 1 })
+		c := startInmemCluster(t, 1, func(o *Options) {
+			beforeEndsHoldKey(o)
+			o.Storage.ArchiveMemoryBytes = 1
+		})
 		c.addCrowd()
 		c.leader().restartAs()
 		c.ready()

@@ -47,6 +47,10 @@ var gatedKinds = map[byte]formatGatedEntryKind{
 	codec.KindCompressedStreams: {clusterFormatKey, storage.ClusterFormat7},
 
 	codec.KindRetentionRule: {"retention_rule", storage.ClusterFormat8},
+
+	codec.KindDeleteInSteps:     {clusterFormatKey, storage.ClusterFormat9},
+	codec.KindQuarantineInSteps: {clusterFormatKey, storage.ClusterFormat9},
+	codec.KindRemovalStep:       {clusterFormatKey, storage.ClusterFormat9},
 }
 
 // FormatError reports that a member is too old for an entry, or that its version is unknown.
@@ -71,7 +75,7 @@ func (e *FormatError) Error() string {
 		return fmt.Sprintf("raftfsm: %q entries are not enabled yet: try again", e.Entry)
 	case e.holdsUpgrade:
 		return fmt.Sprintf("raftfsm: %q entries: member %q at %s holds the upgrade: start it without --hold-upgrade, "+
-			"which ends the way back to version 0.4.0", e.Entry, e.Member, e.Address)
+			"which ends the way back to the previous release", e.Entry, e.Member, e.Address)
 	case e.Silent:
 		return fmt.Sprintf("raftfsm: %q entries: member %q at %s has not reported yet whether it supports them; start it, or remove it", e.Entry, e.Member, e.Address)
 	}
@@ -96,26 +100,36 @@ func (n *Node) reportedFormats() map[string]uint32 {
 	}
 
 	if n.holdsUpgrade() {
-		formats[clusterFormatKey] = uint32(heldClusterFormat)
+		held := formatOfVersion0_4
+		if n.FormatEnabled(formatOfVersion0_5) {
+			held = formatOfVersion0_5
+		}
+
+		formats[clusterFormatKey] = uint32(held)
 		formats[holdsUpgradeKey] = 1
-		if !n.db.HasArchive() {
+		formats[newestHeldFormatKey] = uint32(formatOfVersion0_5)
+		if held == formatOfVersion0_4 && !n.db.HasArchive() {
 			delete(formats, archiveKey) // a snapshot with an archive would end the way back
 		}
 	}
 
 	// This spares a held member the download of a copy that its repair would reject.
-	if !n.FormatEnabled(heldClusterFormat+1) && n.db.HasArchive() {
+	if !n.FormatEnabled(formatOfVersion0_5) && n.db.HasArchive() {
 		formats[endsHoldKey] = 1
 	}
 	return formats
 }
 
-// heldClusterFormat is the cluster format of the last release, version 0.4.0.
-const heldClusterFormat = storage.ClusterFormat7
+// A member that holds the upgrade keeps the cluster at the format of version 0.5.0 if it has that, and
+// otherwise at that of version 0.4.0.
+const (
+	formatOfVersion0_4 = storage.ClusterFormat7
+	formatOfVersion0_5 = storage.ClusterFormat8
+)
 
-// holdsUpgrade reports whether this member keeps the cluster at heldClusterFormat.
+// holdsUpgrade reports whether this member keeps the cluster at the format of an earlier release.
 func (n *Node) holdsUpgrade() bool {
-	return n.o.Storage.HoldUpgrade && !n.FormatEnabled(heldClusterFormat+1)
+	return n.o.Storage.HoldUpgrade && !n.FormatEnabled(formatOfVersion0_5+1)
 }
 
 // highestSupportedClusterFormat returns the highest cluster format that this member accepts.
@@ -185,7 +199,7 @@ func (n *Node) checkMembersSupportEntryKind(g formatGatedEntryKind) error {
 // checkJoinerFormats rejects a server that could not read the log or a snapshot.
 func (n *Node) checkJoinerFormats(j Join, r supportedFormats) error {
 	entry := clusterFormatKey
-	if c, _ := n.db.Cluster(); r.clusterFormat() >= c.Format {
+	if c, _ := n.db.Cluster(); r.accepts(c.Format) {
 		entry = n.entryKindUnreadableByJoiner(r)
 	}
 	if entry == "" {

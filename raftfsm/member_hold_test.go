@@ -39,7 +39,7 @@ func TestHold_KeepsTheFormatUntilTheLastMemberLetsGo(t *testing.T) {
 
 		c.members[2].restartAs()
 		c.ready()
-		c.wantFormat(storage.ClusterFormat8)
+		c.wantFormat(storage.LatestClusterFormat())
 		if err := c.leader().running().SetRetentionRule(t.Context(), rule); err != nil {
 			t.Errorf("SetRetentionRule after the upgrade: %v", err)
 		}
@@ -48,12 +48,46 @@ func TestHold_KeepsTheFormatUntilTheLastMemberLetsGo(t *testing.T) {
 		late := c.followers()[0]
 		late.restartAs(holdUpgrade)
 		c.ready()
-		if got := late.running().reportedFormats()[clusterFormatKey]; got != uint32(storage.ClusterFormat8) {
-			t.Errorf("the member reports format %d, want 8", got)
+		if got := late.running().reportedFormats()[clusterFormatKey]; got != uint32(storage.LatestClusterFormat()) {
+			t.Errorf("the member reports format %d, want the latest", got)
 		}
 	})
 }
 
 func TestHold_NewClusterBeginsWithTheOldFormat(t *testing.T) {
 	bubble(t, func(t *testing.T) { startOldCluster(t, holdUpgrade).wantFormat(storage.ClusterFormat7) })
+}
+
+func TestHold_KeepsTheFormatOfVersion0_5(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startOldCluster(t, beforeEndsHoldKey)
+		c.addCrowd()
+		c.ingest(testBatch(t, 1, 1, "gone", 5))
+		c.ingest(testBatch(t, 2, 1, "stays", 3))
+		for _, m := range c.members {
+			m.restartAs(beforeEndsHoldKey)
+			c.ready()
+			m.restartAs(holdUpgrade)
+			c.ready()
+			m.wantArchive(true)
+			snapshot(t, m)
+		}
+		c.wantFormat(storage.ClusterFormat8)
+
+		if done, err := c.leader().running().Delete(t.Context(), Delete{Metric: "m", Nodes: []string{"gone"}}); err != nil || done.Values != 5 {
+			t.Errorf("Delete = %+v, %v, want 5 values", done, err)
+		}
+
+		// An empty member does not know the format that it must hold, and needs a snapshot with an archive.
+		c.add("z").start(holdUpgrade, func(o *Options) { o.BootstrapExpect = 0 })
+		c.ready()
+		c.awaitCounts(map[string]uint64{"stays": 3})
+		c.wantFormat(storage.ClusterFormat8)
+
+		for _, m := range c.members {
+			m.restartAs()
+			c.ready()
+		}
+		c.wantFormat(storage.ClusterFormat9)
+	})
 }

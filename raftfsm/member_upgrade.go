@@ -124,7 +124,8 @@ func (n *Node) canInstallOurSnapshots(formats map[string]uint32) bool {
 		return true
 	}
 	if n.db.HasArchive() {
-		return formats[archiveKey] > 0
+		// Every release that has the format of version 0.5.0 reads an archive.
+		return formats[archiveKey] > 0 || formats[newestHeldFormatKey] > 0 && n.FormatEnabled(formatOfVersion0_5)
 	}
 	return supportedFormats{maxVersionByFormatName: formats}.clusterFormat() >= snapshotFormat
 }

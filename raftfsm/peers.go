@@ -168,7 +168,9 @@ const (
 	stateFileKey     = "state_file"
 	archiveKey       = "archive"       // 1 if the member accepts a state file with an archive
 	holdsUpgradeKey  = "holds_upgrade" // 1 if the member reports an older cluster format than it supports
-	endsHoldKey      = "ends_hold"     // 1 if the member's file has an archive, and its cluster format can still be held
+	// the newest cluster format at which a member that holds the upgrade would hold it, if it were enabled
+	newestHeldFormatKey = "newest_held_format"
+	endsHoldKey         = "ends_hold" // 1 if the member's file has an archive, and its cluster format can still be held
 )
 
 // supportedFormats lists the formats that a member supports, and its program version.
@@ -179,6 +181,11 @@ type supportedFormats struct {
 
 func (f supportedFormats) clusterFormat() storage.ClusterFormat {
 	return storage.ClusterFormat(f.maxVersionByFormatName[clusterFormatKey])
+}
+
+// accepts reports whether the member can run in a cluster that has enabled a format.
+func (f supportedFormats) accepts(enabled storage.ClusterFormat) bool {
+	return enabled <= max(f.clusterFormat(), storage.ClusterFormat(f.maxVersionByFormatName[newestHeldFormatKey]))
 }
 
 func (f supportedFormats) holdsUpgrade() bool { return f.maxVersionByFormatName[holdsUpgradeKey] > 0 }

@@ -51,7 +51,7 @@ var plantedBugs = []struct{ name, file, before, bug, storageTest string }{
 	},
 	{
 		name: "a delete removes later values", file: "storage/flusher.go",
-		before: "if err := remover.planRemoval(c.removal); err != nil {",
+		before: "if err := remover.planRemovals(c.run, c.removals); err != nil {",
 		bug: `if err := f.writeRows(f.frozenHead.bucketsByMetric, remover.applyRemovalsBeforeWrite); err != nil { return err }
 			h := *f.frozenHead; h.bucketsByMetric = nil; f.frozenHead = &h`,
 		storageTest: "TestTiers_AnyPathGivesTheSameResult",

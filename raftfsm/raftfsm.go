@@ -96,7 +96,8 @@ type Node struct {
 	tasks
 
 	verifier       verifier
-	verifyStartSem chan struct{} // held while Verify starts a verification
+	verifyStartSem chan struct{} // held while Verify starts a verification, or a step of a removal is committed
+	removalQueue   nameQueue
 	commandCache   commandCache
 	missingBatches missingBatchTable
 	counters       eventCounters
@@ -114,7 +115,7 @@ type Node struct {
 	// goroutine of monitorMembers uses it
 	lastWithoutSuccessorAt time.Time
 
-	stateChanged broadcast // fires when the leader, the configuration, the applied term or the file's health changes
+	stateChanged broadcast // fires when the leader, the configuration, the applied term or the file's health changes, or a removal needs steps
 }
 
 // membership is this member's view of its peers and of its own place in the cluster.

@@ -270,7 +270,7 @@ func (r *repairer) holdsLayout() bool { return r.o.Storage.HoldUpgrade && !r.db.
 // checkHold refuses a copy that would give an archive to a member that holds the upgrade, even if the source has not
 // reported it. It takes the cluster format from the copy, because the damaged file may have lost its own.
 func (r *repairer) checkHold(path string, format storage.ClusterFormat) error {
-	if !r.holdsLayout() || format > heldClusterFormat {
+	if !r.holdsLayout() || format > formatOfVersion0_4 {
 		return nil
 	}
 

@@ -43,11 +43,13 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	if (e.Kind == KindRetention || e.Kind == KindRetentionRule) && db.flushInterval > 0 {
 		db.requestFlush()
 	}
-	if len(db.currentHead.segmentsBeforeRemovals) > removals {
-		outcomes[0].Removal.flush = db.Flush
-		if db.flushInterval > 0 {
-			db.requestFlush()
-		}
+	if len(outcomes) > 0 && outcomes[0].Removal != nil && outcomes[0].Removal.counts != nil {
+		outcomes[0].Removal.counts.db = db
+	}
+	// The removals that a write has queued wait for the flush of the next step.
+	isWrite := e.Kind == KindBatches || e.Kind == KindMarked
+	if len(db.currentHead.segmentsBeforeRemovals) > removals && !isWrite && db.flushInterval > 0 {
+		db.requestFlush()
 	}
 	db.notifyApplied()
 	return outcomes, nil

@@ -43,7 +43,7 @@ type archiveConversion struct {
 // archiveBeforeLoad converts a file that has no archive but many idle metrics or nodes, or finishes its
 // conversion. It leaves the reporting of any damage that it meets before its first write to the loading.
 func (db *DB) archiveBeforeLoad(file *boltfile.File) error {
-	return db.newArchiveConversion(file).runIfNeeded(db.holdsLayout || hasAlarm(file.Path()) || db.isDiskLow())
+	return db.newArchiveConversion(file).runIfNeeded(db.holdsLayout || hasAlarm(file.Path()) || db.isDiskFull())
 }
 
 func (db *DB) newArchiveConversion(file *boltfile.File) *archiveConversion {
@@ -124,7 +124,7 @@ func (c *archiveConversion) surveyLiveness(tx *bbolt.Tx, hourAgo int64) error {
 func (c *archiveConversion) surveyMetrics(tx *bbolt.Tx, hourAgo int64) error {
 	series := (&rows.Reader{Tx: tx}).Series(c.state.nodeCount)
 	return scanMetricRecords(tx, &c.state, func(n uint32, row rows.MetricRow) error {
-		if row.Count > 0 && row.Last >= hourAgo || len(row.LowResolutionSpans) > 0 {
+		if row.Count > 0 && row.Last >= hourAgo || len(row.LowResolutionSpans) > 0 && !c.cluster.Format.archivesLowResolution() {
 			c.busyMetrics.Add(n)
 		}
 		if !c.busyMetrics.Has(n) {

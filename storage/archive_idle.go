@@ -96,7 +96,7 @@ func (db *DB) archiveIdle(maxPasses int) (mayHaveMore bool, _ error) {
 	defer db.unlockWriter()
 
 	for range maxPasses {
-		if db.isDiskLow() || db.Health().Damage != nil {
+		if db.isDiskFull() || db.Health().Damage != nil {
 			return false, nil
 		}
 		p := db.chooseIdle()
@@ -168,7 +168,9 @@ func (db *DB) chooseIdle() *archivePass {
 
 	c := db.catalogue
 	hasArchive := c.archiveVersion > 0
-	if db.flusher.cluster.Format < ClusterFormat7 || len(db.flushedState.pendingRemovals) > 0 || db.holdsLayout && !hasArchive {
+	// Queries wait for a pending removal, so it comes first. But steps may keep some pending all the time.
+	isLastPending := len(db.flushedState.pendingRemovals) > 0 && len(db.appliedState.unfinishedRemovals) == 0
+	if db.flusher.cluster.Format < ClusterFormat7 || isLastPending || db.holdsLayout && !hasArchive {
 		return nil
 	}
 
@@ -194,10 +196,12 @@ func (db *DB) findIdle() (metrics []*metric, groups []uint32) {
 	hourAgo := AliveFrom(db.appliedState.clockMs / 1000)
 	currentFrom := db.oldestTimeOfCurrentSeries()
 
+	pending := metricsOfRemovals(db.flushedState.pendingRemovals)
 	var busyGroups rows.NodeSet
 	for _, list := range c.listsByName {
 		for _, m := range list.metrics {
-			isBusy := m.lastUsedHead >= currentHead || m.hasLowResolutionSpans || m.hasCorruptSeries
+			isBusy := m.lastUsedHead >= currentHead || m.hasCorruptSeries || pending.Has(m.number) ||
+				m.hasLowResolutionSpans && !db.flusher.cluster.Format.archivesLowResolution()
 			for _, g := range m.recentSeries.seriesByNodeGroup {
 				if slices.ContainsFunc(g.series, func(s recentSeries) bool { return s.Last >= currentFrom }) {
 					isBusy = true

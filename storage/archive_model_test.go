@@ -20,11 +20,16 @@ func mustArchive(t failer, db *DB, choose func() bool) {
 	defer db.unlockWriter()
 
 	c, p := db.catalogue, new(archivePass)
-	if db.flusher.cluster.Format < ClusterFormat7 || len(db.flushedState.pendingRemovals) > 0 {
+	format, pending := db.flusher.cluster.Format, metricsOfRemovals(db.flushedState.pendingRemovals)
+	if format < ClusterFormat7 || pending.Count > 0 && format < ClusterFormat9 {
 		return
 	}
+
+	mayLeave := func(m *metric) bool {
+		return !pending.Has(m.number) && (!m.hasLowResolutionSpans || format.archivesLowResolution())
+	}
 	for n := range c.metricCount {
-		if m := c.metricsByNumber[n]; m != nil && m.lastUsedHead < db.currentHead.sequenceNumber && !m.hasLowResolutionSpans && choose() {
+		if m := c.metricsByNumber[n]; m != nil && m.lastUsedHead < db.currentHead.sequenceNumber && mayLeave(m) && choose() {
 			p.metrics = append(p.metrics, m)
 		}
 	}
@@ -78,9 +83,14 @@ func (m *tierMachine) addCrowd() {
 	}
 }
 
-// hasMetric reports whether the catalogue has a metric. It does not use the table of hashes.
+// hasMetric reports whether the catalogue has a metric, or gets it from a release before the next write to
+// it. It does not use the table of hashes.
 func (m *tierMachine) hasMetric(name string) bool {
-	return slices.Contains(m.allNames(func(v *view) (uint32, func(uint32) string) { return v.snapshotState.metricCount, v.describeMetric }), name)
+	names := m.allNames(func(v *view) (uint32, func(uint32) string) { return v.snapshotState.metricCount, v.describeMetric })
+	shadow := slices.Index(names, rows.ShadowMark+name)
+	return slices.Contains(names, name) || slices.ContainsFunc(m.db.appliedState.unfinishedRemovals, func(u unfinishedRemoval) bool {
+		return u.kind == removalRelease && shadow >= 0 && u.awaits(uint32(shadow)) && parseSelector(window.Metric(u.Metric)).Match(window.Metric(name))
+	})
 }
 
 // hasNode is hasMetric for a node.

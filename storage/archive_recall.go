@@ -23,15 +23,29 @@ type entryNeeds struct {
 
 	metrics    map[uint32]*metric // loaded from the archive, by number
 	nodeGroups map[uint32]*nodeGroup
-	deleteInput
+	removalInput
 }
 
-// deleteInput holds the facts from the file that the state machine needs to apply a delete.
-type deleteInput struct {
-	// livenessRows lists the node groups in which each metric of a delete has a liveness row.
-	livenessRows map[uint32][]uint32
-	// unchangedSpan encloses the values and live spans of the metrics that a delete selects, but leaves archived.
-	unchangedSpan window.Span
+// removalInput holds the facts from the file that the state machine needs for deletes, quarantines and
+// releases.
+type removalInput struct {
+	// labelUses has an element for each selector that a ruleScopeResolver may need.
+	labelUses map[string]labelUse
+	// livenessRows lists, by metric, the series whose live spans a delete removes.
+	livenessRows map[uint32][]nodesOfGroup
+	// reachedByCommand lists the ascending metrics that unfinished commands reach with the entry.
+	reachedByCommand map[uint64][]uint32
+
+	// The last two fields are for a command that is applied at once. unchangedSpan encloses the values and
+	// live spans of the metrics that a delete selects, but leaves archived.
+	matchesAnyNode bool
+	unchangedSpan  window.Span
+}
+
+// nodesOfGroup has a bit for some of the nodes of a group.
+type nodesOfGroup struct {
+	group uint32
+	mask  uint64
 }
 
 // absentNames holds the names in a log entry that are not resident. Most of them are new.
@@ -65,6 +79,7 @@ func (db *DB) findNeeds(e *Entry) (*entryNeeds, error) {
 	db.mu.RLock()
 	needs := &entryNeeds{residents: db.catalogue.residents}
 	isApplicable := e.Index > db.appliedState.index && db.cluster.ID != ""
+	hasUnfinished := len(db.appliedState.unfinishedRemovals) > 0
 	var absent absentNames
 	if isApplicable && needs.residents.archiveVersion > 0 {
 		absent = db.findAbsentNames(e)
@@ -72,7 +87,7 @@ func (db *DB) findNeeds(e *Entry) (*entryNeeds, error) {
 	db.mu.RUnlock()
 
 	removal := removalOf(e)
-	if !isApplicable || absent.isEmpty() && removal == nil {
+	if !isApplicable || absent.isEmpty() && removal == nil && !hasUnfinished {
 		return needs, nil
 	}
 
@@ -81,10 +96,14 @@ func (db *DB) findNeeds(e *Entry) (*entryNeeds, error) {
 			return nil // the caller begins again
 		}
 
-		if removal != nil {
-			return findNeedsOfRemoval(context.Background(), newNeedsFinder(v, needs), e, math.MaxInt)
+		f := newNeedsFinder(v, needs)
+		switch {
+		case removal != nil:
+			return findNeedsOfRemoval(context.Background(), f, e, math.MaxInt)
+		case e.Kind == KindRemovalStep && e.RemovalStep != nil:
+			return f.findNeedsOfStep(e.RemovalStep)
 		}
-		return newNeedsFinder(v, needs).findNames(absent)
+		return cmp.Or(f.findNames(absent), f.findNeedsOfWrite(e))
 	})
 }
 
@@ -176,6 +195,8 @@ type needsFinder struct {
 func newNeedsFinder(v *view, needs *entryNeeds) needsFinder {
 	needs.metrics = make(map[uint32]*metric)
 	needs.nodeGroups = make(map[uint32]*nodeGroup)
+	needs.livenessRows = make(map[uint32][]nodesOfGroup)
+	needs.reachedByCommand = make(map[uint64][]uint32)
 	return needsFinder{v, needs}
 }
 
@@ -226,7 +247,7 @@ func (f needsFinder) addNodeGroup(number uint32) (err error) {
 
 // recall makes the metrics and nodes that the next entry needs resident. It changes no logical content.
 func (sm *stateMachine) recall(needs *entryNeeds) {
-	sm.deleteInput = needs.deleteInput
+	sm.removalInput = needs.removalInput
 	if len(needs.metrics)+len(needs.nodeGroups) == 0 {
 		return
 	}
@@ -247,6 +268,7 @@ func (sm *stateMachine) recall(needs *entryNeeds) {
 
 		c.addResident(m)
 		m.addGapSpans(record.Gaps)
+		m.addLowResolutionSpans(record.Row.LowResolutionSpans)
 		sm.noteRecalledMetric(m, record)
 	}
 }

@@ -7,13 +7,14 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A delete, quarantine or release may select every label set that a name ever had. It recalls only those
-// that it may change, and the leader refuses it if even these are too many.
+// A delete, quarantine or release may select every label set that a name ever had. An entry that applies it
+// at once recalls only those that it may change, and the leader refuses it if even these are too many.
 
 // removalBytesPerMetric estimates the memory that a removal needs for each metric that it recalls, until
 // its flush has ended. A quarantine needs as much again for the new shadow.
@@ -23,10 +24,10 @@ var errTooManyRecalled = errors.New("too many metrics to recall")
 
 // CheckRemovalSize returns a *window.InputError if applying a delete, quarantine or release would need
 // more memory for past label sets than Options.ArchiveMemoryBytes. Apply has no such limit, so the leader
-// must check an entry before it logs it.
+// must check an entry before it logs it. An entry with InSteps needs no such memory.
 func (db *DB) CheckRemovalSize(ctx context.Context, e *Entry) error {
 	d := removalOf(e)
-	if d == nil || !db.HasArchive() {
+	if d == nil || e.InSteps || !db.HasArchive() {
 		return nil
 	}
 
@@ -53,48 +54,43 @@ func removalOf(e *Entry) *Deletion {
 	return nil
 }
 
-// removalFinder finds the needs of a delete, quarantine or release.
+// removalFinder finds the needs of a delete, quarantine or release that is applied at once.
 type removalFinder struct {
 	needsFinder
 	ctx        context.Context
-	selector   window.Selector
+	run        *removalRun
 	maxMetrics int
 
 	// span is that of the removal in whole buckets of any tier, because a moved row is dated at its start.
 	span window.Span
 	// The selected nodes, and their node / 64. Both are nil for all nodes.
-	nodes, groups   *rows.NodeSet
-	deletesLiveness bool
+	nodes, groups *rows.NodeSet
 
-	deleted []*metric // the metrics whose liveness is deleted
+	deleted []*metric // the metrics of a delete, including shadows
 }
 
-// findNeedsOfRemoval finds the metrics that a removal may change, the nodes that it selects, and the
-// metrics of the quarantine rules that it is compared with. It fails if that recalls more than maxMetrics.
-func findNeedsOfRemoval(ctx context.Context, n needsFinder, e *Entry, maxMetrics int) error {
-	d := removalOf(e)
+// findNeedsOfRemoval finds the facts about the quarantine rules that a removal is compared with. Unless
+// steps follow, it also finds the metrics that the removal may change, and fails if that recalls more than
+// maxMetrics.
+func findNeedsOfRemoval(ctx context.Context, n needsFinder, e *Entry, maxMetrics int) (err error) {
+	run := newRemovalRun(newRemovalCommand(e), nil)
+	if n.needs.labelUses, err = n.findLabelUses(ctx, run); err != nil || e.InSteps {
+		return err
+	}
+
 	tiers := n.cluster.Tiers
-	f := &removalFinder{
-		needsFinder: n, ctx: ctx, selector: parseSelector(window.Metric(d.Metric)), maxMetrics: maxMetrics,
-		span: d.Span.Outward(tiers[len(tiers)-1].Width), deletesLiveness: e.Kind == KindDelete && d.Span.IsAll(),
+	f := &removalFinder{needsFinder: n, ctx: ctx, run: run, maxMetrics: maxMetrics, span: run.Span.Outward(tiers[len(tiers)-1].Width)}
+	if err := f.findNodes(); err != nil || !f.needs.matchesAnyNode {
+		return err
 	}
 
-	if f.archive != nil {
-		if err := cmp.Or(f.findMetricsOfRules(), f.findNodes(d.Nodes)); err != nil {
-			return err
-		}
+	if run.kind != removalDelete {
+		return f.findMoved()
 	}
-
-	switch {
-	case e.Kind == KindDelete:
-		if err := f.eachOfSelector(ctx, f.selector, f.addDeleted, "", rows.ShadowMark); err != nil {
-			return err
-		}
-		return f.findLivenessRows()
-	case e.Quarantine.Release:
-		return f.findMoved(rows.ShadowMark, "")
+	if err := f.eachOfSelector(ctx, run.selector, f.addDeleted, run.sourcePrefixes()...); err != nil {
+		return err
 	}
-	return f.findMoved("", rows.ShadowMark)
+	return f.findLivenessRows(ctx, run, f.deleted)
 }
 
 func (f *removalFinder) add(m *metric) error {
@@ -105,70 +101,18 @@ func (f *removalFinder) add(m *metric) error {
 	return nil
 }
 
-// findMetricsOfRules finds the metrics that ruleScopeResolver may look up. Any removal may end a release
-// of another name; see pruneEndedRules.
-func (f *removalFinder) findMetricsOfRules() error {
-	rules := f.snapshotState.quarantineRules
-	names := map[string]bool{f.selector.Name(): true}
-	for _, r := range rules {
-		if r.isActive() && r.Release {
-			names[window.Metric(r.Metric).Name()] = true
-		}
-	}
-
-	selectors := []window.Selector{f.selector}
-	for _, r := range rules {
-		if r.isActive() && names[window.Metric(r.Metric).Name()] {
-			selectors = append(selectors, parseSelector(window.Metric(r.Metric)))
-		}
-	}
-
-	for _, sel := range slices.DeleteFunc(selectors, isOpen) {
-		if err := f.eachOfSelector(f.ctx, sel, forEachMetric(f.add), "", rows.ShadowMark); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (f *removalFinder) findNodes(patterns []string) error {
-	matcher, err := window.CompileNodes(patterns)
-	if err != nil || matcher.All() {
-		return err
-	}
-	if f.nodes, err = f.matchNodes(matcher); err != nil {
+func (f *removalFinder) findNodes() (err error) {
+	f.nodes, err = f.matchAllNodes(f.run.nodes)
+	f.needs.matchesAnyNode = f.nodes == nil || f.nodes.Count > 0
+	if f.nodes == nil {
 		return err
 	}
 
 	f.groups = new(rows.NodeSet)
-	for group, word := range f.nodes.Words() {
-		if word == 0 {
-			continue
-		}
-
-		f.groups.Add(group)
-		if err := f.addNodeGroup(group); err != nil {
-			return err
-		}
+	for node := range f.nodes.All {
+		f.groups.Add(node / rows.GroupSize)
 	}
-	return nil
-}
-
-func (f *removalFinder) matchNodes(matcher window.NodeMatcher) (*rows.NodeSet, error) {
-	if ids, exact := matcher.Exact(); exact {
-		numbers, err := f.lookUpNodes(ids...)
-		return newNodeSet(numbers), err
-	}
-
-	nodes := new(rows.NodeSet)
-	for group := range countNodeGroups(f.view.nodes.Len()) {
-		ids, err := f.view.nodes.idsOfGroup(group)
-		if err != nil {
-			return nil, err
-		}
-		nodes.AddWord(group, matchNodeGroup(ids, matcher))
-	}
-	return nodes, nil
+	return err
 }
 
 // mayChange reports whether the removal may change a metric. That is assumed of any which the state
@@ -179,14 +123,17 @@ func (f *removalFinder) mayChange(m *metric) bool {
 	}
 
 	hasAny := func(r archive.Range, set *rows.NodeSet) bool { return !r.Empty() && (set == nil || r.Intersects(set)) }
-	if f.deletesLiveness && hasAny(m.archived.Groups, f.groups) {
+	if f.run.deletesLiveness() && hasAny(m.archived.Groups, f.groups) {
+		return true
+	}
+	if f.run.isWhole && len(m.archived.Row.LowResolutionSpans) > 0 {
 		return true
 	}
 	return m.archived.Values().Overlaps(f.span) && hasAny(m.archived.Nodes, f.nodes)
 }
 
 func (f *removalFinder) addDeleted(sets labelSets, positions *rows.NodeSet) error {
-	if chunk, ok := sets.(*archivedSets); ok && !f.deletesLiveness { // this saves loading the others
+	if chunk, ok := sets.(*archivedSets); ok && !f.run.deletesLiveness() { // this saves loading the others
 		for position := range positions.All {
 			if e := &chunk.Entries[position]; !e.Values.Overlaps(f.span) {
 				f.noteUnchanged(e.Values, e.Live)
@@ -201,9 +148,7 @@ func (f *removalFinder) addDeleted(sets labelSets, positions *rows.NodeSet) erro
 			return nil
 		}
 
-		if f.deletesLiveness && !m.holdsQuarantinedValues {
-			f.deleted = append(f.deleted, m)
-		}
+		f.deleted = append(f.deleted, m)
 		return f.add(m)
 	})(sets, positions)
 }
@@ -212,28 +157,127 @@ func (f *removalFinder) noteUnchanged(values, live window.Span) {
 	f.needs.unchangedSpan = spanset.Enclosing(f.needs.unchangedSpan, spanset.Enclosing(values, live))
 }
 
-func (f *removalFinder) findLivenessRows() error {
-	slices.SortFunc(f.deleted, compareMetricNumbers)
-	f.needs.livenessRows = make(map[uint32][]uint32)
-
-	return f.newLivenessScan(f.ctx, nil, allTime).eachRow(f.deleted, func(m *metric, group uint32, _ *rows.LivenessRow) error {
-		f.needs.livenessRows[m.number] = append(f.needs.livenessRows[m.number], group)
-		return nil
-	})
-}
-
-// findMoved finds the sources and destinations of a quarantine or release, whose names have the given
-// prefixes. Each source must get a destination, even if it has nothing to move, because that takes a number.
-func (f *removalFinder) findMoved(from, into string) error {
+// findMoved finds the sources and destinations of a quarantine or release. Each source must get a
+// destination, even if it has nothing to move, because that takes a number.
+func (f *removalFinder) findMoved() error {
 	if f.archive == nil {
 		return nil
 	}
 
-	return f.eachOfSelector(f.ctx, f.selector, forEachMetric(func(source *metric) error {
-		destination, err := f.findMetric(into + string(source.nameWithLabels()))
+	return f.eachOfSelector(f.ctx, f.run.selector, forEachMetric(func(source *metric) error {
+		destination, err := f.findMetric(source.counterpartName())
 		if err != nil || destination != nil && !f.mayChange(source) {
 			return err
 		}
 		return cmp.Or(f.add(source), f.add(destination))
-	}), from)
+	}), f.run.sourcePrefixes()...)
+}
+
+// findLivenessRows finds the liveness rows that a command changes in some of its metrics. It reorders them.
+func (f needsFinder) findLivenessRows(ctx context.Context, run *removalRun, metrics []*metric) error {
+	if !run.deletesLiveness() {
+		return nil
+	}
+
+	slices.SortFunc(metrics, compareMetricNumbers)
+	nodes := f.selectNodes(run.nodes)
+	return f.newLivenessScan(ctx, nil, allTime).eachRow(metrics, func(m *metric, group uint32, row *rows.LivenessRow) error {
+		if mask := nodes.maskOf(group); mask&row.Present != 0 {
+			f.needs.livenessRows[m.number] = append(f.needs.livenessRows[m.number], nodesOfGroup{group, mask})
+		}
+		return nil
+	})
+}
+
+// findNeedsOfStep finds the metrics that a step makes its command reach.
+func (f needsFinder) findNeedsOfStep(step *removalstep.Step) error {
+	at := f.appliedState.unfinishedRemovals.ofIndex(step.Command)
+	if at < 0 {
+		return nil
+	}
+
+	u := &f.appliedState.unfinishedRemovals[at]
+	var reached []*metric
+	for _, number := range step.Metrics {
+		if !u.awaits(number) {
+			continue
+		}
+		m, err := f.metricByNumber(number)
+		if err != nil {
+			return err
+		}
+		reached = append(reached, m)
+	}
+	return f.addReached(newRemovalRun(u.removalCommand, nil), reached)
+}
+
+// findNeedsOfWrite finds the metrics that unfinished commands must reach before an entry writes to them.
+func (f needsFinder) findNeedsOfWrite(e *Entry) error {
+	for i := range f.appliedState.unfinishedRemovals {
+		u := &f.appliedState.unfinishedRemovals[i]
+		run := newRemovalRun(u.removalCommand, nil)
+
+		var reached []*metric
+		for _, text := range metricsWrittenBy(e, u.name()) {
+			for _, prefix := range run.sourcePrefixes() {
+				m, err := f.findMetric(prefix + text)
+				if err != nil {
+					return err
+				}
+				if m != nil && u.awaits(m.number) && run.selector.Match(window.Metric(text)) {
+					reached = append(reached, m)
+				}
+			}
+		}
+
+		if err := f.addReached(run, reached); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// metricsWrittenBy returns the distinct metrics of a name for which an entry has values or reports.
+func metricsWrittenBy(e *Entry, name string) (texts []string) {
+	add := func(text string) {
+		if window.Metric(text).Name() == name {
+			texts = append(texts, text)
+		}
+	}
+
+	for i := range e.Batches {
+		for _, d := range e.Batches[i].Deltas {
+			add(d.Metric)
+		}
+	}
+	for i := range e.Marked {
+		for _, d := range e.Marked[i].Deltas {
+			add(d.Metric)
+		}
+		for _, r := range e.Marked[i].Reports {
+			add(r.Metric)
+		}
+	}
+
+	slices.Sort(texts)
+	return slices.Compact(texts)
+}
+
+// addReached adds the metrics that a command reaches with the entry, and all that their removal needs.
+func (f needsFinder) addReached(run *removalRun, metrics []*metric) error {
+	slices.SortFunc(metrics, compareMetricNumbers)
+	for _, m := range metrics {
+		f.needs.reachedByCommand[run.index] = append(f.needs.reachedByCommand[run.index], m.number)
+		f.addMetric(m)
+		if run.kind == removalDelete {
+			continue
+		}
+
+		destination, err := f.findMetric(m.counterpartName())
+		if err != nil {
+			return err
+		}
+		f.addMetric(destination)
+	}
+	return f.findLivenessRows(context.Background(), run, metrics)
 }

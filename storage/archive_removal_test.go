@@ -127,9 +127,10 @@ func TestCheckRemovalSize_RefusesTooManyPastLabelSets(t *testing.T) {
 		{deletion(0, 0, "lat{*}", allTime), all - 1, true},
 		{deletion(0, 0, "lat{*}", allTime), 0, false},
 		{deletion(0, 0, "lat{*}", spanOfDay(1)), all / 3, false},
-		{quarantine(0, 0, false, "lat{*}", allTime, "a"), 2 * all, false},
-		{quarantine(0, 0, false, "lat{*}", allTime, "a"), 2*all - 1, true},
-		{quarantine(0, 0, true, "lat{*}", allTime, "a"), 1, false},
+		{quarantine(0, 0, false, "lat{*}", allTime, podName(0, 0)), 2 * all, false},
+		{quarantine(0, 0, false, "lat{*}", allTime, podName(0, 0)), 2*all - 1, true},
+		{quarantine(0, 0, true, "lat{*}", allTime, podName(0, 0)), 1, false},
+		{&Entry{Kind: KindDelete, Deletion: &Deletion{Metric: "lat{*}", Span: allTime}, InSteps: true}, 1, false},
 	} {
 		f.db.archiveMemoryBytes = c.metrics * removalBytesPerMetric
 		err := f.db.CheckRemovalSize(ctx, c.entry)

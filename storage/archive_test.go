@@ -582,7 +582,7 @@ func TestRebuild_TakesMetricsOutOfTheArchive(t *testing.T) {
 	f.check()
 }
 
-func TestArchive_WaitsWhileTheDiskIsLow(t *testing.T) {
+func TestArchive_WaitsOnlyWhileTheDiskIsFull(t *testing.T) {
 	t.Parallel()
 	db := newLiveDB(t, ClusterFormat7, window.StandardTiers())
 	db.archivePolicy = eagerArchive
@@ -590,10 +590,11 @@ func TestArchive_WaitsWhileTheDiskIsLow(t *testing.T) {
 	db.wait(4200)
 	mustFlush(t, db.DB)
 
-	for _, isLow := range []bool{true, false} {
-		db.isDiskLow = func() bool { return isLow }
-		if _, err := db.archiveIdle(1); err != nil || db.HasArchive() == isLow {
-			t.Errorf("with a low disk = %v: archiveIdle = %v and HasArchive = %v, want %v", isLow, err, db.HasArchive(), !isLow)
+	db.isDiskLow = func() bool { return true }
+	for _, isFull := range []bool{true, false} {
+		db.isDiskFull = func() bool { return isFull }
+		if _, err := db.archiveIdle(1); err != nil || db.HasArchive() == isFull {
+			t.Errorf("with a full disk = %v: archiveIdle = %v and HasArchive = %v, want %v", isFull, err, db.HasArchive(), !isFull)
 		}
 	}
 }

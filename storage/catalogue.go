@@ -97,7 +97,7 @@ type metric struct {
 	gapSpans []window.Span
 
 	// hasLowResolutionSpans is true if a delete or quarantine has reduced the time resolution of
-	// some of the metric's fleet rows. The metric is then listed in family.lowResolutionMetrics.
+	// some of the metric's fleet rows. The metric is then listed in its metricList.
 	hasLowResolutionSpans bool
 
 	// lastChangeLogIndex is the index of the last entry that changed the metric's values since it
@@ -200,9 +200,16 @@ func (c *catalogue) ensureFamily(name string) *metricFamily {
 	return f
 }
 
-// recordMetricChange records that the entry at index changed the values of a metric.
-func (c *catalogue) recordMetricChange(metric string, index uint64) {
-	for _, m := range c.metricsAndShadows(window.Metric(metric)) {
+// recordMetricChange records that the entry at index may change the values of the metrics of a selector.
+func (c *catalogue) recordMetricChange(text string, index uint64) {
+	var metrics []*metric
+	if sel := parseSelector(window.Metric(text)); !isOpen(sel) {
+		metrics = c.metricsAndShadows(window.Metric(text))
+	} else if list := c.listsByName[sel.Name()]; list != nil {
+		metrics = list.metrics // matching each would hold up Apply
+	}
+
+	for _, m := range metrics {
 		m.lastChangeLogIndex, c.lastChangeLogIndex = index, index
 	}
 }
@@ -261,10 +268,6 @@ type metricFamily struct {
 	name string
 	list *metricList // that of the current residents
 
-	// lowResolutionMetrics lists the metrics in which a delete or quarantine has reduced, or is
-	// about to reduce, the resolution of fleet rows. They are never archived.
-	lowResolutionMetrics []*metric
-
 	// number of metrics with an open series: one that was written recently and has not ended
 	activeMetricCount int
 
@@ -279,6 +282,14 @@ type metricFamily struct {
 // quarantined values.
 func (m *metric) nameWithLabels() window.Metric {
 	return window.Metric(strings.TrimPrefix(m.name, rows.ShadowMark))
+}
+
+// counterpartName returns the name of a metric's shadow, or of a shadow's metric.
+func (m *metric) counterpartName() string {
+	if m.holdsQuarantinedValues {
+		return string(m.nameWithLabels())
+	}
+	return rows.ShadowMark + m.name
 }
 
 func compareMetricNumbers(a, b *metric) int { return cmp.Compare(a.number, b.number) }
@@ -400,6 +411,21 @@ func (m *metric) addGapSpans(spans ...window.Span) {
 	for _, s := range spans {
 		m.gapSpans = spanset.Add(m.gapSpans, s)
 		m.family.list.gapSpans = spanset.Add(m.family.list.gapSpans, s)
+	}
+}
+
+// addLowResolutionSpans registers the stored spans of a metric that has become resident.
+func (m *metric) addLowResolutionSpans(spans []rows.LowResolutionSpan) {
+	for _, h := range spans {
+		m.extendValueSpan(h.Span)
+		m.markLowResolution()
+	}
+}
+
+func (m *metric) markLowResolution() {
+	if !m.hasLowResolutionSpans {
+		m.hasLowResolutionSpans = true
+		m.family.list.lowResolution = append(m.family.list.lowResolution, m)
 	}
 }
 

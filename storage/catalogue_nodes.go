@@ -72,24 +72,12 @@ func matchNodeGroup(ids []string, matcher window.NodeMatcher) (mask uint64) {
 	return mask
 }
 
-// encodeMatchingNodes returns the encoded set of the resident nodes that match the patterns. A nil set
-// stands for all nodes. The boolean is false if no node matches.
-func (r *residents) encodeMatchingNodes(patterns []string) (set []byte, some bool) {
-	matcher, err := window.CompileNodes(patterns)
-	if err != nil || matcher.All() { // checkEntry has already validated the patterns
-		return nil, err == nil
+// idsOfResidentGroup returns the IDs of a group, or nil if it is archived.
+func (r *residents) idsOfResidentGroup(group uint32) []string {
+	if g := r.nodeGroups[group]; g != nil {
+		return g.ids
 	}
-
-	var chosen rows.NodeSet
-	for number, g := range r.nodeGroups {
-		if g != nil {
-			chosen.AddWord(uint32(number), matchNodeGroup(g.ids, matcher))
-		}
-	}
-	if chosen.Count == 0 {
-		return nil, false
-	}
-	return rows.AppendNodeSet(nil, chosen.AppendTo(nil)), true
+	return nil
 }
 
 // readNodeIDs reads the IDs of a group from a file that has nodeCount nodes.

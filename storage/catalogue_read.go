@@ -271,26 +271,12 @@ func (c *catalogue) gapReadSpan(m *metric, span window.Span) (read window.Span) 
 	return read
 }
 
-// lowResolutionMetrics returns the metrics of a family whose resolution a delete or
-// quarantine may have reduced. f may be nil.
-func (c *catalogue) lowResolutionMetrics(f *metricFamily) []*metric {
-	if f == nil {
-		return nil
-	}
-
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	return slices.Clip(f.lowResolutionMetrics)
-}
-
 // markLowResolution records that a delete or quarantine has reduced the time resolution of some of
 // the metric's fleet rows; see rows.LowResolutionSpan.
 func (c *catalogue) markLowResolution(m *metric) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !m.hasLowResolutionSpans {
-		m.hasLowResolutionSpans, m.family.lowResolutionMetrics = true, append(m.family.lowResolutionMetrics, m)
-	}
+	m.markLowResolution()
 }
 
 func (c *catalogue) totalSetByNumber(number uint32) *totalSet {

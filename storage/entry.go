@@ -10,6 +10,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
+	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -67,6 +68,9 @@ const (
 	KindFormat Kind = 13
 	// KindRetentionRule sets or removes Entry.RetentionRule. It needs ClusterFormat8.
 	KindRetentionRule Kind = 14
+	// KindRemovalStep continues a delete, quarantine or release with Entry.RemovalStep. It needs
+	// ClusterFormat9.
+	KindRemovalStep Kind = 15
 )
 
 // Entry is one entry of the replicated log, as the state machine sees it.
@@ -103,6 +107,11 @@ type Entry struct {
 	Format ClusterFormat
 	// RetentionRule is the payload of KindRetentionRule.
 	RetentionRule *retention.Rule
+	// InSteps makes a KindDelete or KindQuarantine entry only record its command. The effect is the same, but
+	// readers wait until the steps of DB.ContinueRemovals are applied. It needs ClusterFormat9.
+	InSteps bool
+	// RemovalStep is the payload of KindRemovalStep.
+	RemovalStep *removalstep.Step
 }
 
 // MarkKey identifies a mark. It is derived from a hash of the stream's identity.
@@ -259,7 +268,8 @@ const (
 	// MaxTotal. Nothing is ingested.
 	TotalOverflow
 	// Moved is a compare-and-swap conflict: a mark of a Marked has changed since it was read.
-	// Nothing is ingested.
+	// Nothing is ingested. For a delete or quarantine, it means that an earlier one must finish first; see
+	// DB.Settled.
 	Moved
 )
 

@@ -26,6 +26,8 @@ type familyReader struct {
 
 	family   *metricFamily // nil if none is resident
 	resident *residentSets
+	// lowResolution holds the resident metrics with low-resolution spans, whatever their labels.
+	lowResolution []*metric
 	// filters is the result of the conditions on the resident label index, once hasFilters is set.
 	filters    []labelFilter
 	hasFilters bool
@@ -89,6 +91,7 @@ func (r *familyReader) snapshotResidents() {
 
 	r.family = list.family
 	r.recalled = newNodeSet(list.recalled)
+	r.lowResolution = slices.Clip(list.lowResolution)
 	if r.exact != nil {
 		text, _ := r.exact.Metric()
 		r.resident.metrics = r.view.residents.selectMetrics(strings.TrimSuffix(r.name, text.Name()), text)
@@ -285,6 +288,25 @@ func (r *familyReader) keepMetricsOfNodes(sets labelSets, positions, nodes *rows
 		}
 	}
 	return nil
+}
+
+// eachWithLowResolution calls fn for the metrics that may have a low-resolution span that overlaps a span.
+// isNeeded is asked before an archived one is loaded. The resident ones need not meet the conditions or be visible.
+func (r *familyReader) eachWithLowResolution(span window.Span, isNeeded func(*archive.Entry) bool, fn func(*metric) error) error {
+	for _, m := range r.lowResolution {
+		if err := fn(m); err != nil {
+			return err
+		}
+	}
+	if r.archived == nil || !r.archived.LowResolution.Overlaps(span) {
+		return nil
+	}
+
+	return r.eachChunk(overlapping(span.Intersect(r.archived.LowResolution)), nil, func(sets labelSets, positions *rows.NodeSet) error {
+		entries := sets.(*archivedSets).Entries
+		r.view.catalogue.keepWhere(positions, func(p uint32) bool { return entries[p].LowResolution.Overlaps(span) && isNeeded(&entries[p]) })
+		return forEachMetric(fn)(sets, positions)
+	})
 }
 
 // forEachMetric returns a visitor that loads the metrics one by one.

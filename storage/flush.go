@@ -3,6 +3,7 @@ package storage
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
@@ -42,9 +43,7 @@ func (db *DB) Flush(ctx context.Context) error {
 	}
 	info := FlushInfo{time.Since(began), h.totalBytes(), written.rowsWritten, written.rowsRolledUp, written.rowsDropped}
 	db.endWrite()
-	for _, s := range h.segmentsBeforeRemovals {
-		s.removal.reportPlanned(db.log, db.catalogue.metricByNumber(s.removal.metric).name)
-	}
+	db.reportPlannedRemovals(h)
 	index := h.stateAtFreeze.index // the head's memory can be freed during maintenance
 	for db.flusher.canMaintain() && !db.isClosing() && !db.isHeadFillingUp() {
 		db.beginMaintenance()
@@ -69,6 +68,31 @@ func (db *DB) Flush(ctx context.Context) error {
 	db.log.Debug("flushed", "index", index, "bytes", info.Bytes, "rows", info.RowsWritten, "rolled_up", info.RowsRolledUp,
 		"dropped", info.RowsDropped, "took", info.Took)
 	return nil
+}
+
+// reportPlannedRemovals publishes the results of a head that is committed. writeLock is held.
+func (db *DB) reportPlannedRemovals(h *head) {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	for _, s := range h.segmentsBeforeRemovals {
+		s.run.finishSegment(db.log)
+	}
+}
+
+// flushUntil flushes until a condition holds. It tests the condition with DB.mu held.
+func (db *DB) flushUntil(ctx context.Context, condition func() bool) error {
+	for {
+		db.mu.RLock()
+		holds, err := condition(), db.stoppedError()
+		db.mu.RUnlock()
+		if err != nil || holds {
+			return err
+		}
+
+		if err := db.Flush(ctx); err != nil {
+			return fmt.Errorf("wait for a delete: %w", err)
+		}
+	}
 }
 
 // FlushForTruncation flushes, and then commits an empty transaction. If bbolt's newest meta page is

@@ -109,8 +109,9 @@ func (f *flusher) commit(file *boltfile.File, tx *flushTx) (rowCounts, error) {
 // newTotalsBuilder prepares one transaction of the totals builder. It returns nil if nothing can be built.
 func (f *flusher) newTotalsBuilder(rowsPerTx int) *totalsBuilder {
 	// During a delete or a partial rollup, the source rows are not final.
+	isRemoving := len(f.state.pendingRemovals)+len(f.state.unfinishedRemovals) > 0
 	partial := slices.ContainsFunc(f.state.rollupProgress, func(p rows.SeriesKey) bool { return p != rows.SeriesKey{} })
-	if partial || len(f.state.pendingRemovals) > 0 || len(f.totalSets.pending()) == 0 {
+	if partial || isRemoving || len(f.totalSets.pending()) == 0 {
 		return nil
 	}
 	tx := newRowTx(f.catalogue, f.cluster, f.state, f.state)
@@ -187,7 +188,7 @@ func (f *flushTx) writeTiers() error {
 		if err := f.writeRows(c.bucketsByMetric, remover.applyRemovalsBeforeWrite); err != nil {
 			return err
 		}
-		if err := remover.planRemoval(c.removal); err != nil {
+		if err := remover.planRemovals(c.run, c.removals); err != nil {
 			return err
 		}
 	}
@@ -206,6 +207,9 @@ func (f *flushTx) writeTiers() error {
 	if err := remover.executeRemovals(f.txRowBudget); err != nil {
 		return err
 	}
+	if err := remover.executeExcessRemovals(); err != nil {
+		return err
+	}
 	noRemovals := len(f.fileState.pendingRemovals) == 0
 	f.flusher.hasMaintenanceBacklog = !noRemovals
 	if noRemovals { // rollups and expiry wait until no delete or quarantine is pending
@@ -217,6 +221,9 @@ func (f *flushTx) writeTiers() error {
 	f.newState.pendingRemovals = f.fileState.pendingRemovals
 	if noRemovals {
 		f.packCompletedFleetRows()
+	}
+	// The later steps of a command need the rows that were retained at its entry.
+	if noRemovals && len(f.newState.unfinishedRemovals) == 0 {
 		f.dropExpiredRows()
 		if err := f.sweepExpiredNames(); err != nil {
 			return err

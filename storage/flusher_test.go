@@ -161,6 +161,7 @@ func TestFlusher_MaintainsInValidSteps(t *testing.T) {
 	if _, err := f.writeHead(file, sm.freeze(nil), 0, nil); err != nil {
 		t.Fatal(err)
 	}
+	sm.removalInput.matchesAnyNode = true
 	sm.mustApply(t, deletion(3, 600_000, "m", allTime, "1"))
 	counts, err := f.writeHead(file, sm.freeze(nil), 0, nil)
 	if err != nil || f.canMaintain() {

@@ -65,7 +65,11 @@ const (
 	// the leader.
 	ClusterFormat8 ClusterFormat = 8
 
-	latestClusterFormat = ClusterFormat8
+	// ClusterFormat9 adds deletes, quarantines and releases in steps. The archive may hold metrics with
+	// low-resolution spans.
+	ClusterFormat9 ClusterFormat = 9
+
+	latestClusterFormat = ClusterFormat9
 )
 
 // LatestClusterFormat returns the highest format that this build supports.
@@ -80,6 +84,9 @@ func (f ClusterFormat) check() error {
 
 // omitsSoleNodeRows reports whether a bucket with a single node is stored only as a fleet row.
 func (f ClusterFormat) omitsSoleNodeRows() bool { return f >= ClusterFormat7 }
+
+// archivesLowResolution reports whether a metric with low-resolution spans may be archived.
+func (f ClusterFormat) archivesLowResolution() bool { return f >= ClusterFormat9 }
 
 // tableLayout identifies the arrangement of the tables in a file of FormatVersion.
 type tableLayout uint8

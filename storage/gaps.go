@@ -92,8 +92,12 @@ func (w *gapWriter) write(tx *rowTx, h *head) error {
 	for _, segment := range h.segmentsBeforeRemovals {
 		w.putGaps(tx, h.gaps[written:segment.gapCount])
 		written = segment.gapCount
-		if err := w.removeGaps(tx, segment.removal); err != nil {
-			return err
+
+		nodes := tx.view.selectNodes(segment.run.nodes)
+		for i := range segment.removals {
+			if err := w.removeGaps(tx, &segment.removals[i], nodes); err != nil {
+				return err
+			}
 		}
 	}
 	w.putGaps(tx, h.gaps[written:])
@@ -126,16 +130,10 @@ func (w *gapWriter) deleteGaps(tx *rowTx, gaps []rows.Gap) {
 }
 
 // removeGaps deletes or moves the gap rows whose values r deletes or moves.
-func (w *gapWriter) removeGaps(tx *rowTx, r *removal) error {
-	var nodes rows.NodeSet
-	if len(r.nodeSet) > 0 {
-		if err := nodes.Union(r.nodeSet, tx.newState.nodeCount); err != nil {
-			return err
-		}
-	}
+func (w *gapWriter) removeGaps(tx *rowTx, r *removal, nodes *nodeSelection) error {
 	var removed, moved []rows.Gap
 	err := scanGapsOfMetric(tx.writer.Tx, &tx.newState, r.metric, r.span, func(g rows.Gap) {
-		if len(r.nodeSet) > 0 && !nodes.Has(g.Node) {
+		if !nodes.has(g.Node) {
 			return
 		}
 		removed = append(removed, g)

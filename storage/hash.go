@@ -120,6 +120,9 @@ func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, 
 	for i := range v.appliedState.tokens {
 		d.writeBytes(v.appliedState.tokens[i].AppendBinary(nil))
 	}
+	for i := range v.appliedState.unfinishedRemovals {
+		d.writeBytes(v.appliedState.unfinishedRemovals[i].append(nil))
+	}
 	if err := v.guard(func() error { return p.writeMarks(d) }); err != nil {
 		return sum, 0, err
 	}

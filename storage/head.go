@@ -101,18 +101,31 @@ type largeBucket struct {
 // the estimate for a dedup.Change.
 const deltaOverheadBytes = 64
 
-// headSegment holds a delete or quarantine and the deltas that were applied before it.
+// headSegment holds the removals that one entry has queued for a command, and the deltas that were applied
+// before them.
 type headSegment struct {
 	bucketsByMetric map[uint32]map[int64]*headBucket
-	removal         *removal
-	gapCount        int // length of head.gaps at the cut
+	run             *removalRun
+	removals        []removal // of distinct metrics
+	gapCount        int       // length of head.gaps at the cut
 }
 
-// splitAtRemoval queues a delete or quarantine, and keeps the deltas applied so far apart from
-// later ones.
-func (h *head) splitAtRemoval(r *removal) {
-	h.segmentsBeforeRemovals = append(h.segmentsBeforeRemovals, headSegment{h.bucketsByMetric, r, len(h.gaps)})
+// splitAtRemovals queues removals, and keeps the deltas applied so far apart from later ones.
+func (h *head) splitAtRemovals(run *removalRun, removals []removal) {
+	h.segmentsBeforeRemovals = append(h.segmentsBeforeRemovals, headSegment{h.bucketsByMetric, run, removals, len(h.gaps)})
 	h.bucketsByMetric, h.lastBucket = make(map[uint32]map[int64]*headBucket), nil
+	h.needsFlush = true
+	run.counts.unplannedSegments.Add(1)
+}
+
+// countRemovals returns the number of queued removals. h may be nil.
+func (h *head) countRemovals() (n int) {
+	if h != nil {
+		for _, s := range h.segmentsBeforeRemovals {
+			n += len(s.removals)
+		}
+	}
+	return n
 }
 
 func newHead() *head {

@@ -19,6 +19,9 @@ type metricList struct {
 	metrics []*metric // in the order in which they became resident
 	// recalled holds the numbers of the metrics that may also be in the archive.
 	recalled []uint32
+	// lowResolution lists the metrics in which a delete or quarantine has reduced, or is about to reduce,
+	// the resolution of fleet rows.
+	lowResolution []*metric
 
 	// spanByMetricGroup encloses the values and live spans of every 64 consecutive metrics, so that a
 	// reader skips the label sets of replaced pods without visiting them. Its elements change under the lock.
@@ -90,6 +93,7 @@ func (l *metricList) indexResourceLabels(m *metric) {
 // because it blocks Apply.
 func (l *metricList) without(isRemoved func(*metric) bool) *metricList {
 	next := &metricList{family: l.family, resourceLabels: maps.Clone(l.resourceLabels)}
+	next.lowResolution = slices.DeleteFunc(slices.Clone(l.lowResolution), isRemoved)
 	var kept []uint32
 	for position, m := range l.metrics {
 		if !isRemoved(m) {

@@ -17,7 +17,9 @@ type labelSets interface {
 	count() int
 	metricAt(position uint32) (*metric, error)
 
-	// The next four methods need the lock of the catalogue.
+	numberAt(position uint32) uint32
+
+	// The next five methods need the lock of the catalogue.
 
 	// boundsAt returns spans that enclose the values of a metric, and the time in which it was live.
 	boundsAt(position uint32) (values, live window.Span)
@@ -28,6 +30,8 @@ type labelSets interface {
 	mayHaveOnlyUnlistedNodes(position uint32, nodes *rows.NodeSet) bool
 	// nodesAt returns the number of nodes of a metric and the newest of them, as far as they are at hand.
 	nodesAt(position uint32) (count int, newest uint32)
+	// countNodeGroupsAt estimates the number of liveness rows of a metric.
+	countNodeGroupsAt(position uint32) uint32
 
 	// namePostings returns each stored label name with the metrics that have it. It may omit the names in skip.
 	namePostings(skip map[string]bool) ([]posting, error)
@@ -55,6 +59,13 @@ type residentSets struct {
 func (s *residentSets) count() int { return len(s.metrics) }
 
 func (s *residentSets) metricAt(position uint32) (*metric, error) { return s.metrics[position], nil }
+
+func (s *residentSets) numberAt(position uint32) uint32 { return s.metrics[position].number }
+
+func (s *residentSets) countNodeGroupsAt(position uint32) uint32 {
+	groups := s.metrics[position].liveness.Groups
+	return groups.To - groups.From
+}
 
 func (s *residentSets) boundsAt(position uint32) (values, live window.Span) {
 	return s.metrics[position].valueSpan, s.metrics[position].liveness.Live
@@ -178,6 +189,13 @@ func (s *archivedSets) count() int { return len(s.Entries) }
 
 func (s *archivedSets) metricAt(position uint32) (*metric, error) {
 	return s.view.loadArchivedMetric(s.Entries[position].Number)
+}
+
+func (s *archivedSets) numberAt(position uint32) uint32 { return s.Entries[position].Number }
+
+func (s *archivedSets) countNodeGroupsAt(position uint32) uint32 {
+	e := &s.Entries[position]
+	return min(e.NodeCount, e.NewestNode/rows.GroupSize+1)
 }
 
 func (s *archivedSets) boundsAt(position uint32) (values, live window.Span) {

@@ -78,6 +78,8 @@ func FuzzMeta(f *testing.F) {
 	f.Add(s.append(nil))
 	s.quarantineRules = nil
 	f.Add(s.append(nil))
+	s.unfinishedRemovals = unfinishedRemovalList{sampleUnfinishedRemoval()}
+	f.Add(s.append(nil))
 	s.tokens = tokenList{{Name: "ci", Role: "write", Metrics: []string{"lat*"}, Secrets: []Secret{{ExpiresMs: 7}}}}
 	f.Add(s.append(nil))
 	s.coarseSpans = nil

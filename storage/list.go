@@ -285,7 +285,44 @@ func (v *view) metricRow(m *metric) (rows.MetricRow, error) {
 // counters over them. NodeInfo.Buckets may therefore count a bucket more than once. It is capped at
 // the number of buckets in the node's span.
 func (db *DB) Nodes(ctx context.Context, name window.Metric) ([]NodeInfo, uint64, error) {
-	return db.listNodes(ctx, name, false)
+	sel, err := window.ParseSelector(string(name))
+	if err != nil {
+		return nil, 0, err
+	}
+	v, err := db.openSelectorView(ctx, sel, false)
+	if err != nil {
+		return nil, 0, err
+	}
+	defer v.close()
+	all := nodeInfoList{view: v, infos: []NodeInfo{}, indexByNode: make(map[uint32]int)}
+	known := false
+	span := allTime
+	span.From = min(v.snapshotState.oldestRetainedTime(fleetRows), v.snapshotState.oldestRetainedTime(nodeRows))
+
+	err = v.guard(func() error {
+		return v.selection.selected.eachIn(span, nil, forEachMetric(func(m *metric) error {
+			series, err := v.seriesCounters(ctx, m)
+			memoryErr := querymem.From(ctx).Need(querymem.List, len(all.infos)+len(series), listedRecordBytes)
+			if err := cmp.Or(err, memoryErr, v.checkAborted(ctx)); err != nil {
+				return err
+			}
+			for _, c := range series {
+				known = known || c.Last >= v.snapshotState.oldestRetainedTime(fleetRows)
+				if c.Last >= v.snapshotState.oldestRetainedTime(nodeRows) {
+					all.add(c)
+				}
+			}
+			return nil
+		}))
+	})
+	if err != nil {
+		return nil, 0, err
+	}
+	if !known {
+		// all values were deleted or have expired
+		return nil, 0, fmt.Errorf("%q: %w", name, window.ErrUnknownMetric)
+	}
+	return all.sorted(), v.index, nil
 }
 
 // Older reports whether any node selected by d ever had a value before t. It returns false if a retention
@@ -302,56 +339,28 @@ func (db *DB) Older(ctx context.Context, d *Deletion, t int64) (bool, error) {
 		return false, nil
 	}
 
-	infos, _, err := db.listNodes(ctx, window.Metric(d.Metric), true)
+	v, err := db.openSelectorView(ctx, parseSelector(window.Metric(d.Metric)), false)
 	if errors.Is(err, window.ErrUnknownMetric) {
 		return false, nil
 	}
-	return slices.ContainsFunc(infos, func(n NodeInfo) bool { return n.Span.From < t && nodes.Match(n.Node) }), err
-}
-
-// listNodes returns the nodes of a metric, sorted by ID, and the applied index of the list. If
-// expired is true, it includes the nodes whose rows have all expired.
-func (db *DB) listNodes(ctx context.Context, name window.Metric, expired bool) ([]NodeInfo, uint64, error) {
-	sel, err := window.ParseSelector(string(name))
 	if err != nil {
-		return nil, 0, err
-	}
-	v, err := db.openSelectorView(ctx, sel, false)
-	if err != nil {
-		return nil, 0, err
+		return false, err
 	}
 	defer v.close()
-	all := nodeInfoList{view: v, infos: []NodeInfo{}, indexByNode: make(map[uint32]int)}
-	known := false
-	span := allTime
-	if !expired {
-		span.From = min(v.snapshotState.oldestRetainedTime(fleetRows), v.snapshotState.oldestRetainedTime(nodeRows))
-	}
 
-	err = v.guard(func() error {
-		return v.selection.selected.eachIn(span, nil, forEachMetric(func(m *metric) error {
-			series, err := v.seriesCounters(ctx, m)
-			memoryErr := querymem.From(ctx).Need(querymem.List, len(all.infos)+len(series), listedRecordBytes)
-			if err := cmp.Or(err, memoryErr, v.checkAborted(ctx)); err != nil {
-				return err
+	selected := v.selectNodes(nodes)
+	return wasFound(v.guard(func() error {
+		return v.selection.selected.eachIn(window.Span{From: window.MinTime, To: t}, nil, forEachMetric(func(m *metric) error {
+			isOlder := false
+			err := v.eachValueSpan(ctx, m, seriesChoice{scan: true}, func(node uint32, values window.Span) {
+				isOlder = isOlder || values.From < t && selected.has(node)
+			})
+			if isOlder && err == nil {
+				return errFound
 			}
-			for _, c := range series {
-				known = known || expired || c.Last >= v.snapshotState.oldestRetainedTime(fleetRows)
-				if expired || c.Last >= v.snapshotState.oldestRetainedTime(nodeRows) {
-					all.add(c)
-				}
-			}
-			return nil
+			return err
 		}))
-	})
-	if err != nil {
-		return nil, 0, err
-	}
-	if !known {
-		// all values were deleted or have expired
-		return nil, 0, fmt.Errorf("%q: %w", name, window.ErrUnknownMetric)
-	}
-	return all.sorted(), v.index, nil
+	}))
 }
 
 // nodeInfoList merges the counters of series by node.

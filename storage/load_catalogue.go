@@ -150,10 +150,7 @@ func (l *catalogueLoader) readMetrics() error {
 		if row.Count > 0 {
 			m.extendValueSpan(window.Span{From: row.First, To: row.Last + 1})
 		}
-		for _, h := range row.LowResolutionSpans {
-			m.extendValueSpan(h.Span)
-			c.markLowResolution(m)
-		}
+		m.addLowResolutionSpans(row.LowResolutionSpans)
 
 		hasAllSeries = l.readSeries(m, row.Nodes) && hasAllSeries
 		return nil

@@ -5,6 +5,7 @@ import (
 	"iter"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -50,30 +51,28 @@ func unexpiredLowResolutionSpans(spans []rows.LowResolutionSpan, cutoffs []int64
 	return slices.DeleteFunc(slices.Clone(spans), func(h rows.LowResolutionSpan) bool { return h.Span.To <= cutoffs[h.Tier-1] })
 }
 
-// unionLowResolutionSpans returns the union of two lists of spans of reduced resolution. Where they
-// overlap, the coarser tier wins.
-func unionLowResolutionSpans(a, b []rows.LowResolutionSpan) []rows.LowResolutionSpan {
-	if len(a) == 0 || len(b) == 0 {
-		return append(slices.Clone(a), b...)
+// lowResolutionUnion collects the spans of many metrics, by tier. The zero value is empty.
+type lowResolutionUnion []spanset.Set
+
+func (u *lowResolutionUnion) add(h rows.LowResolutionSpan) {
+	for len(*u) <= h.Tier {
+		*u = append(*u, nil)
 	}
-	var ends []int64
-	for _, h := range append(slices.Clone(a), b...) {
-		ends = append(ends, h.Span.From, h.Span.To)
-	}
-	slices.Sort(ends)
-	ends = slices.Compact(ends)
-	var both []rows.LowResolutionSpan
-	for i := 0; i+1 < len(ends); i++ {
-		tier := max(finestTierAfterDeletes(a, ends[i]), finestTierAfterDeletes(b, ends[i]))
-		// Join adjacent spans with the same tier. Otherwise the boundary between them could split a
-		// bucket of that tier.
-		if n := len(both); n > 0 && both[n-1].Tier == tier && both[n-1].Span.To == ends[i] {
-			both[n-1].Span.To = ends[i+1]
-		} else if tier > 0 {
-			both = append(both, rows.LowResolutionSpan{Span: window.Span{From: ends[i], To: ends[i+1]}, Tier: tier})
+	(*u)[h.Tier] = spanset.Add((*u)[h.Tier], h.Span)
+}
+
+// spans returns the union. Where spans overlap, the coarser tier wins.
+func (u lowResolutionUnion) spans() (spans []rows.LowResolutionSpan) {
+	var coarser spanset.Set
+	for tier, set := range slices.Backward(u) {
+		for _, s := range spanset.Subtract(set, coarser) {
+			spans = append(spans, rows.LowResolutionSpan{Span: s, Tier: tier})
 		}
+		coarser = spanset.AddAll(coarser, set)
 	}
-	return both
+
+	slices.SortFunc(spans, func(a, b rows.LowResolutionSpan) int { return cmp.Compare(a.Span.From, b.Span.From) })
+	return spans
 }
 
 // finestTierFinder determines the finest tier that is available at each time. It considers the

@@ -119,11 +119,11 @@ func TestCoarsened_CoversUseOnlyExistingRows(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := genCoarsenedCase(t)
 		v := &view{cluster: Cluster{Tiers: c.tiers}, fileState: c.file, snapshotState: &c.shown}
-		var all []rows.LowResolutionSpan
-		for _, list := range c.coarsened {
-			all = unionLowResolutionSpans(all, list)
+		var all lowResolutionUnion
+		for _, h := range slices.Concat(c.coarsened...) {
+			all.add(h)
 		}
-		grid, from := v.newRowGrid(fleetRows, all), c.now-rapid.Int64Range(0, 12_000).Draw(t, "from")
+		grid, from := v.newRowGrid(fleetRows, all.spans()), c.now-rapid.Int64Range(0, 12_000).Draw(t, "from")
 		span := grid.alignOutward(window.Span{From: from, To: from + rapid.Int64Range(1, 12_000).Draw(t, "length")})
 		step := rapid.SampledFrom([]window.Width{0, 10, 70, 600}).Draw(t, "step")
 		if !span.Empty() {

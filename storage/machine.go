@@ -25,7 +25,8 @@ type stateMachine struct {
 	marks        *marks.Table
 	currentHead  *head // changes since the last call of freeze
 
-	deleteInput deleteInput // of the entry that is being applied
+	removalInput removalInput           // of the entry that is being applied
+	removalRuns  map[uint64]*removalRun // one for each of appliedState.unfinishedRemovals, by log index
 
 	quarantineRuleIndex    *quarantineRuleIndex // compiled form of the active quarantine rules
 	lastProducerEvictionMs int64                // expiry clock when expired producers were last evicted from memory
@@ -39,6 +40,11 @@ func (sm *stateMachine) restore(l *loadedFile) {
 	sm.catalogue.lastChangeLogIndex = l.state.index
 	sm.currentHead, sm.quarantineRuleIndex = newHead(), l.state.quarantineRules.compile(l.cluster.Format)
 	sm.currentHead.sequenceNumber = 1 // no head refers to a metric that was only loaded
+
+	sm.removalRuns = make(map[uint64]*removalRun)
+	for _, u := range l.state.unfinishedRemovals {
+		sm.removalRuns[u.index] = newRemovalRun(u.removalCommand, &removalCounts{awaitsSteps: true, lacksEarlierSteps: true})
+	}
 }
 
 // freeze begins a new head. It returns the old one, together with the state as of its last entry and
@@ -89,23 +95,24 @@ func (sm *stateMachine) applyEntry(e *Entry) ([]Outcome, error) {
 	case KindToken:
 		sm.appliedState.tokens = sm.appliedState.tokens.withToken(e.Token)
 		sm.currentHead.needsFlush = true
-	case KindDelete:
-		outcomes = []Outcome{{Status: Applied, Index: e.Index, Removal: sm.applyDelete(e.Deletion, e.Index)}}
-		sm.catalogue.recordMetricChange(e.Deletion.Metric, e.Index)
-	case KindQuarantine:
-		outcomes = []Outcome{{Status: Applied, Index: e.Index, Removal: sm.applyQuarantine(e.Quarantine, e.Index)}}
-		sm.catalogue.recordMetricChange(e.Quarantine.Metric, e.Index)
+	case KindDelete, KindQuarantine:
+		outcomes = []Outcome{sm.applyRemoval(e)}
+	case KindRemovalStep:
+		sm.applyRemovalStep(e.RemovalStep, e.Index)
 	case KindBatches:
+		sm.removeBeforeWrite(e.Index)
 		outcomes = make([]Outcome, len(e.Batches))
 		for i := range e.Batches {
 			outcomes[i] = sm.applyBatch(&e.Batches[i], e.Index)
 		}
 	case KindMarked:
+		sm.removeBeforeWrite(e.Index)
 		outcomes = make([]Outcome, len(e.Marked))
 		for i := range e.Marked {
 			outcomes[i] = sm.applyWriteWithMarks(&e.Marked[i], e.Index)
 		}
 	}
+	sm.removalInput = removalInput{}
 	sm.setAppliedIndex(e.Index, e.Term)
 	return outcomes, nil
 }
@@ -120,6 +127,12 @@ func (sm *stateMachine) checkEntry(e *Entry) error {
 		return e.Tiers.Check()
 	case e.Kind == KindRetentionRule:
 		return sm.checkRetentionRule(e.RetentionRule)
+	case (e.InSteps || e.Kind == KindRemovalStep) && sm.cluster.Format < ClusterFormat9:
+		return fmt.Errorf("a removal in steps needs cluster format %d", ClusterFormat9)
+	case e.Kind == KindRemovalStep && e.RemovalStep == nil:
+		return errors.New("step entry has no payload")
+	case e.Kind == KindRemovalStep:
+		return nil
 	case e.Kind == KindDelete && e.Deletion == nil:
 		return errors.New("delete entry has no payload")
 	case e.Kind == KindDelete:

@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"math"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
@@ -10,34 +9,48 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// applyDelete applies a KindDelete entry. It aligns the span and splits the head, so that the flush
-// can separate the values applied before the delete from later ones.
+// A quarantine hides values from queries without losing them. Each affected metric gets a shadow: a
+// hidden metric with its own tiers and counters, which listings and selectors skip. A quarantine
+// moves the stored values from the metric to its shadow, and matching values that arrive later go
+// there directly. A release moves them back. The metric therefore gives the same results, byte for
+// byte, as if it had never received the quarantined values, and the shadow as if it had received
+// only those.
 //
-// Matching quarantined values are deleted too. Deleting a whole metric ends its quarantine rules.
-func (sm *stateMachine) applyDelete(d *Deletion, index uint64) *Removal {
-	result := sm.alignDeleteSpan(d, d.Whole())
+// For an arriving value, the last active rule that matches it decides.
+
+// applyRemoval applies a delete, quarantine or release. It aligns the span and changes the quarantine rules.
+// It then queues the removal of each metric, or leaves that to later steps.
+func (sm *stateMachine) applyRemoval(e *Entry) Outcome {
+	c := newRemovalCommand(e)
+	outcome := Outcome{Status: Applied, Index: e.Index, Removal: sm.alignDeleteSpan(&c.Deletion, c.deletesWholeMetric())}
+	result := outcome.Removal
 	if result.Refused || sm.cluster.ID == "" {
-		return result
+		return outcome
 	}
-	if d.Whole() && sm.appliedState.quarantineRules.countActive() > 0 {
-		sm.setQuarantineRules(sm.appliedState.quarantineRules.withoutMetric(d.Metric, sm.newScopeResolver(), index, sm.appliedState.clockMs))
+
+	// The steps of two commands must not interleave on one metric.
+	if sm.appliedState.unfinishedRemovals.blocks(c.name()) {
+		outcome.Status = Moved
+		result.Refused = true
+		return outcome
 	}
-	shadows := sm.catalogue.metricsAffectedByRemoval(rows.ShadowMark, d.Metric, sm.cluster.Format)
-	sm.queueRemovals(shadows, d, index, result.Aligned, &result.quarantinedResults)
-	metrics := sm.catalogue.metricsAffectedByRemoval("", d.Metric, sm.cluster.Format)
-	for _, m := range metrics {
-		sm.deleteLiveness(m, d)
+	if !sm.changeQuarantineRules(e, result) {
+		return outcome
 	}
-	sm.queueRemovals(metrics, d, index, result.Aligned, &result.results)
-	if _, anyNode := sm.catalogue.encodeMatchingNodes(d.Nodes); anyNode {
-		sm.recordDelete(*d, metrics)
+
+	c.clockMs = sm.appliedState.clockMs
+	c.alignedSpan = result.Aligned
+	c.cutoffs = sm.appliedState.cutoffsOfName(c.Metric)
+	c.tierCutoffs = sm.appliedState.cutoffs
+	sm.catalogue.recordMetricChange(c.Metric, e.Index)
+
+	result.counts = &removalCounts{index: e.Index}
+	if run := newRemovalRun(c, result.counts); e.InSteps {
+		sm.beginSteps(run)
+	} else {
+		sm.removeAtOnce(run)
 	}
-	if d.Whole() {
-		for _, m := range metrics {
-			m.dropSeries()
-		}
-	}
-	return result
+	return outcome
 }
 
 // alignDeleteSpan widens the span of a delete to whole buckets, and returns a Removal that holds
@@ -77,123 +90,121 @@ func (sm *stateMachine) deletableSpan(metric string, s window.Span) window.Span 
 	return s
 }
 
-// queueRemovals adds a pending delete to the head for each metric, and returns these deletes. The
-// caller may then turn them into quarantines or releases.
-func (sm *stateMachine) queueRemovals(metrics []*metric, d *Deletion, index uint64, span window.Span, results *removalResults) []*removal {
-	if len(metrics) == 0 {
-		return nil
-	}
-	set, some := sm.catalogue.encodeMatchingNodes(d.Nodes)
-	if !some {
-		return nil
-	}
-	cutoffs, whole := sm.appliedState.cutoffsOfName(d.Metric), d.Whole()
-	list := make([]*removal, len(metrics))
-	for i, m := range metrics {
-		list[i] = &removal{
-			logIndex: index, metric: m.number, span: span, nodeSet: set, cutoffs: cutoffs,
-			tierCutoffs: sm.appliedState.cutoffs, removesWholeMetric: whole, result: results.add(),
-		}
-		m.lastChangeLogIndex, sm.catalogue.lastChangeLogIndex = index, index
-		m.mayBeEmptied = true
-		sm.useMetric(m)
-		sm.currentHead.splitAtRemoval(list[i])
-	}
-	sm.currentHead.needsFlush = true
-	return list
-}
-
-// deleteLiveness removes the live spans of the series that d deletes from m. It acts only if d
-// covers all time.
-func (sm *stateMachine) deleteLiveness(m *metric, d *Deletion) {
-	nodes, err := window.CompileNodes(d.Nodes)
-	if err != nil || !d.Span.IsAll() {
-		return
-	}
-
-	// Apply has recalled every group that has a matching node.
-	selectedIn := func(group uint32) uint64 {
-		if nodes.All() {
-			return math.MaxUint64
-		}
-		if g := sm.catalogue.nodeGroups[group]; g != nil {
-			return matchNodeGroup(g.ids, nodes)
-		}
-		return 0
-	}
-
-	for _, g := range slices.Backward(m.recentSeries.seriesByNodeGroup) { // removing a group moves the later ones
-		sm.catalogue.recentSeries.removeSeries(m, g.number, selectedIn(g.number))
-	}
-
-	for _, group := range sm.deleteInput.livenessRows[m.number] {
-		if mask := selectedIn(group); mask != 0 {
-			sm.useMetric(m)
-			sm.appendLivenessEvent(livenessEvent{
-				key: rows.LivenessKey{Group: group, Metric: m.number}, bucketStartOrNodeMask: int64(mask), deletesSeries: true,
-			})
-		}
-	}
-}
-
-// recordDelete adds a delete to the history. It leaves out the time before the deleted metrics began, and
-// the future.
-func (sm *stateMachine) recordDelete(d Deletion, metrics []*metric) {
+// changeQuarantineRules adds the rule of a quarantine or release. The delete of a whole metric ends its
+// rules. It returns false if the entry is refused.
+func (sm *stateMachine) changeQuarantineRules(e *Entry, result *Removal) bool {
 	s := &sm.appliedState
-	stored := sm.deleteInput.unchangedSpan
-	for _, m := range metrics {
-		stored = spanset.Enclosing(stored, spanset.Enclosing(m.valueSpan, m.liveness.Live))
+	if e.Kind == KindDelete {
+		if e.Deletion.Whole() && s.quarantineRules.countActive() > 0 {
+			sm.setQuarantineRules(s.quarantineRules.withoutMetric(e.Deletion.Metric, sm.newScopeResolver(), e.Index, s.clockMs))
+		}
+		return true
 	}
-	d.Span = d.Span.Intersect(window.Span{From: stored.From, To: sm.cluster.Tiers.Base().Bucket(s.clockMs / 1000).End()})
-	if sm.cluster.Format >= ClusterFormat7 && !stored.Empty() && !d.Span.Empty() {
-		// Decoding copies the strings, which may point into a log entry.
-		s.pastDeletes = s.pastDeletes.withDelete(readDeletion(&binread.Reader{Rest: d.append(nil)}))
-	}
-}
 
-// A quarantine hides values from queries without losing them. Each affected metric gets a shadow: a
-// hidden metric with its own tiers and counters, which listings and selectors skip. A quarantine
-// moves the stored values from the metric to its shadow, and matching values that arrive later go
-// there directly. A release moves them back. The metric therefore gives the same results, byte for
-// byte, as if it had never received the quarantined values, and the shadow as if it had received
-// only those.
-//
-// For an arriving value, the last active rule that matches it decides.
-
-// applyQuarantine applies a log entry that starts or releases a quarantine. The next flush moves
-// the affected values to or from the shadow metric. The head keeps values that arrive after this
-// entry separate, so that the flush does not move them too.
-func (sm *stateMachine) applyQuarantine(q *Quarantine, index uint64) *Removal {
-	result := sm.alignDeleteSpan(&q.Deletion, false)
-	if result.Refused || sm.cluster.ID == "" {
-		return result
-	}
-	next, known, err := sm.appliedState.quarantineRules.withRule(q, sm.newScopeResolver(), index, sm.appliedState.clockMs)
+	next, known, err := s.quarantineRules.withRule(e.Quarantine, sm.newScopeResolver(), e.Index, s.clockMs)
 	if err != nil {
 		result.Refused, result.Full = true, true
-		return result
+		return false
 	}
+
 	result.Known = known
 	if !known {
 		sm.setQuarantineRules(next)
 	}
-	from, into := "", rows.ShadowMark
-	if q.Release {
-		from, into = into, from
+	return true
+}
+
+// removeAtOnce applies a command to all its metrics, as every cluster does before ClusterFormat9.
+func (sm *stateMachine) removeAtOnce(run *removalRun) {
+	if !sm.removalInput.matchesAnyNode {
+		return
 	}
-	metrics := sm.catalogue.metricsAffectedByRemoval(from, q.Metric, sm.cluster.Format)
-	for _, r := range sm.queueRemovals(metrics, &q.Deletion, index, result.Aligned, &result.results) {
-		source := sm.catalogue.metricsByNumber[r.metric]
-		target := sm.addMetric(into + string(source.nameWithLabels()))
-		r.isQuarantineOrRelease, r.removesWholeMetric, r.destinationMetric, target.lastChangeLogIndex = true, false, target.number, index
-		target.nodeSetIncomplete = true
-		target.addGapSpans(source.gapSpans...)
-		if !source.valueSpan.Empty() { // a moved row keeps the start of its bucket, which may be in any tier
-			target.extendValueSpan(source.valueSpan.Outward(sm.cluster.Tiers[len(sm.cluster.Tiers)-1].Width).Intersect(r.span))
+
+	var sources []*metric
+	stored := sm.removalInput.unchangedSpan
+	for _, prefix := range run.sourcePrefixes() {
+		for _, m := range sm.catalogue.metricsAffectedByRemoval(prefix, run.Metric, sm.cluster.Format) {
+			sources = append(sources, m)
+			if !m.holdsQuarantinedValues {
+				stored = spanset.Enclosing(stored, spanset.Enclosing(m.valueSpan, m.liveness.Live))
+			}
 		}
 	}
-	return result
+
+	if len(sources) > 0 {
+		sm.queueRemovals(run, sources, run.index)
+	}
+	if !stored.Empty() {
+		sm.recordDelete(&run.removalCommand, stored.From)
+	}
 }
+
+// queueRemovals cuts the head, so that the next flush applies a command to the values that some metrics have
+// by now, and not to later ones. index is that of the current entry.
+func (sm *stateMachine) queueRemovals(run *removalRun, sources []*metric, index uint64) {
+	removals := make([]removal, len(sources))
+	residentNodes := newNodeSelection(run.nodes, sm.catalogue.idsOfResidentGroup)
+	for i, m := range sources {
+		removals[i] = removal{logIndex: run.index, metric: m.number, span: run.alignedSpan, cutoffs: run.cutoffs}
+		m.lastChangeLogIndex, sm.catalogue.lastChangeLogIndex = index, index
+		m.mayBeEmptied = true
+		sm.useMetric(m)
+
+		if run.kind != removalDelete {
+			sm.prepareMove(&removals[i], m, index)
+		}
+		if run.deletesLiveness() && !m.holdsQuarantinedValues {
+			sm.deleteLiveness(m, residentNodes)
+		}
+		if run.isWhole {
+			m.dropSeries()
+		}
+	}
+
+	sm.currentHead.splitAtRemovals(run, removals)
+}
+
+// prepareMove turns r into a move from a metric to its shadow, or back.
+func (sm *stateMachine) prepareMove(r *removal, source *metric, index uint64) {
+	target := sm.addMetric(source.counterpartName())
+	r.isQuarantineOrRelease = true
+	r.destinationMetric = target.number
+
+	target.lastChangeLogIndex = index
+	target.nodeSetIncomplete = true
+	target.addGapSpans(source.gapSpans...)
+	if !source.valueSpan.Empty() { // a moved row keeps the start of its bucket, which may be in any tier
+		target.extendValueSpan(source.valueSpan.Outward(sm.cluster.Tiers[len(sm.cluster.Tiers)-1].Width).Intersect(r.span))
+	}
+}
+
+// deleteLiveness removes the live spans of the selected series of m.
+func (sm *stateMachine) deleteLiveness(m *metric, residentNodes *nodeSelection) {
+	for _, g := range slices.Backward(m.recentSeries.seriesByNodeGroup) { // removing a group moves the later ones
+		sm.catalogue.recentSeries.removeSeries(m, g.number, residentNodes.maskOf(g.number))
+	}
+
+	for _, row := range sm.removalInput.livenessRows[m.number] {
+		sm.appendLivenessEvent(livenessEvent{
+			key: rows.LivenessKey{Group: row.group, Metric: m.number}, bucketStartOrNodeMask: int64(row.mask), deletesSeries: true,
+		})
+	}
+}
+
+// recordDelete adds a command to the history, if it is a delete. It leaves out the time before the deleted
+// metrics began, and the future.
+func (sm *stateMachine) recordDelete(c *removalCommand, storedFrom int64) {
+	d := c.Deletion
+	d.Span.From = max(d.Span.From, storedFrom)
+	d.Span.To = min(d.Span.To, sm.cluster.Tiers.Base().Bucket(c.clockMs/1000).End())
+
+	if c.kind == removalDelete && sm.cluster.Format >= ClusterFormat7 && !d.Span.Empty() {
+		sm.appliedState.pastDeletes = sm.appliedState.pastDeletes.withDelete(d)
+	}
+}
+
+// cloneDeletion copies the strings of d, which may point into a log entry.
+func cloneDeletion(d *Deletion) Deletion { return readDeletion(&binread.Reader{Rest: d.append(nil)}) }
 
 // setQuarantineRules replaces the quarantine rules and recompiles them.
 func (sm *stateMachine) setQuarantineRules(l quarantineRuleList) {
@@ -207,5 +218,5 @@ func (sm *stateMachine) newScopeResolver() *ruleScopeResolver {
 	if sm.cluster.Format < ClusterFormat2 {
 		return nil
 	}
-	return &ruleScopeResolver{catalogue: sm.catalogue, scopesByText: make(map[string]*ruleScope)}
+	return &ruleScopeResolver{labelUses: sm.removalInput.labelUses, scopesByText: make(map[string]*ruleScope)}
 }

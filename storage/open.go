@@ -38,6 +38,9 @@ type Options struct {
 	// DiskLow reports whether the disk is nearly full, which pauses the building of totals. If it
 	// is nil, building never pauses.
 	DiskLow func() bool
+	// DiskFull reports whether the disk lacks the room for a pass of archiving, which then pauses. If it
+	// is nil, archiving never pauses.
+	DiskFull func() bool
 	// OnFatal is called once, on its own goroutine, after the first failed write or sync. It should
 	// end the process. If it is nil, the DB panics.
 	OnFatal func(error)
@@ -149,7 +152,7 @@ func newDBWithoutFile(path string, o Options, open boltfile.OpenFunc) *DB {
 		path: path, log: cmp.Or(o.Logger, slog.New(slog.DiscardHandler)), openFile: open,
 		headLimitBytes: cmp.Or(max(0, o.HeadLimit), defaultHeadLimitBytes),
 		flushInterval:  cmp.Or(o.FlushEvery, defaultFlushInterval), firstFlushDelay: o.Stagger,
-		onFlush: o.OnFlush, onFatal: o.OnFatal, isDiskLow: o.DiskLow,
+		onFlush: o.OnFlush, onFatal: o.OnFatal, isDiskLow: o.DiskLow, isDiskFull: o.DiskFull,
 		maintenanceRowsPerTx: defaultRowsPerTx, totalsPolicy: defaultTotalsPolicy,
 		archivePolicy: defaultArchivePolicy, holdsLayout: o.HoldUpgrade, archiveMemoryBytes: o.ArchiveMemoryBytes,
 		queryBatching: defaultQueryBatching, queryLimits: defaultQueryLimits,
@@ -158,6 +161,9 @@ func newDBWithoutFile(path string, o Options, open boltfile.OpenFunc) *DB {
 	}
 	if db.isDiskLow == nil {
 		db.isDiskLow = func() bool { return false }
+	}
+	if db.isDiskFull == nil {
+		db.isDiskFull = func() bool { return false }
 	}
 	if db.onFatal == nil {
 		db.onFatal = func(err error) { panic(err) }

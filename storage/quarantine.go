@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"slices"
@@ -215,7 +216,7 @@ func (l quarantineRuleList) concernName(name string) bool {
 // there are none, it allows for both uses. The catalogue depends only on the log, so all members
 // agree.
 type ruleScopeResolver struct {
-	catalogue    *catalogue
+	labelUses    map[string]labelUse
 	scopesByText map[string]*ruleScope
 }
 
@@ -224,9 +225,68 @@ type ruleScopeResolver struct {
 type ruleScope struct {
 	selector window.Selector
 	labels   []window.Label // of an open selector, those with the operator =
-	// These two sets classify the rule's label names. A name is in ordinaryLabels if any selected
-	// metric has it as an ordinary label, and likewise for resourceLabels. A name can be in both.
-	ordinaryLabels, resourceLabels map[string]bool
+	labelUse
+}
+
+// labelUse classifies the label names of a selector. A name is in ordinaryLabels if any selected metric has
+// it as an ordinary label, and likewise for resourceLabels. A name can be in both.
+type labelUse struct{ ordinaryLabels, resourceLabels map[string]bool }
+
+// findLabelUses returns the labelUse of each selector that the command may compare with another one of the
+// same name. Any command may end a release of another name; see pruneEndedRules.
+func (v *view) findLabelUses(ctx context.Context, run *removalRun) (map[string]labelUse, error) {
+	if run.kind == removalDelete && !run.isWhole {
+		return nil, nil // it changes no rule
+	}
+
+	rules := slices.DeleteFunc(slices.Clone(v.snapshotState.quarantineRules), func(r Ruling) bool { return !r.isActive() })
+	textsByName := map[string]map[string]bool{run.name(): {run.Metric: true}}
+	for _, r := range rules {
+		if name := window.Metric(r.Metric).Name(); r.Release && textsByName[name] == nil {
+			textsByName[name] = make(map[string]bool)
+		}
+	}
+	for _, r := range rules {
+		if texts := textsByName[window.Metric(r.Metric).Name()]; texts != nil {
+			texts[r.Metric] = true
+		}
+	}
+
+	uses := make(map[string]labelUse)
+	for _, texts := range textsByName {
+		if len(texts) < 2 {
+			continue
+		}
+		for text := range texts {
+			use, err := v.findLabelUse(ctx, parseSelector(window.Metric(text)))
+			if err != nil {
+				return nil, err
+			}
+			uses[text] = use
+		}
+	}
+	return uses, nil
+}
+
+func (v *view) findLabelUse(ctx context.Context, sel window.Selector) (labelUse, error) {
+	use := labelUse{make(map[string]bool), make(map[string]bool)}
+	text, _ := sel.Metric()
+	ambiguous := slices.DeleteFunc(text.Labels(), window.Label.IsResource)
+	if isOpen(sel) || len(ambiguous) == 0 {
+		return use, nil
+	}
+
+	return use, v.eachOfSelector(ctx, sel, forEachMetric(func(m *metric) error {
+		stored := m.nameWithLabels().Labels()
+		for _, l := range ambiguous {
+			if hasLabel(stored, l.Name) {
+				use.ordinaryLabels[l.Name] = true
+			} else {
+				use.resourceLabels[l.Name] = true
+			}
+		}
+		return nil
+	}), "", rows.ShadowMark)
 }
 
 func (s *ruleScopeResolver) resolve(text string) *ruleScope {
@@ -243,19 +303,8 @@ func (s *ruleScopeResolver) resolve(text string) *ruleScope {
 		}
 		return sc
 	}
-	sc.labels, sc.ordinaryLabels, sc.resourceLabels = window.Metric(text).Labels(), make(map[string]bool), make(map[string]bool)
-	for _, m := range s.catalogue.metricsAndShadows(window.Metric(text)) {
-		stored := m.nameWithLabels().Labels()
-		for _, l := range sc.labels {
-			switch {
-			case l.IsResource():
-			case hasLabel(stored, l.Name):
-				sc.ordinaryLabels[l.Name] = true
-			default:
-				sc.resourceLabels[l.Name] = true
-			}
-		}
-	}
+	sc.labels = window.Metric(text).Labels()
+	sc.labelUse = s.labelUses[text]
 	return sc
 }
 

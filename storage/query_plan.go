@@ -16,6 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
+	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -189,8 +190,11 @@ func (p *planner) chooseRowKind() (rowKind, error) {
 	// Node rows must be retained for the whole span. Older fleet rows may include nodes that the
 	// filter excludes.
 	span := p.newRowGrid(nodeRows, nil).alignOutward(p.query.Span)
-	if span.Empty() || span.From > p.query.Span.From || len(p.catalogue.lowResolutionMetrics(p.selection.selected.family)) > 0 {
+	if span.Empty() || span.From > p.query.Span.From {
 		return nodeRows, nil
+	}
+	if lowResolution, err := p.findLowResolutionSpans(); len(lowResolution) > 0 || err != nil {
+		return nodeRows, err
 	}
 
 	active, err := p.activeNodes(overlapping(span))
@@ -241,25 +245,34 @@ func (p *planner) resolveSpan(plan *queryPlan) error {
 }
 
 // findLowResolutionSpans returns the spans in which a delete or quarantine has reduced the
-// resolution of any selected metric.
-func (p *planner) findLowResolutionSpans() (spans []rows.LowResolutionSpan, err error) {
-	c := p.selection
-	for _, m := range p.catalogue.lowResolutionMetrics(c.selected.family) {
-		if err := p.countRow(); err != nil {
-			return nil, err
-		}
-		if !c.matches(m) || !c.metricVisibility.includes(m) {
-			continue
+// resolution of any selected metric. It omits those that end before any time that the query reads.
+func (p *planner) findLowResolutionSpans() ([]rows.LowResolutionSpan, error) {
+	// The query may read the window before its own. Each of their three ends moves by up to a bucket.
+	relevant := allTime
+	if s := p.query.Span; !s.IsAll() {
+		widest := max(p.cluster.Tiers[len(p.cluster.Tiers)-1].Width, window.Day)
+		relevant.From = s.From - s.Seconds() - p.query.Reach() - 4*int64(widest)
+	}
+
+	var union lowResolutionUnion
+	hasValues := func(e *archive.Entry) bool { return !e.Values.Empty() }
+	err := p.selection.selected.eachWithLowResolution(relevant, hasValues, func(m *metric) error {
+		if !p.selection.matches(m) || !p.selection.metricVisibility.includes(m) {
+			return nil
 		}
 		t, err := p.newMetricSnapshot(m)
-		if err != nil {
-			return nil, err
+		if err != nil || !t.hasValues() {
+			return err
 		}
-		if t.hasValues() {
-			spans = unionLowResolutionSpans(spans, t.row.LowResolutionSpans)
+
+		for _, h := range t.row.LowResolutionSpans {
+			if h.Span.Overlaps(relevant) {
+				union.add(h)
+			}
 		}
-	}
-	return spans, nil
+		return p.countRow()
+	})
+	return union.spans(), err
 }
 
 // checkMetricKnown returns window.ErrUnknownMetric if none of the metrics that the selector could

@@ -1,14 +1,11 @@
 package storage
 
 import (
+	"bytes"
 	"cmp"
-	"context"
 	"encoding/binary"
-	"errors"
-	"log/slog"
 	"math"
 	"slices"
-	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -23,6 +20,15 @@ func (h retentionCutoffs) forRowKind(kind rowKind) []int64 {
 		return h.fleetRows
 	}
 	return h.nodeRows
+}
+
+// atLeast returns the later of h and o for each tier.
+func (h retentionCutoffs) atLeast(o retentionCutoffs) (later retentionCutoffs) {
+	for tier := range h.nodeRows {
+		later.nodeRows = append(later.nodeRows, max(h.nodeRows[tier], o.nodeRows[tier]))
+		later.fleetRows = append(later.fleetRows, max(h.fleetRows[tier], o.fleetRows[tier]))
+	}
+	return later
 }
 
 // removal is a pending delete, quarantine or release for one metric. It has two phases. The next
@@ -42,7 +48,9 @@ type removal struct {
 	logIndex uint64
 	metric   uint32
 	span     window.Span
-	nodeSet  []byte // encoded set of the selected nodes; empty means all nodes
+	// nodeSet encodes the nodes that lose values, and is empty for all nodes. Planning sets it. A file of
+	// release 0.5.0 or earlier has all nodes that the command selects.
+	nodeSet []byte
 	// cutoffs holds the retention cutoffs of the metric as of the log entry. No expired rows are dropped until
 	// the removal is done. A delete needs those of fleet rows only in planRemoval, and does not store them.
 	cutoffs retentionCutoffs
@@ -61,32 +69,11 @@ type removal struct {
 	// A quarantine or release moves the values to destinationMetric instead of discarding them.
 	isQuarantineOrRelease bool
 	destinationMetric     uint32
-
-	// These fields are not stored, because only planRemoval needs them.
-	tierCutoffs        retentionCutoffs // cutoffs without the effect of retention rules
-	removesWholeMetric bool
-	result             *removalResult
 }
 
 // affectsMetric reports whether the removal changes a metric for which chosen returns true.
 func (r *removal) affectsMetric(chosen func(metric uint32) bool) bool {
 	return chosen(r.metric) || r.isQuarantineOrRelease && chosen(r.destinationMetric)
-}
-
-// reportPlanned logs the result of a removal from the named metric, and publishes it to Removal.Wait.
-func (r *removal) reportPlanned(log *slog.Logger, metric string) {
-	metric, fromShadow := strings.CutPrefix(metric, rows.ShadowMark)
-	message := "quarantined"
-	if !r.isQuarantineOrRelease {
-		message = "deleted"
-	} else if fromShadow {
-		message = "released"
-	}
-	removed := &r.result.removed
-	log.Info(message, "metric", metric, "index", r.logIndex, "from", window.FormatTime(r.span.From), "to", window.FormatTime(r.span.To),
-		"whole", r.removesWholeMetric, "nodes", removed.Nodes, "values", removed.Values, "rows", removed.Rows,
-		"coarser_spans", len(removed.Lost))
-	r.result.done = true
 }
 
 // tierBucket names a bucket of a tier.
@@ -188,15 +175,22 @@ func (r *removal) appendQuarantineFields(b []byte) []byte {
 }
 
 // readRemoval decodes one removal, and checks it against the state's numbers of metrics, nodes and
-// tiers.
-func readRemoval(r *binread.Reader, metrics, nodes uint32, tiers int) removal {
+// tiers. It shares an equal set of nodes with the previous removal, because releases up to 0.5.0 repeat the
+// set of a command for each of its metrics.
+func readRemoval(r *binread.Reader, previous *removal, metrics, nodes uint32, tiers int) removal {
 	m := removal{logIndex: r.Uvarint("index of a delete"), metric: uint32(r.Number("metric", math.MaxUint32))}
 	m.span.From = r.Varint("deleted from")
 	m.span.To = m.span.From + int64(r.Number("deleted to", rows.MaxSeconds))
 	m.affectedRowsEnd = r.Varint("end of the affected rows")
 	m.currentTier = int(r.Number("tier", rows.MaxTiers))
 	m.rewrittenUntil = r.Varint("progress of a delete")
-	m.nodeSet = slices.Clone(r.Bytes("deleted nodes", len(r.Rest)))
+	m.nodeSet = previous.nodeSet
+	if set := r.Bytes("deleted nodes", len(r.Rest)); !bytes.Equal(set, m.nodeSet) {
+		m.nodeSet = bytes.Clone(set)
+		if _, err := rows.CheckNodeSet(set, nodes); err != nil && len(set) > 0 {
+			r.Fail("deleted nodes: %w", err)
+		}
+	}
 	if n := r.Number("tiers", rows.MaxTiers); n != uint64(tiers) {
 		r.Fail("delete record has %d tiers, want %d", n, tiers)
 	}
@@ -205,11 +199,6 @@ func readRemoval(r *binread.Reader, metrics, nodes uint32, tiers int) removal {
 	}
 	if r.Err == nil && (m.metric >= metrics || m.currentTier >= tiers) {
 		r.Fail("delete record is out of range: metric %d of %d, tier %d of %d", m.metric, metrics, m.currentTier, tiers)
-	}
-	if r.Err == nil && len(m.nodeSet) > 0 {
-		if _, err := rows.CheckNodeSet(m.nodeSet, nodes); err != nil {
-			r.Fail("deleted nodes: %w", err)
-		}
 	}
 	for range r.Number("buckets done early", uint64(len(r.Rest))) {
 		b := tierBucket{int(r.Number("tier", uint64(tiers))), r.Varint("start")}
@@ -230,116 +219,4 @@ func readQuarantineFields(r *binread.Reader, m *removal, metrics uint32) {
 	for range m.cutoffs.nodeRows {
 		m.cutoffs.fleetRows = append(m.cutoffs.fleetRows, r.Varint("retention cutoff"))
 	}
-}
-
-// Removal is the outcome of a KindDelete or KindQuarantine entry.
-type Removal struct {
-	// Refused is true if the entry was rejected and changed nothing. Either Full is set, or the
-	// entry's span splits a bucket or reaches back beyond the retention of node rows.
-	Refused bool
-	// Aligned is the span that the entry affected. If the entry was rejected, Aligned is the
-	// smallest span that contains the requested one and would be accepted. It is empty if all node
-	// rows there have expired.
-	Aligned window.Span
-	// Full is true if a quarantine was rejected because MaxQuarantines rules are active. Known is
-	// true if the quarantine or release was redundant, because the active rules already had its
-	// effect.
-	Full, Known bool
-
-	flush              func(context.Context) error // DB.Flush; set if there are results
-	results            removalResults              // results for the values that were deleted, quarantined or released
-	quarantinedResults removalResults              // results for quarantined values that a delete removed too
-}
-
-// removalResults collects the results of one delete, quarantine or release, one per affected
-// metric. The next flush fills them in.
-type removalResults struct {
-	perMetric     []*removalResult
-	affectedNodes rows.NodeSet // nodes that lost values in any of the metrics
-}
-
-// removalResult is the result of a delete, quarantine or release for one metric.
-type removalResult struct {
-	entryResults *removalResults
-	done         bool // set with removed, under DB.writeLock
-	removed      Removed
-}
-
-func (l *removalResults) add() *removalResult {
-	r := &removalResult{entryResults: l}
-	l.perMetric = append(l.perMetric, r)
-	return r
-}
-
-// sum adds up the results. The caller has waited for the flush that follows the entry.
-func (l *removalResults) sum() (sum Removed, err error) {
-	for _, r := range l.perMetric {
-		if !r.done {
-			return Removed{}, errStateReplaced
-		}
-		sum.Values += r.removed.Values
-		sum.Rows += r.removed.Rows
-		sum.Lost = append(sum.Lost, r.removed.Lost...)
-	}
-	sum.Nodes = l.affectedNodes.Count
-	if len(l.perMetric) > 1 {
-		sum.Lost = coalesceSpans(sum.Lost)
-	}
-	return sum, nil
-}
-
-// coalesceSpans sorts the list, and joins touching or overlapping spans that have the same bucket
-// width.
-func coalesceSpans(list []LostResolution) (joined []LostResolution) {
-	slices.SortFunc(list, func(a, b LostResolution) int {
-		return cmp.Or(cmp.Compare(b.Width, a.Width), cmp.Compare(a.Span.From, b.Span.From))
-	})
-	for _, l := range list {
-		if n := len(joined) - 1; n >= 0 && joined[n].Width == l.Width && l.Span.From <= joined[n].Span.To {
-			joined[n].Span.To = max(joined[n].Span.To, l.Span.To)
-		} else {
-			joined = append(joined, l)
-		}
-	}
-	return joined
-}
-
-// Removed counts the data that a delete removed or a quarantine moved, summed over all affected
-// metrics.
-type Removed struct {
-	Values uint64 // values that queries no longer see
-	Aside  uint64 // quarantined values that were deleted too
-	Rows   uint64 // node rows, counted in the finest retained tier at each time
-	Nodes  int    // nodes that lost values
-	// Lost lists the spans in which queries over all nodes now use wider buckets. The finer fleet
-	// rows there could no longer be separated by node.
-	Lost []LostResolution
-}
-
-// LostResolution describes a span whose time resolution a delete or quarantine has reduced. Width
-// is the finest bucket width that is left there.
-type LostResolution struct {
-	Span  window.Span
-	Width window.Width
-}
-
-// errStateReplaced means that a snapshot was installed before a flush had computed the result of a
-// delete or quarantine.
-var errStateReplaced = errors.New("storage: a snapshot replaced the state before the operation finished")
-
-// Wait flushes, and returns the amount of data that was deleted or moved.
-func (r *Removal) Wait(ctx context.Context) (Removed, error) {
-	if len(r.results.perMetric)+len(r.quarantinedResults.perMetric) == 0 {
-		return Removed{}, nil
-	}
-	if err := r.flush(ctx); err != nil {
-		return Removed{}, err
-	}
-	removed, err := r.results.sum()
-	if err != nil {
-		return Removed{}, err
-	}
-	aside, err := r.quarantinedResults.sum()
-	removed.Aside = aside.Values
-	return removed, err
 }

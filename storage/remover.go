@@ -44,20 +44,23 @@ func (rm *remover) indexPending(i int) {
 	}
 }
 
-// planRemoval runs the first phase of a delete, quarantine or release. It updates the counters and
-// records any loss of time resolution. In the second phase, executeRemovals deletes the rows.
+// planRemovals runs the first phase of a delete, quarantine or release for some metrics. In the second
+// phase, executeRemovals deletes the rows.
 //
-// The file must contain exactly the values that were applied before the removal. planRemoval reads
-// only rows that every member has, so its result does not depend on flush timing.
-func (rm *remover) planRemoval(r *removal) error {
-	_, sourceBusy := rm.findPending(r.metric)
-	if _, destinationBusy := rm.findPending(r.destinationMetric); sourceBusy || r.isQuarantineOrRelease && destinationBusy {
+// The file must contain exactly the values that the metrics had before the command. Planning reads only rows
+// that every member has, so its result does not depend on flush timing.
+func (rm *remover) planRemovals(run *removalRun, removals []removal) error {
+	isPending := func(metric uint32) bool {
+		_, ok := rm.findPending(metric)
+		return ok
+	}
+	if anyRemovalAffects(removals, isPending) {
 		// finish the earlier delete, or its rows would be subtracted twice
 		if err := rm.executeRemovals(math.MaxInt); err != nil {
 			return err
 		}
 	}
-	if err := rm.rollUpToCutoffs(r.cutoffs); err != nil {
+	if err := rm.rollUpToCutoffs(run.cutoffs); err != nil {
 		return err
 	}
 	if err := rm.undoPartialRollups(); err != nil {
@@ -69,35 +72,63 @@ func (rm *remover) planRemoval(r *removal) error {
 		}
 		rm.seriesChanges = rm.seriesChanges[:0]
 	}
-	rm.fileState.cutoffs = r.tierCutoffs
-	if err := rm.invalidateTotals(r.metric, r); err != nil {
-		return err
-	}
-	if r.isQuarantineOrRelease {
-		if err := rm.invalidateTotals(r.destinationMetric, r); err != nil {
+
+	// Later values must not be merged with the expired rows that the command leaves unchanged. A late step
+	// finds the cutoffs advanced already.
+	rm.fileState.cutoffs = rm.fileState.cutoffs.atLeast(run.tierCutoffs)
+
+	nodes := rm.view.selectNodes(run.nodes)
+	for i, r := range removals {
+		rm.yielder.maybeYield(i, rollupRowsPerYield)
+		if err := rm.planRemoval(run, nodes, &r); err != nil {
 			return err
 		}
 	}
-	t, err := rm.newRemovalPlanner(r)
+	return nil
+}
+
+// planRemoval updates the counters of one metric and records any loss of time resolution. If the removal
+// changes any rows, it becomes pending.
+func (rm *remover) planRemoval(run *removalRun, nodes *nodeSelection, r *removal) error {
+	p, err := rm.newRemovalPlanner(r, nodes)
 	if err != nil {
 		return err
 	}
-	if r.removesWholeMetric {
-		err = t.planWholeMetric()
+	stale := rm.spanOfStaleTotals(r, p.metric, p.metricRecord)
+	var staleInDestination window.Span
+	if r.isQuarantineOrRelease {
+		staleInDestination = rm.spanOfStaleTotals(r, p.destinationMetric, p.destinationRecord)
+	}
+
+	if run.isWhole {
+		err = p.planWholeMetric()
 	} else {
-		err = t.planPartialRemoval()
+		err = p.planPartialRemoval()
 	}
 	if err != nil {
 		return err
+	}
+	if !run.isWhole && len(p.affectedNodes) == 0 {
+		return nil
+	}
+
+	run.counts.add(run, p.metric, &p.removed, p.affectedNodes)
+	rm.invalidateTotals(p.metric, stale)
+	if r.isQuarantineOrRelease {
+		rm.invalidateTotals(p.destinationMetric, staleInDestination)
+	}
+
+	if !nodes.matcher.All() {
+		r.nodeSet = rows.AppendNodeSet(nil, p.affectedNodes)
 	}
 	r.affectedRowsEnd = window.MinTime
-	for i, c := range t.metricRecord.Ends {
+	for i, c := range p.metricRecord.Ends {
 		if c.Exists {
 			r.affectedRowsEnd = max(r.affectedRowsEnd, c.Last+int64(rm.tiers[i].Width))
 		}
 	}
 	r.currentTier, r.rewrittenUntil = 0, window.MinTime
-	if err := rm.applyRemovalToEdgeBuckets(r, t.metric); err != nil {
+	if err := rm.applyRemovalToEdgeBuckets(r, p.metric); err != nil {
 		return err
 	}
 	rm.fileState.pendingRemovals = append(rm.fileState.pendingRemovals, *r)
@@ -105,28 +136,27 @@ func (rm *remover) planRemoval(r *removal) error {
 	return rm.writeMovedRows()
 }
 
-// invalidateTotals schedules a rebuild of a metric's totals for the span of a delete or quarantine.
+// spanOfStaleTotals returns the span in which a metric's totals must be rebuilt after a removal.
 //
 // The rebuild includes the spans in which earlier deletes reduced the metric's time resolution. If
 // the metric now loses all its values, it no longer limits the resolution of queries. They then
 // need fine rows of the totals in those spans too.
-func (rm *remover) invalidateTotals(number uint32, r *removal) error {
-	m := rm.catalogue.metricByNumber(number)
-	row, err := rm.metricRow(m)
-	if err != nil {
-		return err
-	}
+func (rm *remover) spanOfStaleTotals(r *removal, m *metric, row *rows.MetricRow) window.Span {
 	values, _ := rm.catalogue.timeBounds(m)
 	span := r.span.Intersect(values)
 	for _, c := range row.LowResolutionSpans {
 		span = spanset.Enclosing(span, c.Span)
 	}
+	return span
+}
+
+// invalidateTotals schedules a rebuild of a metric's totals in a span.
+func (rm *remover) invalidateTotals(m *metric, span window.Span) {
 	for _, g := range rm.catalogue.totalSetsOf(m.family) {
 		if record := rm.totalSets.edit(g); !record.Retired {
 			record.Unbuilt = spanset.Enclosing(record.Unbuilt, span).Intersect(allTime)
 		}
 	}
-	return nil
 }
 
 // rollUpToCutoffs makes sure that all expired rows have been rolled up into the next tier. There is
@@ -180,6 +210,22 @@ func (rm *remover) executeRemovals(budget int) error {
 		rm.finishedCount++
 	}
 	return rm.writer.Err
+}
+
+// maxPendingRemovalBytes limits the pending removals in the state record, which every flush writes and every
+// reader decodes. With less, more transactions would exceed their budget of rows.
+const maxPendingRemovalBytes = 4 << 20
+
+// executeExcessRemovals ignores the budget of rows if the pending removals are too large to be stored. Only a
+// command that was applied at once, or a member that lags behind, has that many.
+func (rm *remover) executeExcessRemovals() error {
+	size := 0
+	for i := range rm.fileState.pendingRemovals {
+		if size += len(rm.fileState.pendingRemovals[i].append(nil)); size > maxPendingRemovalBytes {
+			return rm.executeRemovals(math.MaxInt)
+		}
+	}
+	return nil
 }
 
 // executeRemovalInTier continues a delete or quarantine in its current tier, and reports whether

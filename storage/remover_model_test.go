@@ -228,16 +228,22 @@ func (m *tierMachine) remove(mayWait bool) {
 	d := m.drawDeletion()
 	m.applyRemoval(&Entry{Kind: KindDelete, Deletion: &d}, &d, d.Whole(), mayWait, func(span window.Span) Removed {
 		m.deleteSignals(d)
-		return m.delete(d, span)
+		removed := m.delete(d, span)
+		if d.Whole() && m.format >= ClusterFormat2 && d.Metric != "n" {
+			m.adoptRules()
+		}
+		return removed
 	})
-	if d.Whole() && m.format >= ClusterFormat2 && d.Metric != "n" {
-		// TestVariants_QuarantineRules covers which rules for other resource labels end.
-		list, _ := m.db.Rulings()
-		m.rules = nil
-		for _, r := range list {
-			if r.isActive() {
-				m.rules = append(m.rules, r.Quarantine)
-			}
+}
+
+// adoptRules takes the quarantine rules from the DB. TestVariants_QuarantineRules covers which rules for other
+// resource labels the delete of a whole metric ends.
+func (m *tierMachine) adoptRules() {
+	list, _ := m.db.Rulings()
+	m.rules = nil
+	for _, r := range list {
+		if r.isActive() {
+			m.rules = append(m.rules, r.Quarantine)
 		}
 	}
 }
@@ -270,6 +276,7 @@ func (m *tierMachine) drawDeletion() Deletion {
 // applyRemoval applies a delete or quarantine of d to the DB, and to the model unless its span must
 // be rejected.
 func (m *tierMachine) applyRemoval(e *Entry, d *Deletion, whole, mayWait bool, do func(window.Span) Removed) {
+	e.InSteps = m.format >= ClusterFormat9 && rapid.IntRange(0, 3).Draw(m.t, "in steps") < 3
 	m.index++
 	e.Index, e.Term, e.ClockMs = m.index, 1, m.clockMs+rapid.Int64Range(0, 5000).Draw(m.t, "clock")
 	m.entries = append(m.entries, e)
@@ -294,7 +301,8 @@ func (m *tierMachine) applyRemoval(e *Entry, d *Deletion, whole, mayWait bool, d
 		return
 	}
 	want := do(window.Span{From: max(from, m.kept.nodeRows[len(m.tiers)-1]), To: to})
-	if !mayWait || rapid.Bool().Draw(m.t, "later") {
+	isSameState := !e.InSteps || m.runSteps(mayWait)
+	if !mayWait || !isSameState || rapid.Bool().Draw(m.t, "later") {
 		return
 	}
 	got, err := res.Wait(context.Background())

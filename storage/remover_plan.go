@@ -19,8 +19,11 @@ type removalPlanner struct {
 	removal          *removal
 	metric           *metric
 	metricRecord     *rows.MetricRow // catalogue record of the metric
-	selectedNodes    []uint32        // numbers of the selected nodes, ascending; empty means all nodes
+	selectedNodes    *nodeSelection
 	decrementsByNode map[uint32]*counterDecrement
+
+	removed       Removed  // without Nodes
+	affectedNodes []uint32 // those that lose values, ascending
 
 	// destinationMetric is the metric that receives the rows of a quarantine or release. It is nil
 	// for a delete.
@@ -31,8 +34,11 @@ type removalPlanner struct {
 // counterDecrement is the amount that a delete subtracts from the counters of a series.
 type counterDecrement struct{ valueCount, bucketCount uint64 }
 
-func (rm *remover) newRemovalPlanner(r *removal) (*removalPlanner, error) {
-	t := &removalPlanner{rowTx: rm.rowTx, removal: r, metric: rm.catalogue.metricByNumber(r.metric), decrementsByNode: make(map[uint32]*counterDecrement)}
+func (rm *remover) newRemovalPlanner(r *removal, nodes *nodeSelection) (*removalPlanner, error) {
+	t := &removalPlanner{
+		rowTx: rm.rowTx, removal: r, metric: rm.catalogue.metricByNumber(r.metric),
+		selectedNodes: nodes, decrementsByNode: make(map[uint32]*counterDecrement),
+	}
 	var err error
 	if t.metricRecord, err = rm.metricRow(t.metric); err != nil || !r.isQuarantineOrRelease {
 		return t, err
@@ -45,8 +51,8 @@ func (rm *remover) newRemovalPlanner(r *removal) (*removalPlanner, error) {
 
 // planWholeMetric resets all counters of the metric.
 func (p *removalPlanner) planWholeMetric() error {
-	removed := &p.removal.result.removed
-	removed.Values, removed.Nodes = p.metricRecord.Count, int(p.metricRecord.Nodes)
+	removed := &p.removed
+	removed.Values = p.metricRecord.Count
 	for tier := range p.tiers {
 		err := p.eachAffectedRow(tier, spanWhereTierIsFinest(p.removal.cutoffs.nodeRows, tier), func(_ int64, _ []uint32, removedNodes []uint32) error {
 			removed.Rows += uint64(len(removedNodes))
@@ -67,19 +73,13 @@ func (p *removalPlanner) planWholeMetric() error {
 func (p *removalPlanner) markAllNodesAffected() {
 	for s, err := range p.writer.Series(p.newState.nodeCount).Of(p.removal.metric) {
 		if err == nil {
-			p.removal.result.entryResults.affectedNodes.Add(s.Node)
+			p.affectedNodes = append(p.affectedNodes, s.Node)
 		}
 	}
 }
 
 // planPartialRemoval subtracts the rows of the selected nodes and span from the counters.
 func (p *removalPlanner) planPartialRemoval() error {
-	if !p.removal.selectsAllNodes() {
-		var err error
-		if p.selectedNodes, err = rows.AppendNumbers(nil, p.removal.nodeSet, p.newState.nodeCount); err != nil {
-			return err
-		}
-	}
 	// Count the buckets first, because countRemovedValues may mark base rows as unusable.
 	buckets, err := p.countRemovedBuckets()
 	if err != nil {
@@ -108,33 +108,25 @@ func (p *removalPlanner) eachAffectedRow(tier int, span window.Span, fn func(sta
 	span.From, span.To = max(span.From, p.removal.span.From), min(span.To, p.removal.span.To)
 	var removedNodes []uint32
 	return p.eachFleetRow(p.metric, tier, span, func(row rows.FleetRowAt, nodes []uint32) error {
-		if removedNodes = appendIntersection(removedNodes[:0], nodes, p.selectedNodes, p.removal.selectsAllNodes()); len(removedNodes) == 0 {
+		removedNodes = removedNodes[:0]
+		for _, n := range nodes {
+			if p.selectedNodes.has(n) {
+				removedNodes = append(removedNodes, n)
+			}
+		}
+
+		if len(removedNodes) == 0 {
 			return nil
 		}
 		return fn(row.Start, nodes, removedNodes)
 	})
 }
 
-// appendIntersection appends the numbers that are in both ascending sets, or all of a if all is
-// true.
-func appendIntersection(dst, a, b []uint32, all bool) []uint32 {
-	if all {
-		return append(dst, a...)
-	}
-	for _, n := range a {
-		var ok bool
-		if b, ok = seekInSortedSet(b, n); ok {
-			dst = append(dst, n)
-		}
-	}
-	return dst
-}
-
 // countRemovedValues counts the values to be removed, from the node rows of one tier. It covers the
 // time in which no finer node rows are left. Finer fleet rows may still exist in that time, but a
 // node cannot be taken out of them. They are therefore recorded as unusable.
 func (p *removalPlanner) countRemovedValues(tier int) error {
-	w, removed := p.tiers[tier].Width, &p.removal.result.removed
+	w, removed := p.tiers[tier].Width, &p.removed
 	var hull window.Span
 	err := p.eachAffectedRow(tier, spanWhereTierIsFinest(p.removal.cutoffs.nodeRows, tier), func(start int64, _, removedNodes []uint32) error {
 		if hull.From == hull.To {
@@ -158,7 +150,7 @@ func (p *removalPlanner) countRemovedValues(tier int) error {
 	if err != nil || tier == 0 || hull.From == hull.To || hull.To <= p.removal.cutoffs.fleetRows[tier-1] {
 		return err
 	}
-	if !p.removal.selectsAllNodes() {
+	if !p.selectedNodes.matcher.All() {
 		p.addLowResolutionSpan(p.metric, p.metricRecord, rows.LowResolutionSpan{Span: hull, Tier: tier})
 	}
 	// The moved rows have no finer tier, so the destination metric loses time resolution too.
@@ -186,7 +178,7 @@ func (p *removalPlanner) addLowResolutionSpan(m *metric, row *rows.MetricRow, h 
 		if m.holdsQuarantinedValues || c.tier >= h.Tier || span.From >= span.To {
 			continue
 		}
-		lost := &p.removal.result.removed.Lost
+		lost := &p.removed.Lost
 		if n := len(*lost); n > 0 && (*lost)[n-1].Span.To == span.From && (*lost)[n-1].Width == p.tiers[h.Tier].Width {
 			(*lost)[n-1].Span.To = span.To
 			continue
@@ -225,7 +217,7 @@ func (p *removalPlanner) countRemovedBuckets() (whole uint64, err error) {
 
 // decrementCounters applies the decrements to the counters of the series and of the metric.
 func (p *removalPlanner) decrementCounters(buckets uint64) error {
-	removed := &p.removal.result.removed
+	removed := &p.removed
 	nodes := slices.Sorted(maps.Keys(p.decrementsByNode))
 	left := make(map[uint32]*rows.Counters)
 	for _, n := range nodes {
@@ -238,8 +230,7 @@ func (p *removalPlanner) decrementCounters(buckets uint64) error {
 			return p.seriesError(n, err)
 		}
 		if l.valueCount > 0 {
-			removed.Nodes++
-			p.removal.result.entryResults.affectedNodes.Add(n)
+			p.affectedNodes = append(p.affectedNodes, n)
 		}
 		removed.Values += l.valueCount
 		decrementCounters(&c, *l)

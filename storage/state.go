@@ -42,6 +42,7 @@ const (
 //	uvarint past deletes . see deleteHistory
 //	uvarint archive version . uvarint archived metrics . zigzag end of their values (s) . uvarint converting
 //	see retention.Rules.Append . see retention.Version.Append
+//	uvarint unfinished removals . see unfinishedRemoval
 //
 // Before init the record ends after the third line. The lines from the peaks on are optional:
 // unused lines at the end are omitted, and an unused line before a used one is written as zero. The
@@ -102,6 +103,8 @@ type state struct {
 	// sweptRules, which only the flush maintains.
 	retentionRules retention.Rules
 	sweptRules     retention.Version
+	// unfinishedRemovals lists the commands that wait for further steps.
+	unfinishedRemovals unfinishedRemovalList
 }
 
 // archiveState is the zero value in a file without an archive.
@@ -212,6 +215,7 @@ func (s *state) optionalSections() [][]byte {
 		appendList(nil, s.pastDeletes, (*Deletion).append),
 		s.archive.append(nil),
 		s.sweptRules.Append(s.retentionRules.Append(nil)),
+		appendList(nil, s.unfinishedRemovals, (*unfinishedRemoval).append),
 	}
 }
 
@@ -282,8 +286,10 @@ func (s *state) readOptionalSections(r *binread.Reader) {
 		}
 	}
 	if has("deletes") {
+		var previous removal
 		read := func(r *binread.Reader) removal {
-			return readRemoval(r, s.metricCount, s.nodeCount, len(s.rolledUpUntil))
+			previous = readRemoval(r, &previous, s.metricCount, s.nodeCount, len(s.rolledUpUntil))
+			return previous
 		}
 		s.pendingRemovals = readList(r, "deletes", len(r.Rest), read)
 	}
@@ -331,6 +337,12 @@ func (s *state) readOptionalSections(r *binread.Reader) {
 	if has("retention rules") {
 		s.retentionRules = retention.ReadRules(r)
 		s.sweptRules = retention.ReadVersion(r, s.retentionRules)
+	}
+	if has("unfinished removals") {
+		read := func(r *binread.Reader) unfinishedRemoval {
+			return readUnfinishedRemoval(r, s.metricCount, len(s.rolledUpUntil))
+		}
+		s.unfinishedRemovals = readList(r, "unfinished removals", maxUnfinishedRemovals, read)
 	}
 	if last != nil && isUnusedSection(last) {
 		r.Fail("%s: section is present but empty", lastName)

@@ -14,7 +14,7 @@ func TestState_OmitsOnlyTrailingUnusedSections(t *testing.T) {
 	uses := []func(*state){
 		func(s *state) { s.peakClockMs = 1 },
 		func(s *state) {
-			s.pendingRemovals = []removal{{cutoffs: retentionCutoffs{nodeRows: []int64{0}}, nodeSet: []byte{}}}
+			s.pendingRemovals = []removal{{cutoffs: retentionCutoffs{nodeRows: []int64{0}}}}
 		},
 		func(s *state) { s.quarantineRules = quarantineRuleList{{Quarantine: Quarantine{Deletion: d}}} },
 		func(s *state) { s.coarseSpans = coarseSpanList{{Width: 60, Span: spanOf(0, 60)}} },

@@ -22,6 +22,9 @@ type Stats struct {
 	Census
 	Quarantines int // active quarantine rules, including partial releases
 	Marks       int
+	// RemovalBacklog is the number of label sets that deletes, quarantines and releases have yet to change. A
+	// command counts as one until its first step.
+	RemovalBacklog int
 
 	// ResidentMetrics and ResidentNodes count the label sets and nodes in memory. The archived ones are
 	// only in the file.
@@ -73,6 +76,10 @@ func (db *DB) Stats() Stats {
 	s.ClockMs, s.ExpiryMs, s.ClockHeld = db.appliedState.clockMs, db.appliedState.expiryClockMs, db.appliedState.expirySuspendedAtMs != 0
 	s.Values, s.Census, s.Streams = db.appliedState.ingestedValueCount, db.census(), len(db.snapshotReaders.list())
 	s.Quarantines, s.Marks = db.appliedState.quarantineRules.countActive(), db.marks.StreamCount()
+	s.RemovalBacklog = db.countPendingRemovals()
+	for _, u := range db.appliedState.unfinishedRemovals {
+		s.RemovalBacklog += max(1, int(u.remaining))
+	}
 	s.Totals, s.UnbuiltTotals = len(db.catalogue.totals), db.unbuiltTotalSetCount
 	s.ResidentMetrics = len(db.catalogue.metricsByNumber)
 	s.ResidentNodes = len(db.catalogue.nodeNumbersByID)

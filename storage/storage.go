@@ -45,6 +45,7 @@ type DB struct {
 	onFlush              func(FlushInfo)
 	onFatal              func(error)
 	isDiskLow            func() bool
+	isDiskFull           func() bool
 	openFile             boltfile.OpenFunc
 	readOnly             bool          // true if the DB was opened by OpenReadOnly
 	migratedCopyPath     string        // temporary migrated copy of the file, which Close removes
@@ -107,7 +108,7 @@ func (db *DB) installFile(file *boltfile.File, l *loadedFile) {
 	db.health.setFile(file)
 	db.publishFlushedState()
 
-	if db.holdsLayout && l.state.archive.exists() {
+	if db.holdsLayout && l.state.archive.exists() && l.cluster.Format < ClusterFormat8 {
 		db.log.Warn("the upgrade is not held: the state file already has an archive, which version 0.4.0 cannot read", "path", db.path)
 	}
 }

@@ -133,7 +133,8 @@ func (m *tierMachine) crash() {
 	if _, err := VerifyFile(path); err != nil {
 		m.t.Fatalf("VerifyFile: %v", err)
 	}
-	if rapid.IntRange(0, 3).Draw(m.t, "an earlier release has written it") == 0 && !m.db.HasArchive() {
+	fitsLayout1 := !m.db.HasArchive() && m.ageByPattern == nil // the migration does not expect rows that a rule has swept
+	if rapid.IntRange(0, 3).Draw(m.t, "an earlier release has written it") == 0 && fitsLayout1 {
 		toLayout1(m.t, path)
 	}
 	m.open(path)
@@ -268,7 +269,10 @@ func (m *tierMachine) checkRows() {
 }
 
 // checkHash compares with a store that applied the same log and never flushed.
-func (m *tierMachine) checkHash() {
+func (m *tierMachine) checkHash() { m.withStoreOfLog(m.query) }
+
+// withStoreOfLog compares the hash with that of such a store, and then calls check with that store as m.db.
+func (m *tierMachine) withStoreOfLog(check func()) {
 	db := m.db
 	a, i, err := db.Hash(context.Background())
 	m.open(m.newPath())
@@ -278,7 +282,7 @@ func (m *tierMachine) checkHash() {
 	if err != nil || err2 != nil || a != b || i != j {
 		m.t.Fatalf("Hash = %x at %d (%v), want that of the log alone, %x at %d (%v)", a, i, err, b, j, err2)
 	}
-	m.query()
+	check()
 }
 
 // begin opens a store, which the caller kills.
@@ -333,7 +337,7 @@ func (m *tierMachine) actions() map[string]func(*rapid.T) {
 }
 
 func (m *tierMachine) run() {
-	m.begin(rapid.SampledFrom([]ClusterFormat{ClusterFormat8, ClusterFormat8, ClusterFormat7, ClusterFormat2, 0}).Draw(m.t, "format"))
+	m.begin(rapid.SampledFrom([]ClusterFormat{ClusterFormat9, ClusterFormat9, ClusterFormat9, ClusterFormat8, ClusterFormat7, ClusterFormat2, 0}).Draw(m.t, "format"))
 	defer func() { _ = m.db.Kill() }()
 	m.t.Repeat(m.actions())
 	m.checkRows()

@@ -123,7 +123,6 @@ type verifier struct {
 	// nil if the file cannot be loaded.
 	loadedFile
 	view                     *view
-	lowResolutionByMetric    map[uint32][]rows.LowResolutionSpan
 	removedMetrics           rows.NodeSet // see hasPendingRemoval
 	steps                    uint64
 	tx                       *bbolt.Tx
@@ -463,10 +462,10 @@ func (v *verifier) checkFleetRow(k rows.Key, row rows.FleetRow) error {
 		return nil
 	}
 	weighted := count * (maphash.Comparable(checkSeed, k.Metric) | 1)
-	if v.isRollupComparable(v.tier, k.Metric, k.Start) {
+	if v.isRollupComparable(v.tier, k.Metric, m.lowResolutionSpans, k.Start) {
 		v.rollupSums[v.tier] += weighted
 	}
-	if v.isRollupComparable(v.tier+1, k.Metric, k.Start) {
+	if v.isRollupComparable(v.tier+1, k.Metric, m.lowResolutionSpans, k.Start) {
 		v.rollupSums[v.tier+1] -= weighted
 	}
 	if v.tier > 0 {

@@ -29,13 +29,7 @@ func (v *verifier) readAndCheckCatalogue(tx *bbolt.Tx) (err error) {
 	v.view = newFileView(v.rowReader, v.catalogue, v.cluster, v.state)
 
 	v.removedMetrics = metricsOfRemovals(v.state.pendingRemovals)
-	v.lowResolutionByMetric = make(map[uint32][]rows.LowResolutionSpan)
-	err = scanMetricRecords(tx, &v.state, func(n uint32, row rows.MetricRow) error {
-		if len(row.LowResolutionSpans) > 0 {
-			v.lowResolutionByMetric[n] = row.LowResolutionSpans
-		}
-		return v.step()
-	})
+	err = scanMetricRecords(tx, &v.state, func(uint32, rows.MetricRow) error { return v.step() })
 
 	for _, check := range []func(*bbolt.Tx) error{v.checkNodeIDs, v.readTotalRecords, v.checkLivenessAndGaps, v.checkProducersAndMarks} {
 		if err != nil {
@@ -160,6 +154,8 @@ type metricInTier struct {
 	totals      []*total // those that include the metric, or the total itself
 	hasNodeRows bool
 	ruleCutoff  int64
+
+	lowResolutionSpans []rows.LowResolutionSpan
 }
 
 // maxCachedMetrics bounds the caches of the verifier. Rows are sorted by time, so these need room only for
@@ -178,6 +174,7 @@ func (v *verifier) metricInTier(number uint32) (metricInTier, error) {
 		return metricInTier{}, err
 	}
 	m := metricInTier{ends: row.EndsOf(v.tier), hasNodeRows: true, ruleCutoff: v.ruleCutoffOfRecord(number, &row)}
+	m.lowResolutionSpans = row.LowResolutionSpans
 	if t := v.catalogue.metricOrTotalByNumber(number); t != nil {
 		m.totals = []*total{t.asTotal}
 		m.hasNodeRows = t.hasNodeRows()
@@ -275,9 +272,9 @@ func (v *verifier) findMetricWithoutEnds() error {
 
 // isRollupComparable reports whether a metric must have the same values in a tier and in the next finer one
 // at a time. While a delete is pending, it may have reached only some of the tiers.
-func (v *verifier) isRollupComparable(tier int, metric uint32, start int64) bool {
+func (v *verifier) isRollupComparable(tier int, metric uint32, lowResolution []rows.LowResolutionSpan, start int64) bool {
 	return tier > 0 && tier < len(v.cluster.Tiers) && start >= v.fleetDropCutoffs[tier-1] && start < v.state.rolledUpUntil[tier] &&
-		finestTierAfterDeletes(v.lowResolutionByMetric[metric], start) < tier && !v.hasPendingRemoval(metric)
+		finestTierAfterDeletes(lowResolution, start) < tier && !v.hasPendingRemoval(metric)
 }
 
 func (v *verifier) findMetricWithWrongRollup() error {
@@ -308,7 +305,7 @@ func (v *verifier) countComparableValues(metric uint32, record *rows.MetricRow, 
 		if err != nil {
 			return 0, err
 		}
-		if v.isRollupComparable(v.tier, metric, row.Start) {
+		if v.isRollupComparable(v.tier, metric, record.LowResolutionSpans, row.Start) {
 			count += countValues(row.Sketch)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"hash/maphash"
 
+	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -28,24 +29,30 @@ func (v *verifier) prepareTotalChecks() {
 		v.totalChecks[i].unbuiltSpan = v.totalSets[t.totalSet.number].Unbuilt
 	}
 
+	if len(v.totalChecks) == 0 {
+		return
+	}
+
+	unions := make([]lowResolutionUnion, len(v.totalChecks))
 	v.checkConsistency(func() error {
-		for number, spans := range v.lowResolutionByMetric {
-			row, err := readMetricRow(v.tx, number)
-			if err != nil {
-				return err
-			}
-			totals, err := v.totalsOfMetric(row.Name)
-			if err != nil {
-				return err
+		return v.eachMetricRecord(func(_ uint32, row *rows.MetricRow, _ *archive.Metric) error {
+			if len(row.LowResolutionSpans) == 0 {
+				return nil
 			}
 
+			totals, err := v.totalsOfMetric(row.Name)
 			for _, t := range totals {
-				c := &v.totalChecks[t.number-rows.FirstTotal]
-				c.lowResolutionSpans = unionLowResolutionSpans(c.lowResolutionSpans, spans)
+				for _, h := range row.LowResolutionSpans {
+					unions[t.number-rows.FirstTotal].add(h)
+				}
 			}
-		}
-		return nil
+			return err
+		})
 	})
+
+	for i, union := range unions {
+		v.totalChecks[i].lowResolutionSpans = union.spans()
+	}
 }
 
 // addToTotalChecks adds a row of the current tier to the check of each total that it belongs to.

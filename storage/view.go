@@ -76,6 +76,9 @@ var errArchiveChanged = errors.New("the archive has changed")
 // errRemovalPending means that a reader must wait for a pending delete or quarantine.
 var errRemovalPending = errors.New("a delete or quarantine is in progress")
 
+// errRemovalUnfinished means that a reader must wait for further steps of a delete or quarantine.
+var errRemovalUnfinished = errors.New("a delete or quarantine waits for its next step from the leader")
+
 // headView is a snapshot of one head. It is empty if the read transaction already contains the
 // head.
 type headView struct {
@@ -327,7 +330,7 @@ func (v *view) eachOfSelector(ctx context.Context, sel window.Selector, visit vi
 
 // openView opens a snapshot for the metrics of a selection, or for all metrics if c is nil. Its
 // cost does not depend on the number of metrics. If a delete of a selected metric is pending,
-// openView flushes until it is done.
+// openView waits for its steps, and flushes until it is done.
 //
 // Three steps make the snapshot consistent without holding a lock throughout:
 //
@@ -335,10 +338,25 @@ func (v *view) eachOfSelector(ctx context.Context, sel window.Selector, visit vi
 //  2. Begin the read transaction.
 //  3. Drop each head that a flush has committed in between, because the transaction has its data.
 func (db *DB) openView(ctx context.Context, c *metricSelection) (*view, error) {
-	return db.openViewAndCapture(ctx, c, func() {})
+	isUnaffected := func(db *DB) bool { return !db.appliedState.unfinishedRemovals.mayAffect(c) }
+	for {
+		v, err := db.openViewAndCapture(ctx, c, func() {})
+		if err != nil || !v.snapshotState.unfinishedRemovals.mayAffect(c) {
+			return v, err
+		}
+		v.close()
+
+		if db.readOnly {
+			return nil, errRemovalUnfinished
+		}
+		if err := db.waitUntil(ctx, isUnaffected); err != nil {
+			return nil, fmt.Errorf("%w: %w", errRemovalUnfinished, err)
+		}
+	}
 }
 
-// openViewAndCapture is openView, and calls capture with DB.mu held whenever it captures the heads.
+// openViewAndCapture is openView without the wait for further steps, so the view may show a command half
+// done. It calls capture with DB.mu held whenever it captures the heads.
 func (db *DB) openViewAndCapture(ctx context.Context, c *metricSelection, capture func()) (*view, error) {
 	for {
 		v := &view{stopSignal: &db.stopSignal, openViews: &db.openViews, health: db.health, headLock: db.mu.RLocker(), selection: c}
@@ -444,40 +462,36 @@ func (db *DB) openSelectorView(ctx context.Context, sel window.Selector, quarant
 // hasPendingRemoval reports whether a delete or quarantine is pending for a metric for which
 // isRelevant returns true. DB.mu is held.
 func (db *DB) hasPendingRemoval(isRelevant func(metric uint32) bool) bool {
-	affects := func(s headSegment) bool { return s.removal.affectsMetric(isRelevant) }
+	affects := func(s headSegment) bool { return anyRemovalAffects(s.removals, isRelevant) }
 	return slices.ContainsFunc(db.currentHead.segmentsBeforeRemovals, affects) ||
 		db.frozenHead != nil && slices.ContainsFunc(db.frozenHead.segmentsBeforeRemovals, affects) ||
 		anyRemovalAffects(db.flushedState.pendingRemovals, isRelevant)
 }
 
-// Settled flushes until no delete or quarantine is pending for the metrics that a selector matches.
+// Settled waits until a new delete or quarantine of the metrics that a selector matches can begin: the last
+// one of their name has all its steps, and none is pending for the metrics.
 func (db *DB) Settled(ctx context.Context, name window.Metric) error {
 	sel := parseSelector(name)
+	if err := db.waitUntil(ctx, func(db *DB) bool { return !db.appliedState.unfinishedRemovals.blocks(sel.Name()) }); err != nil {
+		return fmt.Errorf("wait for an earlier delete or quarantine of %s: %w", sel.Name(), err)
+	}
+
 	isRelevant := func(n uint32) bool {
 		m := db.catalogue.metricsByNumber[n] // the metric of a pending removal is resident
 		return sel.Match(m.nameWithLabels())
 	}
-	for {
-		db.mu.RLock()
-		busy, err := db.hasPendingRemoval(isRelevant), db.stoppedError()
-		db.mu.RUnlock()
-		if err != nil || !busy {
-			return err
-		}
-		if err := db.Flush(ctx); err != nil {
-			return fmt.Errorf("wait for a delete: %w", err)
-		}
-	}
+	return db.flushUntil(ctx, func() bool { return !db.hasPendingRemoval(isRelevant) })
 }
 
 // Removing returns the number of deletes, quarantines and releases that are not fully executed in
-// the file yet, counted per metric.
+// the file yet, counted per metric. It omits the metrics that are left to further steps.
 func (db *DB) Removing() int {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	n := len(db.flushedState.pendingRemovals) + len(db.currentHead.segmentsBeforeRemovals)
-	if db.frozenHead != nil {
-		n += len(db.frozenHead.segmentsBeforeRemovals)
-	}
-	return n
+	return db.countPendingRemovals()
+}
+
+// countPendingRemovals is Removing with DB.mu held.
+func (db *DB) countPendingRemovals() int {
+	return len(db.flushedState.pendingRemovals) + db.currentHead.countRemovals() + db.frozenHead.countRemovals()
 }

@@ -105,8 +105,8 @@ func (a *serveArgs) addFlags(cmd *cobra.Command) {
 	cli.DurationVar(f, &a.snapshotInterval, "snapshot-interval", raftfsm.DefaultSnapshotInterval, "interval between checks of the log's size")
 	cli.DurationVar(f, &a.keepLogForAbsentMember, "hold-log", raftfsm.DefaultHoldLog, "maximum time to retain the log for an absent member, so that it needs no snapshot; 0 disables this")
 	cli.DurationVar(f, &a.maxRoundTrip, "max-round-trip", 60*time.Millisecond, "maximum round-trip time between two members, 10ms to 500ms")
-	f.BoolVar(&a.holdUpgrade, "hold-upgrade", false, "keep the data readable for version 0.4.0, so that an upgrade can be undone; "+
-		"past label sets then stay in memory, and retention rules are off")
+	f.BoolVar(&a.holdUpgrade, "hold-upgrade", false, "keep the data readable for the version that the cluster ran before, 0.4.0 or 0.5.0, "+
+		"so that an upgrade can be undone; see docs/upgrading.md for what stays off")
 	a.limits.Flags(cmd)
 	cli.AutoSizeVar(f, &a.minFreeDisk, "min-free-disk", "free disk `size` below which this member rejects values, such as 200MiB; auto is the "+
 		"smaller of 1 GiB and a quarter of the volume; 0 is no limit")

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -38,6 +39,10 @@ func sampleBatches() []storage.Batch {
 			},
 		},
 	}
+}
+
+func sampleStep() *removalstep.Step {
+	return &removalstep.Step{Command: 9, Metrics: []uint32{3, 4, 300}, Remaining: 2, StoredFrom: -60}
 }
 
 func encodeAll(t testing.TB, clockMs int64, batches []storage.Batch) []byte {
@@ -150,8 +155,11 @@ func TestEntry_BytesArePinned(t *testing.T) {
 	f("RetentionRule", EncodeRetentionRule(-1, retention.Rule{Pattern: "a*", MaxAgeSeconds: 86400}), pinnedRetentionRule)
 	f("AcceptClock", EncodeAcceptClock(1_700_000_000_000), pinnedAcceptClock)
 	f("Verify", EncodeVerify(-1, [16]byte{1, 15: 2}), pinnedVerify)
-	f("Delete", EncodeDelete(-1, sampleDeletion()), pinnedDelete)
-	f("Quarantine", EncodeQuarantine(-1, sampleQuarantine()), pinnedQuarantine)
+	f("Delete", EncodeRemoval(-1, &storage.Entry{Kind: storage.KindDelete, Deletion: sampleDeletion()}), pinnedDelete)
+	f("Quarantine", EncodeRemoval(-1, &storage.Entry{Kind: storage.KindQuarantine, Quarantine: sampleQuarantine()}), pinnedQuarantine)
+	f("DeleteInSteps", EncodeRemoval(-1, &storage.Entry{Kind: storage.KindDelete, Deletion: sampleDeletion(), InSteps: true}), pinnedDeleteInSteps)
+	f("QuarantineInSteps", EncodeRemoval(-1, &storage.Entry{Kind: storage.KindQuarantine, Quarantine: sampleQuarantine(), InSteps: true}), pinnedQuarantineInSteps)
+	f("RemovalStep", EncodeRemovalStep(-1, sampleStep()), pinnedRemovalStep)
 	f("SetClock", EncodeSetClock(-1, 300), pinnedSetClock)
 	f("Coarse", EncodeCoarse(-1, sampleCoarse()), pinnedCoarse)
 	f("Token", EncodeToken(-1, sampleToken()), pinnedToken)

@@ -10,6 +10,7 @@ import (
 	"github.com/klauspost/compress/snappy"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
+	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -86,10 +87,14 @@ func (r *entryReader) readEntry(e *storage.Entry) error {
 	case KindVerify:
 		e.Kind = storage.KindVerify
 		copy(e.Verification[:], r.Next("verification", len(e.Verification)))
-	case KindDelete:
+	case KindDelete, KindDeleteInSteps:
 		e.Kind, e.Deletion = storage.KindDelete, r.readDeletion()
-	case KindQuarantine:
+		e.InSteps = kind == KindDeleteInSteps
+	case KindQuarantine, KindQuarantineInSteps:
 		e.Kind, e.Quarantine = storage.KindQuarantine, r.readQuarantine()
+		e.InSteps = kind == KindQuarantineInSteps
+	case KindRemovalStep:
+		e.Kind, e.RemovalStep = storage.KindRemovalStep, removalstep.Read(&r.Reader)
 	case KindSetClock:
 		e.Kind, e.SetMs = storage.KindSetClock, r.Varint("time")
 	default:

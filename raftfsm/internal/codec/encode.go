@@ -10,6 +10,7 @@ import (
 	"hash/crc32"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
+	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -145,6 +146,11 @@ import (
 //
 // kind 18, RetentionRule: see retention.Rule.Append.
 //
+// kind 19, DeleteInSteps, and kind 20, QuarantineInSteps: the bodies of kinds 7 and 8. Entries of kind 21
+// then apply the command to its metrics.
+//
+// kind 21, RemovalStep: see removalstep.Step.Append.
+//
 // "As before" refers to the previous delta of the batch; the first start is relative
 // to zero. A batch usually has few metrics or few nodes, and one or two starts, so a
 // delta takes about 5 bytes plus its sketch and the name that changed.
@@ -176,6 +182,10 @@ const (
 	KindStreams           = 16
 	KindCompressedStreams = 17
 	KindRetentionRule     = 18
+
+	KindDeleteInSteps     = 19
+	KindQuarantineInSteps = 20
+	KindRemovalStep       = 21
 
 	// KindFormat and KindInitFormat set the cluster format, so they require no minimum format.
 
@@ -306,19 +316,38 @@ func EncodeVerify(clockMs int64, id [16]byte) []byte {
 	return appendChecksum(append(appendHeader(nil, KindVerify, clockMs), id[:]...))
 }
 
-// EncodeDelete returns an entry that deletes values.
-func EncodeDelete(clockMs int64, d *storage.Deletion) []byte {
-	return appendChecksum(appendDeletion(appendHeader(nil, KindDelete, clockMs), d))
-}
+// EncodeRemoval returns the entry for e, which is of storage.KindDelete or storage.KindQuarantine.
+func EncodeRemoval(clockMs int64, e *storage.Entry) []byte {
+	b := appendHeader(nil, KindOfRemoval(e), clockMs)
+	if e.Kind == storage.KindDelete {
+		return appendChecksum(appendDeletion(b, e.Deletion))
+	}
 
-// EncodeQuarantine returns an entry that quarantines or releases values.
-func EncodeQuarantine(clockMs int64, q *storage.Quarantine) []byte {
-	b := appendDeletion(appendHeader(nil, KindQuarantine, clockMs), &q.Deletion)
+	q := e.Quarantine
 	release := byte(0)
 	if q.Release {
 		release = 1
 	}
-	return appendChecksum(binread.AppendBytes(binread.AppendBytes(append(b, release), q.Reason), q.By))
+	b = append(appendDeletion(b, &q.Deletion), release)
+	return appendChecksum(binread.AppendBytes(binread.AppendBytes(b, q.Reason), q.By))
+}
+
+// KindOfRemoval returns the kind that EncodeRemoval gives to e.
+func KindOfRemoval(e *storage.Entry) byte {
+	switch {
+	case e.Kind == storage.KindDelete && e.InSteps:
+		return KindDeleteInSteps
+	case e.Kind == storage.KindDelete:
+		return KindDelete
+	case e.InSteps:
+		return KindQuarantineInSteps
+	}
+	return KindQuarantine
+}
+
+// EncodeRemovalStep returns an entry that continues a delete, quarantine or release.
+func EncodeRemovalStep(clockMs int64, step *removalstep.Step) []byte {
+	return appendChecksum(step.Append(appendHeader(nil, KindRemovalStep, clockMs)))
 }
 
 func appendDeletion(b []byte, d *storage.Deletion) []byte {

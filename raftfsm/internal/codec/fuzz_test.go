@@ -22,9 +22,11 @@ func FuzzEntry(f *testing.F) {
 	f.Add(strip(EncodeFormat(1, storage.ClusterFormat1)))
 	f.Add(strip(EncodeAcceptClock(1)))
 	f.Add(strip(EncodeVerify(1, [16]byte{1})))
-	f.Add(strip(EncodeDelete(1, sampleDeletion())))
-	f.Add(strip(EncodeDelete(1, &storage.Deletion{Metric: "m", Span: window.Span{From: window.MinTime, To: window.MaxTime}})))
-	f.Add(strip(EncodeQuarantine(1, sampleQuarantine())))
+	f.Add(strip(EncodeRemoval(1, &storage.Entry{Kind: storage.KindDelete, Deletion: sampleDeletion()})))
+	whole := &storage.Deletion{Metric: "m", Span: window.Span{From: window.MinTime, To: window.MaxTime}}
+	f.Add(strip(EncodeRemoval(1, &storage.Entry{Kind: storage.KindDelete, Deletion: whole, InSteps: true})))
+	f.Add(strip(EncodeRemovalStep(1, sampleStep())))
+	f.Add(strip(EncodeRemoval(1, &storage.Entry{Kind: storage.KindQuarantine, Quarantine: sampleQuarantine()})))
 	f.Add(strip(EncodeSetClock(1, -2)))
 	f.Add(strip(EncodeCoarse(1, sampleCoarse())))
 	f.Add(strip(EncodeToken(1, sampleToken())))
@@ -68,10 +70,10 @@ func encodeAgain(t *testing.T, e storage.Entry) []byte {
 		return encodeMarked(t, e.ClockMs, e.Marked)
 	case storage.KindVerify:
 		return EncodeVerify(e.ClockMs, e.Verification)
-	case storage.KindDelete:
-		return EncodeDelete(e.ClockMs, e.Deletion)
-	case storage.KindQuarantine:
-		return EncodeQuarantine(e.ClockMs, e.Quarantine)
+	case storage.KindDelete, storage.KindQuarantine:
+		return EncodeRemoval(e.ClockMs, &e)
+	case storage.KindRemovalStep:
+		return EncodeRemovalStep(e.ClockMs, e.RemovalStep)
 	default:
 		return encodeAll(t, e.ClockMs, e.Batches)
 	}

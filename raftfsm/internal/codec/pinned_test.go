@@ -23,6 +23,10 @@ const (
 	pinnedVerify = "01 06 00 01" +
 		"01000000000000000000000000000002" + // verification ID
 		"5ffa3194"
+	pinnedDeleteInSteps     = "01 13 00 01" + "03 6c6174 80c49fd50c 901c 02 02 6e31 05 7765622d2a" + "49984573"
+	pinnedQuarantineInSteps = "01 14 00 01" + "03 6c6174 80c49fd50c 901c 02 02 6e31 05 7765622d2a 01 03 66616e 03 657665" + "46a847cd"
+	pinnedRemovalStep       = "01 15 00 01" + "09 02 77 03 03 00 a702" + "516af777"
+
 	pinnedDelete = "01 07 00 01" +
 		"03 6c6174 80c49fd50c 901c" + // metric, from, length
 		"02 02 6e31 05 7765622d2a" + // two patterns

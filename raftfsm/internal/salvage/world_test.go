@@ -52,7 +52,7 @@ func (h *clusterFork) apply(t testing.TB, e storage.Entry) []storage.Outcome {
 	case storage.KindMarked:
 		data = encodeMarked(t, e.ClockMs, e.Marked)
 	case storage.KindDelete:
-		data = codec.EncodeDelete(e.ClockMs, e.Deletion)
+		data = codec.EncodeRemoval(e.ClockMs, &e)
 	}
 	if h.logs != nil {
 		h.unsynced = append(h.unsynced, &raft.Log{Index: e.Index, Term: 1, Type: raft.LogCommand, Data: data})

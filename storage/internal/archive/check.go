@@ -85,6 +85,10 @@ func (c *IndexCheck) subtractFamily(a Archive, f *Family, step func() error) err
 		}
 
 		for i := range members {
+			if low := members[i].LowResolution; !low.Empty() && low.Intersect(f.LowResolution) != low {
+				return a.damaged(tableCatalogue, familyKey(f.Name, f.ID), errIndex)
+			}
+
 			c.entries -= members[i].hash(f.Name)
 			if err := step(); err != nil {
 				return err

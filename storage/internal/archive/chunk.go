@@ -25,8 +25,8 @@ import (
 //	column: uvarint values . per value: uvarint length . value
 //	        per run of entries: uvarint length . uvarint (index of the value + 1), or 0 for none
 //
-// The fields of an entry are Values, Live, Gaps, EdgesUntil, and the two about nodes. A field that
-// is omitted equals that of the entry before. Times are relative to the start of that entry's Values.
+// The fields of an entry are Values, Live, Gaps, EdgesUntil, the two about nodes, and LowResolution. A field
+// that is omitted equals that of the entry before. Times are relative to the start of that entry's Values.
 type Chunk struct {
 	Entries []Entry
 	First   int // position of the metric whose text sorts first
@@ -43,6 +43,8 @@ type Entry struct {
 	// EdgesUntil is the time until which the metric's value in Chunk.Edges applies; see layout.Record.Uniform.
 	EdgesUntil int64
 	entryNodes
+	// LowResolution encloses the low-resolution spans of the metric.
+	LowResolution window.Span
 }
 
 type entryNodes struct {
@@ -50,9 +52,9 @@ type entryNodes struct {
 	NewestNode uint32 // the greatest of them, if there are any
 }
 
-// Span encloses the values, live spans and gaps of the metric.
+// Span encloses the values, live spans, gaps and low-resolution spans of the metric.
 func (e *Entry) Span() window.Span {
-	return spanset.Enclosing(spanset.Enclosing(e.Values, e.Live), e.Gaps)
+	return spanset.Enclosing(spanset.Enclosing(e.Values, e.Live), spanset.Enclosing(e.Gaps, e.LowResolution))
 }
 
 // The bits of an entry's byte "changed".
@@ -62,6 +64,7 @@ const (
 	changedGaps
 	changedEdgesUntil
 	changedNodes
+	changedLowResolution
 )
 
 func (e *Entry) append(b []byte, before *Entry) []byte {
@@ -92,6 +95,10 @@ func (e *Entry) append(b []byte, before *Entry) []byte {
 		b = binary.AppendUvarint(b, uint64(e.NodeCount))
 		b = binary.AppendUvarint(b, uint64(e.NewestNode))
 	}
+	if e.LowResolution != before.LowResolution {
+		b[changed] |= changedLowResolution
+		b = appendSpan(b, e.LowResolution, base)
+	}
 	return b
 }
 
@@ -117,6 +124,9 @@ func (e *Entry) advance(r *binread.Reader) {
 	if changed&changedNodes != 0 {
 		e.entryNodes = entryNodes{readNumber(r, "nodes"), readNumber(r, "newest node")}
 	}
+	if changed&changedLowResolution != 0 {
+		e.LowResolution = readSpan(r, "low resolution", base)
+	}
 }
 
 // MixedEdges is the value in Chunk.Edges of a metric that had several layouts. Any other value is a
@@ -133,6 +143,9 @@ type member struct {
 func newMember(m Numbered) member {
 	e := Entry{Number: m.Number, Values: m.Values(), Live: m.Live, Gaps: m.Gaps}
 	e.entryNodes = entryNodes{m.Row.Nodes, max(m.Nodes.To, 1) - 1}
+	for _, h := range m.Row.LowResolutionSpans {
+		e.LowResolution = spanset.Enclosing(e.LowResolution, h.Span)
+	}
 
 	edges := MixedEdges
 	if _, until, ok := layout.Decode(m.Layout.Value).Uniform(); ok {

@@ -13,11 +13,13 @@ import (
 
 // Family describes the archived metrics of one name. Its record only grows. The encoding is:
 //
-//	uvarint length . Name . span Span . strings Labels . strings Units
+//	uvarint length . Name . span Span . strings Labels . strings Units . span LowResolution, unless empty
 type Family struct {
 	ID   uint32 // number of the first metric of the name that was archived
 	Name string
-	Span window.Span // encloses all values, live spans and gaps
+	Span window.Span // encloses Entry.Span of all metrics
+	// LowResolution encloses Entry.LowResolution of all metrics. It needs cluster format 9.
+	LowResolution window.Span
 
 	// Most listings ask for label names or units, and find them all in the resident metrics. These
 	// sorted lists tell them that the chunks have no others.
@@ -27,6 +29,7 @@ type Family struct {
 
 func (f *Family) include(m *member) {
 	f.Span = spanset.Enclosing(f.Span, m.Span())
+	f.LowResolution = spanset.Enclosing(f.LowResolution, m.LowResolution)
 	for _, l := range m.labels {
 		f.Labels = insertSorted(f.Labels, l.Name)
 		if l.Name == window.UnitLabel {
@@ -47,10 +50,14 @@ func familyKey(name string, id uint32) rows.Key {
 }
 
 func readFamily(k rows.Key, r *binread.Reader) Family {
-	return Family{
+	f := Family{
 		ID: k.Node, Name: string(r.Bytes("name", maxNameBytes)),
 		Span: readSpan(r, "span", 0), Labels: readStrings(r, "labels"), Units: readStrings(r, "units"),
 	}
+	if len(r.Rest) > 0 {
+		f.LowResolution = readSpan(r, "low resolution", 0)
+	}
+	return f
 }
 
 func (a Archive) putFamily(f Family) {
@@ -58,6 +65,9 @@ func (a Archive) putFamily(f Family) {
 	value = appendSpan(value, f.Span, 0)
 	value = appendStrings(value, f.Labels)
 	value = appendStrings(value, f.Units)
+	if !f.LowResolution.Empty() {
+		value = appendSpan(value, f.LowResolution, 0)
+	}
 	a.Rows.Blocks(tableCatalogue).Put(familyKey(f.Name, f.ID), value)
 }
 

@@ -1,0 +1,102 @@
+package raftfsm
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// holdSteps keeps the leader from committing steps until release is called.
+func holdSteps(n *Node) (release func()) {
+	n.verifyStartSem <- struct{}{}
+	return func() { <-n.verifyStartSem }
+}
+
+func TestDelete_NextLeaderFinishesItsSteps(t *testing.T) {
+	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
+		c.ingest(testBatch(t, 1, 1, "gone", 5))
+		c.ingest(testBatch(t, 2, 1, "stays", 3))
+
+		first := c.leader()
+		holdSteps(first.running())
+		done, err := first.running().Delete(t.Context(), Delete{Metric: "m", Nodes: []string{"gone"}})
+		if err != nil || !done.Uncounted {
+			t.Fatalf("Delete without its steps = %+v, %v, want it committed and uncounted", done, err)
+		}
+		if got := first.running().Store().Stats().RemovalBacklog; got != 1 {
+			t.Errorf("RemovalBacklog = %d, want 1", got)
+		}
+
+		// These values arrive after the delete, though before its steps.
+		c.ingest(testBatch(t, 1, 2, "gone", 2))
+		first.kill()
+		c.awaitCounts(map[string]uint64{"gone": 2, "stays": 3})
+
+		first.start()
+		c.ready()
+		c.awaitCounts(map[string]uint64{"gone": 2, "stays": 3})
+	})
+}
+
+func TestDelete_RetryDoesNotWaitForItsOwnSteps(t *testing.T) {
+	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
+		c.ingest(testBatch(t, 1, 1, "n", 5))
+		n := c.leader().running()
+		release := holdSteps(n)
+
+		began := time.Now()
+		d := Delete{Metric: "m", Span: window.Last(time.Hour)}
+		first, err := n.Delete(t.Context(), d)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		retry := func(d Delete, since time.Duration) (Deleted, error) {
+			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+			defer cancel()
+			return n.Delete(Repeated(ctx, since), d)
+		}
+
+		// Each of these is another command, and must not pass for done.
+		if got, err := retry(d, time.Since(began)-500*time.Millisecond); err == nil {
+			t.Errorf("retry of a later command = %+v, want it to wait", got)
+		}
+		if got, err := retry(Delete{Metric: "m", Span: window.Last(2 * time.Hour)}, time.Since(began)); err == nil {
+			t.Errorf("retry with a longer span = %+v, want it to wait", got)
+		}
+
+		if got, err := retry(d, time.Since(began)); err != nil || got.Index != first.Index {
+			t.Errorf("retry = %+v, %v, want the result of entry %d", got, err, first.Index)
+		}
+		release()
+	})
+}
+
+func TestDelete_ConcurrentCommandsOfANameTakeTurns(t *testing.T) {
+	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
+		const commands = 20
+		for i := range commands {
+			c.ingest(testBatch(t, byte(i+1), 1, fmt.Sprint("n", i), 2))
+		}
+
+		n := c.leader().running()
+		before := appliedIndex(n.db)
+		var deletes sync.WaitGroup
+		for i := range commands {
+			deletes.Go(func() {
+				if done, err := n.Delete(t.Context(), Delete{Metric: "m", Nodes: []string{fmt.Sprint("n", i)}}); err != nil || done.Values != 2 {
+					t.Errorf("Delete of node %d = %+v, %v, want 2 values", i, done, err)
+				}
+			})
+		}
+		deletes.Wait()
+
+		if got := appliedIndex(n.db) - before; got > 3*commands {
+			t.Errorf("the deletes took %d entries, want about two each", got)
+		}
+	})
+}
