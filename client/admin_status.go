@@ -57,6 +57,10 @@ type Status struct {
 	// number of quarantine rules in force; a partial release is a rule too
 	Quarantines int `json:"quarantines"`
 
+	// PendingRemovals is the number of label sets that deletes, quarantines and releases have yet to change
+	// on the responding member. Queries of their names wait.
+	PendingRemovals uint64 `json:"pending_removals,omitzero"`
+
 	// ClusterFormat is the format that the cluster has enabled, which all members can read.
 	ClusterFormat int `json:"cluster_format"`
 
@@ -183,7 +187,7 @@ func statusFromProto(r *dmtv1.StatusResponse) *Status {
 		Clock: r.GetClock().AsTime(), Precision: int(r.GetPrecision()),
 		Tiers: make([]Tier, 0, len(r.GetTiers())), Members: membersFromProto(r.GetMembers()),
 		Alarms:      append([]string{}, r.GetAlarms()...),
-		Quarantines: int(r.GetQuarantines()),
+		Quarantines: int(r.GetQuarantines()), PendingRemovals: r.GetPendingRemovals(),
 		DataBytes:   r.GetDataBytes(), HeadBytes: r.GetHeadBytes(), Version: r.GetVersion(),
 		ReusableBytes:     r.GetReusableBytes(),
 		FailuresTolerated: -1, Warnings: r.GetWarnings(), ClusterFormat: int(r.GetClusterFormat()), ContinuingLoss: r.GetContinuingLoss(),

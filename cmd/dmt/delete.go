@@ -15,6 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -84,33 +85,68 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 	}
 	deletion := toClientDeletion(d)
 	return a.WithClient(ctx, func(requestCtx context.Context, c *client.Client) error {
+		timeout := a.Timeout
 		if _, one := sel.Metric(); !one {
 			status, err := c.Status(requestCtx)
 			if err != nil {
 				return err
 			}
+
 			format := storage.ClusterFormat(status.ClusterFormat)
-			metrics, err := metricsToDelete(requestCtx, c, sel, deletion, format)
+			if format < storage.ClusterFormat7 {
+				metrics, err := metricsToDelete(requestCtx, c, sel, deletion, format)
+				if err != nil {
+					return err
+				}
+				return a.deleteOneByOne(ctx, s, c, metrics, deletion)
+			}
+			if format < storage.ClusterFormat9 {
+				timeout = max(timeout, timeoutWithoutProgress)
+			}
+		}
+
+		return runRemoval(ctx, s, c, timeout, func(ctx context.Context) error {
+			ctx, answer := api.WithRawResponse(ctx)
+			done, err := c.Delete(ctx, deletion)
 			if err != nil {
 				return err
 			}
-			if format < storage.ClusterFormat7 {
-				return a.deleteOneByOne(ctx, s, c, metrics, deletion)
+			if done.Aside > 0 {
+				cli.Notef(s.Err, "also deleted %d quarantined values", done.Aside)
 			}
-			var cancel context.CancelFunc
-			requestCtx, cancel = context.WithTimeout(ctx, a.Timeout*time.Duration(1+len(metrics)/metricsPerTimeout))
-			defer cancel()
-		}
-		requestCtx, answer := api.WithRawResponse(requestCtx)
-		done, err := c.Delete(requestCtx, deletion)
-		if err != nil {
-			return err
-		}
-		if done.Aside > 0 {
-			cli.Notef(s.Err, "also deleted %d quarantined values", done.Aside)
-		}
-		return printAffectedCounts(s, &a.Output, "deleted", deletion.Metric, done, *answer)
+			return printAffectedCounts(s, &a.Output, "deleted", deletion.Metric, done, *answer)
+		})
 	})
+}
+
+// timeoutWithoutProgress is the least timeout for the delete of a selector below cluster format 9. Such a
+// cluster applies it to all label sets at once, and reports no progress.
+const timeoutWithoutProgress = cli.DefaultStallTimeout
+
+// removalPollInterval is the time between two requests for the progress of deletes and quarantines.
+const removalPollInterval = time.Second
+
+// runRemoval calls request, which sends a delete, quarantine or release. The cluster makes it wait for an
+// earlier one of the same name, so the timeout begins again whenever the cluster has made progress.
+func runRemoval(ctx context.Context, s cli.Streams, c *client.Client, timeout time.Duration, request func(context.Context) error) error {
+	return (&cli.StallLimit{Timeout: timeout}).Run(ctx, s, func(ctx context.Context, op *cli.Operation) error {
+		pollCtx, cancel := context.WithCancel(ctx)
+		var backlog uint64
+		defer progress.Every(removalPollInterval, func() {
+			// Without a status there is no progress, and the request reports the cause.
+			if status, err := c.Status(pollCtx); err == nil && status.PendingRemovals != backlog {
+				backlog = status.PendingRemovals
+				op.Report("waiting", describeRemovalBacklog(backlog))
+			}
+		})()
+		defer cancel()
+
+		return request(ctx)
+	})
+}
+
+func describeRemovalBacklog(labelSets uint64) string {
+	return cli.WithThousands(labelSets) + " label sets are left to a delete, quarantine or release"
 }
 
 // clearNodePatternsIfAllMatch reports whether the --node patterns of r select every node. If they
@@ -134,9 +170,6 @@ func clearNodePatternsIfAllMatch(r *dmtv1.DeleteRequest) (all bool) {
 func toClientDeletion(d api.Deletion) client.Deletion {
 	return client.Deletion{Metric: string(d.Metric), Nodes: d.Nodes, NodeSyntax: d.NodeSyntax, Span: d.Span, Outward: d.Align == window.Outward}
 }
-
-// metricsPerTimeout is the number of metrics for which the delete of a selector gets one --timeout.
-const metricsPerTimeout = 1000
 
 // deleteConcurrency is the number of metrics deleted in parallel. One flush executes all pending
 // deletes, so parallel requests need fewer flushes.
@@ -263,7 +296,7 @@ func metricsToDelete(ctx context.Context, c *client.Client, sel window.Selector,
 func printAffectedCounts(s cli.Streams, o *cli.Output, verb, metric string, done *client.Deleted, m proto.Message) error {
 	querycmd.NoteMatches(s.Err, "--node", done.Matches)
 	if done.Uncounted {
-		cli.Notef(s.Err, "%s; the number of affected values is unknown", verb)
+		cli.Notef(s.Err, `%s; the number of affected values is unknown. Queries of the name wait while "dmt status" shows "removing"`, verb)
 	}
 	for _, l := range done.Lost {
 		cli.Notef(s.Err, "from %s to %s, fleet-wide data now has a resolution of %s", o.Time(l.From.Unix()), o.Time(l.To.Unix()), l.Width)

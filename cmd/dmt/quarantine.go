@@ -104,7 +104,7 @@ func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error 
 		Deletion: toClientDeletion(d),
 		Reason:   r.GetReason(), By: r.GetBy(),
 	}
-	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
+	request := func(ctx context.Context, c *client.Client) error {
 		ctx, answer := api.WithRawResponse(ctx)
 		done, err := do(c, ctx, q)
 		if err != nil {
@@ -120,6 +120,9 @@ func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error 
 			cli.Notef(s.Err, "the selected values were already quarantined")
 		}
 		return printAffectedCounts(s, &a.Output, "done", q.Metric, &done.Deleted, *answer)
+	}
+	return a.WithClient(ctx, func(_ context.Context, c *client.Client) error {
+		return runRemoval(ctx, s, c, a.Timeout, func(ctx context.Context) error { return request(ctx, c) })
 	})
 }
 

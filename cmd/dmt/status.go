@@ -137,6 +137,9 @@ func statusTable(o *cli.Output, st *client.Status) cli.Table {
 	for _, tier := range st.Tiers {
 		t.Add("tier "+tier.Width, fmt.Sprintf("nodes %s, fleet %s", cmp.Or(tier.KeepNode, "forever"), cmp.Or(tier.KeepFleet, "forever")))
 	}
+	if st.PendingRemovals > 0 {
+		t.Add("removing", describeRemovalBacklog(st.PendingRemovals))
+	}
 	if st.Quarantines > 0 {
 		t.Add("quarantines", fmt.Sprintf("%d in force, see \"dmt quarantine\"", st.Quarantines))
 	}

@@ -39,6 +39,7 @@ func (s *Server) statusForCaller(ctx context.Context) *dmtv1.StatusResponse {
 	// alarms and limits may name metrics that the caller's token is not allowed to see
 	if auth.CallerOf(ctx).Scoped {
 		res.AlarmDetails, res.Warnings, res.Limits, res.Quarantines = nil, nil, nil, 0
+		res.PendingRemovals = 0
 	}
 	return res
 }
@@ -81,6 +82,7 @@ func (s *Server) localStatus() *dmtv1.StatusResponse {
 		Precision: uint32(st.Precision), Tiers: api.TiersToProto(st.Tiers), Members: membersToProto(st.Members),
 		Alarms: st.Alarms, AlarmDetails: alarmsToProto(st.AlarmDetails), DataBytes: st.DataBytes, HeadBytes: st.HeadBytes, Version: s.version,
 		ClusterFormat: uint32(st.ClusterFormat), Quarantines: uint32(st.Quarantines), HeldBack: heldBackKindsToProto(st.HeldBack), Limits: s.cardinalityLimiter.Usage(s.raftNode.Store()),
+		PendingRemovals: uint64(s.raftNode.Store().Stats().RemovalBacklog),
 	}
 	res.ReusableBytes = s.raftNode.Store().FreeBytes()
 	for _, h := range st.LogHolds {

@@ -48,7 +48,7 @@ func (s *Server) reportUsage(ctx context.Context, req *dmtv1.UsageRequest) (*dmt
 	defer s.usageLimiter.release()
 
 	// A removal that ends during the report must still be mentioned, so count them first.
-	pendingRemovals := s.raftNode.Store().Removing()
+	pendingRemovals := s.raftNode.Store().Stats().RemovalBacklog
 	caller := auth.CallerOf(ctx)
 	isSelected := func(name string) bool { return pattern.Match(name) && caller.CanSee(window.Metric(name)) }
 	report, err := s.raftNode.Store().Usage(ctx, isSelected, int(limit))

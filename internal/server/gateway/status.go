@@ -165,6 +165,7 @@ func summarise(res *dmtv1.StatusResponse, c *dmtv1.ClusterStatus) {
 	res.AppliedIndex += own.GetAppliedIndex()
 	res.CommitIndex += own.GetCommitIndex()
 	res.Quarantines += own.GetQuarantines()
+	res.PendingRemovals += own.GetPendingRemovals()
 	res.ContinuingLoss = sortedSet(append(res.ContinuingLoss, own.GetContinuingLoss()...))
 
 	for _, alarm := range own.GetAlarms() {

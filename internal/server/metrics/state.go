@@ -160,6 +160,8 @@ func (st *stateCollector) addStoreMetrics(gauge, counter func(name, help string,
 	gauge("dmt_store_archived_nodes", "Past nodes, which are only in the state file.", func(s *State) float64 { return float64(s.Stats.Storage.ArchivedNodes) })
 	gauge("dmt_store_totals", "Totals (pre-aggregated metrics) that this member maintains.", func(s *State) float64 { return float64(s.Stats.Storage.Totals) })
 	gauge("dmt_store_unbuilt_totals", "Names, and labels of names, whose totals are still being built. Queries that need them are slower.", func(s *State) float64 { return float64(s.Stats.Storage.UnbuiltTotals) })
+	gauge("dmt_store_pending_removals", "Label sets that deletes, quarantines and releases have yet to change. Queries of their names wait.",
+		func(s *State) float64 { return float64(s.Stats.Storage.RemovalBacklog) })
 	gauge("dmt_store_last_verified_timestamp_seconds", "When the state file last passed a verification; 0 before the first since the start.",
 		func(s *State) float64 { return float64(max(0, s.VerifiedAt.Unix())) })
 	counter("dmt_store_repairs_total", "Times that a damaged state file was replaced with another member's copy.",

@@ -6571,6 +6571,8 @@ type StatusResponse struct {
 	Limits []*Limit `protobuf:"bytes,25,rep,name=limits,proto3" json:"limits,omitempty"`
 	// The number of active quarantines, including partial releases.
 	Quarantines uint32 `protobuf:"varint,30,opt,name=quarantines,proto3" json:"quarantines,omitempty"`
+	// The label sets that deletes, quarantines and releases have yet to change on the responding member.
+	PendingRemovals uint64 `protobuf:"varint,31,opt,name=pending_removals,json=pendingRemovals,proto3" json:"pending_removals,omitempty"`
 	// The cluster epoch. "dmt recover" and "dmt restore" start a new epoch of the same cluster. Empty
 	// for the first epoch.
 	History string `protobuf:"bytes,35,opt,name=history,proto3" json:"history,omitempty"`
@@ -6762,6 +6764,13 @@ func (x *StatusResponse) GetLimits() []*Limit {
 func (x *StatusResponse) GetQuarantines() uint32 {
 	if x != nil {
 		return x.Quarantines
+	}
+	return 0
+}
+
+func (x *StatusResponse) GetPendingRemovals() uint64 {
+	if x != nil {
+		return x.PendingRemovals
 	}
 	return 0
 }
@@ -13195,7 +13204,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\bquantile\x18\x03 \x01(\v2\x18.dmt.v1.QuantileEstimateR\bquantile\"=\n" +
 	"\rStatusRequest\x12\x1f\n" +
 	"\bclusters\x18\x01 \x01(\tH\x00R\bclusters\x88\x01\x01B\v\n" +
-	"\t_clusters\"\xeb\b\n" +
+	"\t_clusters\"\x96\t\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x0e\n" +
@@ -13219,7 +13228,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\aversion\x18\x10 \x01(\tR\aversion\x12-\n" +
 	"\theld_back\x18\x14 \x03(\v2\x10.dmt.v1.HeldBackR\bheldBack\x12%\n" +
 	"\x06limits\x18\x19 \x03(\v2\r.dmt.v1.LimitR\x06limits\x12 \n" +
-	"\vquarantines\x18\x1e \x01(\rR\vquarantines\x12\x18\n" +
+	"\vquarantines\x18\x1e \x01(\rR\vquarantines\x12)\n" +
+	"\x10pending_removals\x18\x1f \x01(\x04R\x0fpendingRemovals\x12\x18\n" +
 	"\ahistory\x18# \x01(\tR\ahistory\x122\n" +
 	"\x12failures_tolerated\x18( \x01(\x05H\x00R\x11failuresTolerated\x88\x01\x01\x128\n" +
 	"\ralarm_details\x18- \x03(\v2\x13.dmt.v1.AlarmDetailR\falarmDetails\x12\x12\n" +
