@@ -2,8 +2,8 @@ package stream
 
 import "time"
 
-// A step that may be old values is left out unless the next point explains it. That loses at most
-// one scrape, while an old total adds hours. The evidence is its share of the former total, its size
+// A step that may be old values is left out unless the next point explains it. That loses one
+// or two scrapes, while an old total adds hours. The evidence is its share of the former total, its size
 // beside the usual traffic, and its distribution.
 
 const (
@@ -108,7 +108,8 @@ func (c *comparison) mayBeOldRise(step histogram) bool {
 		return true
 	}
 
-	// It may also lead to a third process, whose values are independent of the checkpoint's.
+	// It may also lead to a third process, whose values are independent of the checkpoint's. Unlike in
+	// mayShareValuesWith, too few buckets to tell count as independent, so that the rise is held.
 	isIndependent := chanceOfDistance(c.histogram.shapeDistance(last)) > maxLikelyCoincidence
 	return isIndependent && step.resembles(last)
 }
