@@ -11,6 +11,11 @@ func DiskSpace(path string) (free, total int64) {
 	if err := syscall.Statfs(path, &st); err != nil {
 		return -1, -1
 	}
-	block := int64(st.Bsize) //nolint:unconvert // types differ by system
-	return int64(st.Bavail) * block, int64(st.Blocks) * block
+	return spaceOf(&st)
+}
+
+func spaceOf(st *syscall.Statfs_t) (free, total int64) {
+	// On FreeBSD, the available blocks are negative while root uses its reserve. That is full, not unknown.
+	available := max(0, int64(st.Bavail))
+	return available * blockBytes(st), int64(st.Blocks) * blockBytes(st)
 }
