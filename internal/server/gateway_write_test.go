@@ -170,3 +170,30 @@ func TestGateway_RefusesAdministration(t *testing.T) {
 		}
 	})
 }
+
+// OTLP/HTTP requires a Status message in the encoding of the request, also for errors that precede its handler.
+func TestGateway_OTLPErrorsAreStatusMessages(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 1)
+		f := func(address, encoding string, wantStatus int, wantCode connect.Code) {
+			t.Helper()
+			status, body := postExport(t, address, "application/json", encoding, []byte("{}"))
+			if want := fmt.Sprintf(`{"code":%d,"message":"`, wantCode); status != wantStatus || !strings.HasPrefix(body, want) {
+				t.Errorf("an export as JSON gets %d %q, want %d and %s", status, body, wantStatus, want)
+			}
+
+			status, body = postExport(t, address, "application/x-protobuf", encoding, []byte("junk"))
+			if want := []byte{1 << 3, byte(wantCode)}; status != wantStatus || !strings.HasPrefix(body, string(want)) {
+				t.Errorf("an export as protobuf gets %d %q, want %d and %q", status, body, wantStatus, want)
+			}
+		}
+
+		f(startGateway(t, nil, c).Addr(), "gzip", http.StatusBadRequest, connect.CodeInvalidArgument)
+		readOnly := startGateway(t, func(o *server.GatewayOptions) { o.WriteTo = "" }, c)
+		f(readOnly.Addr(), "", http.StatusServiceUnavailable, connect.CodeUnavailable)
+
+		newAuthClient(t, c.Addr(0), nil).createToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
+		f(c.Addr(0), "", http.StatusUnauthorized, connect.CodeUnauthenticated)
+	})
+}

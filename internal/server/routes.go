@@ -129,7 +129,7 @@ func protocolRoutes(otlpGRPC, otlpHTTP, remoteWrite http.Handler) []route.Route 
 
 	routes := []route.Route{
 		{Pattern: otlpProcedure, Protocol: "otlp", SizeAdvice: ingest.OTLPSizeAdvice, Handler: otlpGRPC},
-		{Pattern: "/v1/metrics", Protocol: "otlp", SizeAdvice: ingest.OTLPSizeAdvice, Handler: otlpHTTP, WriteError: route.WriteTextError},
+		{Pattern: "/v1/metrics", Protocol: "otlp", SizeAdvice: ingest.OTLPSizeAdvice, Handler: otlpHTTP, WriteError: ingest.WriteOTLPError},
 		{
 			Pattern: "/api/v1/write", Protocol: "remote_write", SizeAdvice: ingest.RemoteWriteSizeAdvice,
 			Handler: remoteWrite, WriteError: ingest.WriteRemoteWriteError,

@@ -23,7 +23,7 @@ const OTLPSizeAdvice = "send smaller batches: in a Collector, set or lower send_
 func OTLP(o otlp.Options, m *metrics.Metrics) Protocol {
 	return Protocol{
 		Name: otlpProtocolName, Method: "Export",
-		Read: readOTLP, Respond: writeOTLPResponse, WriteError: writeOTLPError,
+		Read: readOTLP, Respond: writeOTLPResponse, WriteError: WriteOTLPError,
 		IsGenuine: func(p Payload) bool { return otlp.BeginsAsExport(p.Body, otlpFormatOf(p)) },
 		Decode: func(p Payload) ([]intake.Point, Report, error) {
 			format := otlpFormatOf(p)
@@ -89,9 +89,9 @@ func writeOTLPResponse(w http.ResponseWriter, r *http.Request, body []byte) erro
 	return nil
 }
 
-// writeOTLPError writes err as an OTLP Status message. Exporters retry only after 429, 502, 503 and
+// WriteOTLPError writes err as an OTLP Status message. Exporters retry only after 429, 502, 503 and
 // 504.
-func writeOTLPError(w http.ResponseWriter, r *http.Request, err *connect.Error) {
+func WriteOTLPError(w http.ResponseWriter, r *http.Request, err *connect.Error) {
 	format := setOTLPContentType(w, r)
 	route.WriteErrorHeader(w, err)
 	_, _ = w.Write(otlp.EncodeStatus(format, uint32(err.Code()), err.Message())) // fails only if the client has disconnected
