@@ -30,6 +30,9 @@ const (
 // Memory is bounded by one part, so a response by node may be larger than Query allows. If onPart
 // is too slow, the snapshot is released, and QueryStream returns ErrSlowReader once onPart returns.
 // A slow onPart blocks neither Close nor writers.
+//
+// For a query by node, onPart must not read from the DB. A flush that maps the file again waits for the
+// open snapshot, and makes new ones wait.
 func (db *DB) QueryStream(ctx context.Context, q window.Query, onPart func(window.Answer) error) error {
 	if q.ByNode {
 		return streamParts(ctx, db, onPart, func(ctx context.Context, send sendFunc[window.Answer]) error {

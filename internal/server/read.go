@@ -166,42 +166,70 @@ func (s *readService) QueryStream(ctx context.Context, req *connect.Request[dmtv
 	})
 }
 
+// errNeedsHints ends a query whose hints need a listing, before anything is sent.
+var errNeedsHints = errors.New("the hints need a listing")
+
 // streamQuery sends all messages of a QueryStream. It delays the header until the first results, on which
 // its warnings depend.
 func streamQuery(
 	ctx context.Context, source query.Source, q window.Query, now time.Time, send func(*dmtv1.QueryStreamResponse) error,
 ) error {
-	hints := hint.CatalogueOf(source)
-	var header *window.Answer // nil once it has been sent
-	sendHeader := func(first []window.Result) error {
+	var (
+		hints   = hint.CatalogueOf(source)
+		header  *window.Answer  // nil once it has been sent
+		first   []window.Result // the first results
+		hinted  []string        // the warnings of hints
+		results int
+	)
+	sendHeader := func() error {
 		if header == nil {
 			return nil
 		}
 
 		part := *header
 		header = nil
-		part.Warnings = slices.Concat(part.Warnings, hints.Warnings(ctx, q, now, first), source.Notices().Settings)
+		part.Warnings = slices.Concat(part.Warnings, hinted, source.Notices().Settings)
 		return api.PartToProto(part, q.Estimates(), send)
 	}
 
-	results := 0
-	err := source.QueryStream(ctx, q, now, func(valid window.Query, part window.Answer) error {
+	onPart := func(valid window.Query, part window.Answer) error {
 		if len(part.Results) == 0 {
 			header = &part
 			return nil
 		}
-		if err := sendHeader(part.Results); err != nil {
+
+		if first == nil {
+			first = part.Results
+			switch {
+			case !q.ByNode: // the query has ended
+				hinted = hints.Warnings(ctx, q, now, first)
+			case hint.NeedsListing(ctx, q, now, first):
+				return errNeedsHints
+			}
+		}
+		if err := sendHeader(); err != nil {
 			return err
 		}
 
 		results += len(part.Results)
 		return api.PartToProto(part, valid.Estimates(), send)
-	})
+	}
+
+	// A query by node keeps its read transaction while it sends. A listing from within would deadlock with a
+	// flush that must map the file again, so it runs between two attempts. Few queries need one.
+	err := source.QueryStream(ctx, q, now, onPart)
+	if errors.Is(err, errNeedsHints) {
+		hinted = hints.Warnings(ctx, q, now, first)
+		err = source.QueryStream(ctx, q, now, onPart)
+	}
 	if err != nil {
 		return hints.ExtendError(ctx, q, err)
 	}
 
-	if err := sendHeader(nil); err != nil {
+	if results == 0 {
+		hinted = hints.Warnings(ctx, q, now, nil)
+	}
+	if err := sendHeader(); err != nil {
 		return err
 	}
 	return send(api.EndToProto(results))

@@ -114,6 +114,18 @@ func (c Catalogue) Warnings(ctx context.Context, q window.Query, now time.Time, 
 	return warnings
 }
 
+// NeedsListing reports whether Warnings would read its catalogue. If not, there are no warnings.
+func NeedsListing(ctx context.Context, q window.Query, now time.Time, results []window.Result) bool {
+	isRead := false
+	empty := Catalogue(func(context.Context, window.Selector, window.Span) ([]string, bool, error) {
+		isRead = true
+		return nil, false, nil
+	})
+
+	empty.Warnings(ctx, q, now, results)
+	return isRead
+}
+
 // selectionOf returns the selector and the absolute span of a valid query. It returns false for
 // quarantined values, which no listing includes.
 func selectionOf(q window.Query, now time.Time) (window.Selector, window.Span, bool) {

@@ -1,7 +1,6 @@
 package query
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -107,7 +106,7 @@ func (r *Reader) EachSeries(ctx context.Context, q window.Query, now time.Time, 
 	a.Warnings = r.resolveOldSpellings(ctx, &q, now)
 	q.ByNode = true
 	read := func(ctx context.Context, q window.Query, send func(federation.Part) error) error {
-		if err := cmp.Or(r.raftNode.CheckAge(q.MaxStaleness), r.raftNode.CatchUp(ctx, q.Read)); err != nil {
+		if err := r.catchUpFor(ctx, q); err != nil {
 			return err
 		}
 		o := federation.Options{Precision: sketch.MaxPrecision, ByMetric: true}

@@ -177,18 +177,29 @@ func (r *Reader) Unmatched(ctx context.Context, q window.Query, hasData bool) ([
 }
 
 // QueryStream evaluates q and streams the result. It calls the function send with the validated
-// query and each part of the result, as soon as that part is computed.
+// query and each part of the result, as soon as that part is computed. For a query by node, send must not
+// read from r; see storage.DB.QueryStream.
 func (r *Reader) QueryStream(ctx context.Context, q window.Query, now time.Time, send func(window.Query, window.Answer) error) error {
 	began, merged, groupBy := time.Now(), 0, q.GroupBy
 	warnings := r.resolveOldSpellings(ctx, &q, now)
-	err := runStreamingQuery(ctx, r, q, now, r.raftNode.QueryStream, func(q window.Query, part window.Answer) (err error) {
+
+	var unmatched []window.NodeMatch
+	read := func(ctx context.Context, q window.Query, send func(window.Answer) error) (err error) {
+		if err := r.catchUpFor(ctx, q); err != nil {
+			return err
+		}
+		if unmatched, err = r.Unmatched(ctx, q, false); err != nil {
+			return err
+		}
+		return r.raftNode.Store().QueryStream(ctx, q, send)
+	}
+
+	err := runStreamingQuery(ctx, r, q, now, read, func(q window.Query, part window.Answer) error {
 		merged = part.BucketsMerged
 		// A part without results is the header of the response, which lists the unmatched nodes.
 		if len(part.Results) == 0 {
 			part.Warnings = slices.Concat(warnings, part.Warnings, r.Warnings(ctx, q.Metric.Name()))
-			if part.Unmatched, err = r.Unmatched(ctx, q, false); err != nil {
-				return err
-			}
+			part.Unmatched = unmatched
 		}
 		RestoreGroupNames(part.Results, groupBy)
 		return send(q, part)
@@ -197,6 +208,11 @@ func (r *Reader) QueryStream(ctx context.Context, q window.Query, now time.Time,
 		r.observeQuery(q.Read, merged, time.Since(began))
 	}
 	return err
+}
+
+// catchUpFor waits until the local state is as fresh as a validated query requires.
+func (r *Reader) catchUpFor(ctx context.Context, q window.Query) error {
+	return cmp.Or(r.raftNode.CatchUp(ctx, q.Read), r.raftNode.CheckAge(q.MaxStaleness))
 }
 
 // QueryWindows evaluates a query over several windows, and streams the results to the callback,
