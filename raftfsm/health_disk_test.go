@@ -5,10 +5,13 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/diskreserve"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // smallReserve is the reserve in a fullDiskTest. The data exceeds it.
@@ -121,6 +124,40 @@ func TestFullDisk_PinnedPagesDoNotCount(t *testing.T) {
 
 		pinned.Close()
 		f.ingest(testBatch(t, 1, 1, "n", 1))
+	})
+}
+
+func TestExport_EndsAtHalfOfTheDiskAboveTheReserve(t *testing.T) {
+	runFullDiskTest(t, 1, func(t *testing.T, f *fullDiskTest) {
+		n := f.leader().running()
+		resume, ended := make(chan struct{}), make(chan error)
+		go func() {
+			q, _ := window.Query{Metric: "m", Span: window.All()}.Check(time.Now(), 1)
+			_, err := n.Sketches(t.Context(), q, func([]storage.Row) error { <-resume; return nil })
+			ended <- err
+		}()
+		synctest.Wait()
+		f.deleteAll()
+
+		// The export has taken its pages from a disk that had some multiple of them above the reserve.
+		pinned := n.db.FreeBytes() - n.db.ReusableBytes()
+		runsWith := func(multiple float64) bool {
+			f.disks.set(n.diskReserve()+int64(multiple*float64(pinned))-pinned, f.members...)
+			time.Sleep(DefaultSnapshotInterval)
+			synctest.Wait()
+			return n.db.Stats().Views > 0
+		}
+		if !runsWith(2.2) {
+			t.Error("an export that pins 45 % of the disk has ended")
+		}
+		if runsWith(1.8) {
+			t.Error("an export that pins 55 % of the disk is still running")
+		}
+
+		close(resume)
+		if err := <-ended; !errors.Is(err, storage.ErrSlowReader) {
+			t.Errorf("Sketches = %v, want ErrSlowReader", err)
+		}
 	})
 }
 

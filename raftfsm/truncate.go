@@ -74,6 +74,7 @@ func (t *truncator) run() {
 			return
 		case <-ticker.C:
 			t.db.BoundStreams(t.maxPinnedDiskBytes())
+			t.db.BoundExports(t.maxExportPinnedBytes())
 			t.adaptToDiskSpace()
 			if time.Since(shrinkFailed) < shrinkRetryInterval {
 				break
@@ -156,6 +157,16 @@ func (t *truncator) maxPinnedDiskBytes() int64 {
 		return math.MaxInt64 // free space is unknown
 	}
 	return free / retainedDiskDivisor
+}
+
+// maxExportPinnedBytes returns how much disk space an export may pin: half of the space above the reserve
+// that would be free without it. The free space already lacks that half, so it equals the other one.
+func (t *truncator) maxExportPinnedBytes() int64 {
+	free := t.o.freeDiskBytes(t.dir)
+	if free < 0 {
+		return math.MaxInt64 // free space is unknown
+	}
+	return max(0, free-max(0, t.diskReserve()))
 }
 
 // trailingEntryCount returns the number of entries to keep after a truncation: TrailingLogs, but no

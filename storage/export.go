@@ -3,6 +3,7 @@ package storage
 import (
 	"cmp"
 	"context"
+	"errors"
 	"math"
 	"slices"
 	"strings"
@@ -57,20 +58,31 @@ const (
 // metric, node and bucket of the finest retained tier, sorted by metric, time and node. A row with
 // coarse values has their bucket width; see Coarse.
 //
-// It returns the same errors as Query. If onPart is too slow, it returns ErrSlowReader once onPart
-// returns. onPart owns the rows.
+// It returns the same errors as Query. If onPart is too slow, or BoundExports aborts the export, it
+// returns ErrSlowReader once onPart returns. onPart owns the rows, and must not read from the DB.
 func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) error) (index uint64, err error) {
 	limits := db.queryLimits.withoutRowLimit()
 	limits.maxLabelSets = math.MaxInt // an export has one cursor at a time, and the resident metrics are in memory anyway
 
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+
 	err = streamParts(ctx, db, onPart, func(ctx context.Context, send sendFunc[[]Row]) error {
 		return db.withPlanner(ctx, queryRequest{query: q}, limits, func(p *planner) error {
+			reader := &exportReader{pin: p.file.Pin(p.tx), cancel: cancel}
+			defer reader.pin.Release()
+			db.exportReaders.add(reader)
+			defer db.exportReaders.remove(reader)
+
 			e := &sketchExporter{rowMerger: newRowMerger(p.scanner), send: send, lastSentAt: time.Now()}
 			defer accpool.Put(e.acc)
 			index = p.index
 			return e.run(p)
 		})
 	})
+	if cause := context.Cause(ctx); err != nil && errors.Is(cause, ErrSlowReader) {
+		err = cause
+	}
 	return index, err
 }
 

@@ -150,15 +150,18 @@ func (db *DB) OpenStream(ctx context.Context) (io.ReadCloser, FlushedState, int6
 }
 
 // BoundStreams aborts the snapshot readers that pin more than most bytes of disk space, either as
-// freed pages or as a replaced file.
+// freed pages or as a replaced file. It spares those that began during an export that is still running.
 func (db *DB) BoundStreams(most int64) {
-	file, err := db.acquireFile()
-	if err != nil {
-		return
-	}
-	defer file.Release()
 	for _, s := range db.snapshotReaders.list() {
-		s.abortIfHolding(most, file)
+		s.abortIfHolding(most)
+	}
+}
+
+// BoundExports is BoundStreams for calls of Sketches. It spares those that began during a snapshot reader
+// that is still open.
+func (db *DB) BoundExports(most int64) {
+	for _, e := range db.exportReaders.list() {
+		e.abortIfHolding(most, db.log)
 	}
 }
 

@@ -82,10 +82,11 @@ func (o *readerSet[R]) stats() (n int, oldest time.Duration) {
 	return len(o.openedAt), oldest
 }
 
+// list returns the readers, oldest first.
 func (o *readerSet[R]) list() []R {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return slices.Collect(maps.Keys(o.openedAt))
+	return slices.SortedFunc(maps.Keys(o.openedAt), func(a, b R) int { return o.openedAt[a].Compare(o.openedAt[b]) })
 }
 
 const (
@@ -107,6 +108,7 @@ type snapshotReader struct {
 
 	mu                sync.Mutex // guards the fields below
 	tx                *bbolt.Tx
+	pin               *boltfile.Pin
 	released          bool // true once tx and file have been released
 	metaPages         []byte
 	sizeBytes         int64
@@ -124,6 +126,7 @@ func (s *snapshotReader) begin(ctx context.Context) (f FlushedState, err error) 
 		if s.tx, err = s.file.Begin(false); err != nil {
 			return err
 		}
+		s.pin = s.file.Pin(s.tx)
 		s.sizeBytes = s.tx.Size()
 		s.metaPages, err = boltfile.MetaPages(s.tx, 2*s.file.Info().PageSize)
 		if err == nil {
@@ -188,6 +191,7 @@ func (s *snapshotReader) release() {
 	if s.tx != nil {
 		// Rollback fails only if the transaction has already ended.
 		_ = s.tx.Rollback()
+		s.pin.Release()
 	}
 	s.file.Release()
 }
@@ -207,16 +211,49 @@ func (s *snapshotReader) checkProgress() {
 	}
 }
 
-// abortIfHolding aborts the reader if it pins more than most bytes. current is the DB's file.
-func (s *snapshotReader) abortIfHolding(most int64, current *boltfile.File) {
+// abortIfHolding aborts the reader if it pins more than most bytes.
+func (s *snapshotReader) abortIfHolding(most int64) {
 	s.mu.Lock()
-	held, ended := s.sizeBytes, s.released
+	pin := s.pin
 	s.mu.Unlock()
-	if s.file == current {
-		_, held = current.FreeBytes()
-	}
-	if held > most && !ended {
+
+	if held, isOver := pinsMoreThan(pin, most); isOver {
 		s.log.Warn("snapshot stream aborted: it pins too much disk space", "held_bytes", held, "most", most)
 		s.abort(ErrSlow)
 	}
 }
+
+// exportReader is the read transaction of an export.
+type exportReader struct {
+	pin    *boltfile.Pin
+	cancel context.CancelCauseFunc
+}
+
+// abortIfHolding aborts the export if it pins more than most bytes.
+func (e *exportReader) abortIfHolding(most int64, log *slog.Logger) {
+	if held, isOver := pinsMoreThan(e.pin, most); isOver {
+		log.Warn("export aborted: it pins too much disk space", "held_bytes", held, "most", most)
+		e.pin.Release()
+		e.cancel(pinnedExportError{})
+	}
+}
+
+// pinsMoreThan judges only the oldest reader of a file, which pins the pages of all others too. A backup
+// is thus not aborted in place of an export, which has another limit. pin may be nil.
+func pinsMoreThan(pin *boltfile.Pin, most int64) (held int64, isOver bool) {
+	if pin == nil || !pin.IsOldest() {
+		return 0, false
+	}
+	held = pin.Bytes()
+	return held, held > most
+}
+
+// pinnedExportError is the ErrSlowReader of an export that pins too much disk space.
+type pinnedExportError struct{}
+
+func (pinnedExportError) Error() string {
+	return "storage: export aborted: the old pages that it needs take half of the member's free disk above its reserve; " +
+		"export shorter windows, use another member, or add disk space"
+}
+
+func (pinnedExportError) Unwrap() error { return ErrSlowReader }

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -274,4 +275,84 @@ func TestOpenStream_FailureUnregistersTheReader(t *testing.T) {
 	if len(db.snapshotReaders.list()) != 0 {
 		t.Errorf("%d streams are left", len(db.snapshotReaders.list()))
 	}
+}
+
+// startStalledExport starts an export whose consumer waits until the returned function is called.
+func startStalledExport(t *testing.T, db *DB) (finish func() error) {
+	resume, ended := make(chan struct{}), make(chan error)
+	q := checkedQuery(t, window.Query{Metric: "wide"})
+	go func() {
+		_, err := db.Sketches(ctx, q, func([]Row) error { <-resume; return nil })
+		ended <- err
+	}()
+	synctest.Wait()
+	return func() error { close(resume); return <-ended }
+}
+
+func TestBoundExports_AbortsOnlyTheReaderThatPinsThePages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manualFlush(t))
+		mustApply(t, db, initEntry())
+		var sequence uint64
+		flush := func(deltas ...Delta) {
+			sequence++
+			mustApply(t, db, batches(sequence+1, 0, batch(0, sequence, 0, deltas...)))
+			mustFlush(t, db)
+		}
+		pinMore := func() (pendingBytes int64) {
+			for range 10 {
+				flush(newDelta("m", "a", 0, 1))
+			}
+			return db.FreeBytes() - db.ReusableBytes()
+		}
+		wantReaders := func(when string, exports int, stream io.Reader, streamErr error) {
+			t.Helper()
+			synctest.Wait()
+			if _, err := stream.Read(make([]byte, 1)); db.Stats().Views != exports || !errors.Is(err, streamErr) {
+				t.Fatalf("%s, %d exports run and Read = %v, want %d and %v", when, db.Stats().Views, err, exports, streamErr)
+			}
+		}
+
+		// An export of these sketches has several parts.
+		var values []int64
+		for i := range int64(1000) {
+			values = append(values, i*i*i)
+		}
+		var wide []Delta
+		for i := range 2*exportPartBytes/len(newDelta("wide", "n", 0, values...).Sketch) + 100 {
+			wide = append(wide, newDelta("wide", fmt.Sprint("n", i), 0, values...))
+		}
+		flush(wide...)
+
+		finishOld := startStalledExport(t, db)
+		pinMore()
+		time.Sleep(time.Second)
+		backup, _, _, err := db.OpenStream(ctx)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer backup.Close()
+		finishNew := startStalledExport(t, db)
+		pinned := pinMore()
+
+		db.BoundStreams(0)
+		db.BoundExports(pinned)
+		wantReaders("at the limit of the old export", 2, backup, nil)
+
+		db.BoundExports(pinned - 1)
+		wantReaders("beyond that limit", 1, backup, nil)
+		if err := finishOld(); !errors.Is(err, ErrSlowReader) || !strings.Contains(err.Error(), "free disk") {
+			t.Errorf("Sketches = %v, want an ErrSlowReader that names the disk", err)
+		}
+
+		// The pages of the old export are still pending, until the next flush.
+		db.BoundStreams(pinned * 3 / 4)
+		wantReaders("after the old export", 1, backup, nil)
+
+		db.BoundStreams(pinMore() - 1)
+		wantReaders("beyond the limit of the backup", 1, backup, ErrSlow)
+		if err := finishNew(); err != nil {
+			t.Errorf("Sketches within its limit = %v", err)
+		}
+	})
 }

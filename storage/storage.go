@@ -67,6 +67,7 @@ type DB struct {
 	flushCounters   flushCounters
 	openViews       readerSet[*view]
 	snapshotReaders readerSet[*snapshotReader]
+	exportReaders   readerSet[*exportReader]
 
 	writeLock chan struct{} // semaphore of size 1, held to flush, replace or close the file
 	flusher   *flusher      // guarded by writeLock

@@ -60,6 +60,7 @@ type File struct {
 	mu                   sync.Mutex // guards the fields below
 	readerCount          int
 	closeAfterLastReader bool
+	pins                 []*Pin // oldest first
 }
 
 // Open opens or creates a file and locks it.
@@ -160,6 +161,11 @@ func (f *File) Check() error {
 // Begin starts a transaction, unless it would lack a commit. bbolt silently returns to the previous
 // commit if the newest meta page is damaged while the file is open.
 func (f *File) Begin(writable bool) (*bbolt.Tx, error) {
+	var oldest *Pin
+	if writable {
+		oldest = f.oldestPin() // the transaction begins by releasing the pages of all older readers
+	}
+
 	want := f.committedTxID.Load()
 	tx, err := f.DB.Begin(writable)
 	if err != nil {
@@ -169,6 +175,9 @@ func (f *File) Begin(writable bool) (*bbolt.Tx, error) {
 	if writable {
 		want++
 		tx.OnCommit(func() { f.committedTxID.Store(id) })
+	}
+	if oldest != nil {
+		tx.OnCommit(func() { oldest.bytesOfOthers.Store(0) })
 	}
 	if id < want {
 		return nil, errors.Join(fmt.Errorf("%w: the newest meta page is lost; %w", fileops.ErrPages, ErrAllocation), tx.Rollback())
