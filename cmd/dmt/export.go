@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"iter"
 	"os"
 	"time"
 
@@ -35,10 +36,14 @@ It writes one JSON line per metric, node and bucket, at the finest resolution st
 retained. Each line has the bins, for other programs, and the encoded sketch, which "dmt
 load" imports into another cluster without loss.
 
-The export is a consistent snapshot. If the exit code is not 0, lines may be missing;
-the --save file appears only once it is complete. The exit code is 3 if the window has
-no data. The export is aborted if the reader stays below 1,000 lines per second, if the
-member is silent for 30 seconds, or if no line is written for --stall-timeout.
+The export is a consistent snapshot. If the exit code is not 0, lines may be missing:
+the --save file appears only once it is complete, and partial output on stdout ends with
+a line {"error":...}, which "dmt load" rejects. The exit code is 3 if the window has no
+data.
+
+The export is aborted if the reader stays below 1,000 lines per second, if the member is
+silent for 30 seconds, if no line is written for --stall-timeout, or if the snapshot's
+old pages take half of the member's free disk above its reserve.
 
 docs/load.md describes the line format.`,
 		Example: `  dmt export latency_us --last 1h
@@ -75,9 +80,9 @@ func exportQuery(ctx context.Context, s cli.Streams, op *cli.Operation, a *expor
 		ctx, last := api.WithRawResponse(ctx)
 		var err error
 		if a.savePath == "" || a.savePath == "-" {
-			err = exportTo(ctx, op, s.Out, c, q)
+			err = exportTo(op, s.Out, q.Metric, c.Sketches(ctx, q))
 		} else {
-			err = writeFileAtomic(a.savePath, func(f *os.File) error { return exportTo(ctx, op, f, c, q) })
+			err = writeFileAtomic(a.savePath, func(f *os.File) error { return exportTo(op, f, q.Metric, c.Sketches(ctx, q)) })
 		}
 		if end, ok := (*last).(*dmtv1.SketchesResponse); ok {
 			querycmd.WarnUnmatched(s.Err, api.NodeMatchesFromProto(end.GetUnmatched()))
@@ -94,12 +99,16 @@ func exportQuery(ctx context.Context, s cli.Streams, op *cli.Operation, a *expor
 // so the reader can process one chunk while the next is encoded.
 const exportBufferBytes = 64 << 10
 
-// exportTo streams the sketches selected by q to the writer as JSON lines.
-func exportTo(ctx context.Context, op *cli.Operation, to io.Writer, c *client.Client, q window.Query) error {
+// exportTo writes the parts of an export as JSON lines.
+func exportTo(op *cli.Operation, to io.Writer, metric window.Metric, parts iter.Seq2[[]client.StoredSketch, error]) error {
 	var lines []byte
 	n := uint64(0)
-	for part, err := range c.Sketches(ctx, q) {
+	for part, err := range parts {
 		if err != nil {
+			// A pipe loses the exit code, and the lines so far would pass for a whole export.
+			if n > 0 {
+				_, _ = to.Write(datafile.AppendExportError(nil, err)) // err is the first failure
+			}
 			return err
 		}
 		for i := range part {
@@ -120,7 +129,7 @@ func exportTo(ctx context.Context, op *cli.Operation, to io.Writer, c *client.Cl
 			lines = lines[:0]
 		}
 		n += uint64(len(part))
-		op.Report(string(q.Metric), cli.WithThousands(n)+" sketches")
+		op.Report(string(metric), cli.WithThousands(n)+" sketches")
 	}
 	return nil
 }

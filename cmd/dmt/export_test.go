@@ -2,14 +2,19 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
+	"errors"
 	"io"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // largestWrite is a writer that records the size of its largest write.
@@ -88,4 +93,28 @@ func TestExport_RoundTrips(t *testing.T) {
 	}
 	dmt(2, "load", saved, "--metric", "m", "--addr", empty)
 	dmt(3, "export", "m", "--node", "nobody", "--addr", old)
+}
+
+func TestExport_TruncatedOutputCannotBeLoaded(t *testing.T) {
+	values := new(sketch.Sketch)
+	values.AddIntN(7, 3)
+	parts := func(yield func([]client.StoredSketch, error) bool) {
+		yield([]client.StoredSketch{{Metric: "m", Node: "a", Start: time.Unix(1795428000, 0), Width: 10 * time.Second, Sketch: values}}, nil)
+		yield(nil, client.ErrUnavailable)
+	}
+
+	var out bytes.Buffer
+	stall := cli.StallLimit{Timeout: cli.DefaultStallTimeout}
+	err := stall.Run(t.Context(), cli.Streams{Err: io.Discard}, func(_ context.Context, op *cli.Operation) error {
+		return exportTo(op, &out, "m", parts)
+	})
+	if !errors.Is(err, client.ErrUnavailable) {
+		t.Errorf("exportTo = %v, want the error of the stream", err)
+	}
+
+	var notes bytes.Buffer
+	code := run(t.Context(), []string{"load", "-", "--check"}, cli.Streams{In: &out, Out: io.Discard, Err: &notes})
+	if code != cli.ExitFailure || !strings.Contains(notes.String(), "line 2: the export failed here") {
+		t.Errorf("dmt load exits with %d, want 1 for the last line: %s", code, &notes)
+	}
 }

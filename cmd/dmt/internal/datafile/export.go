@@ -70,6 +70,16 @@ func AppendExported(b []byte, r *Row) ([]byte, error) {
 	return append(b, "\"}\n"...), nil
 }
 
+// AppendExportError appends the line that ends an incomplete export:
+//
+//	{"error":"CAUSE"}
+func AppendExportError(b []byte, cause error) []byte {
+	return append(appendJSONString(append(b, `{"error":`...), cause.Error()), "}\n"...)
+}
+
+// errIncompleteExport makes a file with the line of AppendExportError unreadable as a whole.
+var errIncompleteExport = errors.New("the export failed here: repeat it, or remove this line to load only a part")
+
 func appendJSONString(b []byte, s string) []byte {
 	text, _ := json.Marshal(s) // never fails for a string
 	return append(b, text...)
@@ -107,12 +117,15 @@ func (r *Reader) parseExportedRow() (row Row, err error) {
 	}
 	var line struct {
 		Metric, Node, Start, Width string
-		Retry                      string
+		Retry, Error               string
 		Count                      *uint64 `json:"count,string"`
 		Sketch                     []byte
 	}
 	if err := json.Unmarshal([]byte(r.splitter.text), &line); err != nil {
 		return row, fmt.Errorf("line is not in the format of dmt export: %w", err)
+	}
+	if line.Error != "" && line.Metric == "" {
+		return row, errIncompleteExport
 	}
 	metric, err := window.ParseMetric(line.Metric)
 	if err != nil {

@@ -168,7 +168,7 @@ func (r *Reader) classifyLineError(err error) error {
 	if errors.As(err, new(*mixedQuantitiesError)) {
 		return err
 	}
-	if errors.Is(err, errTooManyLabelSets) {
+	if errors.Is(err, errTooManyLabelSets) || errors.Is(err, errIncompleteExport) {
 		return fmt.Errorf("line %d: %w", r.splitter.lineNumber, err)
 	}
 	if headerErr := r.tryParseMidFileHeader(); headerErr == nil {
