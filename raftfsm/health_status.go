@@ -143,11 +143,12 @@ func (n *Node) Stats() Stats {
 //
 //   - certificate: a member's certificate expires soon, or it accepts connections
 //     without TLS;
+//   - cutoff_ahead: a retention rule has expired the present, under a clock that was ahead;
 //   - limit: the cluster is close to one of its capacity limits;
 //   - expiry: a token or certificate expires soon or has expired.
 func AlarmNames() []string {
 	return []string{
-		alarmDiskFull, "disk_stalled", "clock_skew", "clock_held", alarmDiffer, alarmDamaged, alarmMissing, "old_member", "no_leader",
+		alarmDiskFull, "disk_stalled", "clock_skew", "clock_held", "cutoff_ahead", alarmDiffer, alarmDamaged, alarmMissing, "old_member", "no_leader",
 		"removed", "unreachable", "wrong_directory", "round_trip", "behind", "certificate", "limit", "expiry", alarmNeedsUpgrade,
 		alarmHalted, alarmCommitStalled,
 	}
@@ -194,7 +195,7 @@ func (n *Node) alarmsExceptVoterHealth(s Status) []Alarm {
 		raise("old_member", "")
 	}
 	if _, held := n.db.ClockHeld(); held {
-		raise("clock_held", `compare "dmt clock" with a clock you trust, then "dmt clock accept" or "dmt clock set"`)
+		raise("clock_held", `compare "dmt clock" with a clock you trust, then "dmt clock accept" (first with --dry-run) or "dmt clock set"`)
 	}
 	if s.LeaderID == "" {
 		raise("no_leader", n.explainNoLeader(s))

@@ -41,26 +41,6 @@ a log clock that has run ahead.`,
 	return cmd
 }
 
-func newClockAcceptCmd(s cli.Streams) *cobra.Command {
-	a := &clockArgs{}
-	cmd := &cobra.Command{
-		Use:   "accept",
-		Short: "Accept a jump of the log clock and resume expiry",
-		Long: `Accept confirms that the log clock is correct after a jump. Buckets and producers that
-have expired according to it are then deleted.
-
-First compare "dmt clock" with a trusted clock. If the log clock is ahead, reset it with
-"dmt clock set" instead.`,
-		Example: "  dmt clock accept",
-		Args:    cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.run(cmd.Context(), s, func(ctx context.Context, c *client.Client) (*client.Clock, error) { return c.AcceptClock(ctx) })
-		},
-	}
-	a.Flags(cmd)
-	return cmd
-}
-
 func newClockSetCmd(s cli.Streams) *cobra.Command {
 	a := &clockArgs{}
 	cmd := &cobra.Command{
@@ -75,7 +55,8 @@ lost or counted twice, but data that has already expired is not restored. After 
 of more than an hour, expiry is suspended for a day.
 
 If the clock was ahead by more than the age of a retention rule, the present may have
-expired for its names. They reject current values until that time has passed.`,
+expired for its names. They reject current values until that time has passed, which the
+alarm cutoff_ahead names.`,
 		Example: "  dmt clock set now\n  dmt clock set 2026-11-23T10:00Z",
 		Args:    cli.ExactArgs("TIME"),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -3,7 +3,9 @@ package main
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"os"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -85,6 +87,48 @@ func TestClock_YearsAheadAndBack(t *testing.T) {
 	want(cli.ExitOK, "held at", "clock")
 	want(cli.ExitOK, "goes by the log clock", "clock", "accept")
 	want(cli.ExitOK, ",5,1,5,", "query", "m", "-o", "csv")
+}
+
+func TestClockAccept_ListsTheExpiryAndRaisesAnAlarm(t *testing.T) {
+	t.Parallel()
+	addr, ahead := startSkewedServer(t)
+	want := func(code int, command string, patterns ...string) {
+		t.Helper()
+		got, out, stderr := runAt(t, addr, cli.Streams{}, strings.Fields(command)...)
+		for _, pattern := range patterns {
+			if got != code || !regexp.MustCompile(pattern).MatchString(stderr+out) {
+				t.Fatalf("dmt %s exits with %d:\n%s%s\nwant %d and %s", command, got, stderr, out, code, pattern)
+			}
+		}
+	}
+	want(cli.ExitOK, "add debug_ms 1 --node a", "counted 1")
+	want(cli.ExitOK, "retention limit debug_* 1d --yes", "debug_ms")
+	want(cli.ExitOK, "clock accept", "^log clock")
+
+	ahead.Store(int64(4 * 24 * time.Hour))
+	want(cli.ExitOK, "add other 1 --node a --at 1h", "counted 1")
+	listed := []string{
+		`10s buckets per node expire from .* until .*in the future`, `1h buckets for the fleet expire from .* until [^,]*\n`,
+		`all values of debug_ms, whose maximum age is 1d, expire from .* until .*in the future`,
+	}
+	want(cli.ExitOK, "clock accept --dry-run --json", append(listed, `"held":true`)...)
+	want(cli.ExitOK, "query debug_ms -o csv", ",1,1,1,")
+	want(cli.ExitOK, "clock accept", append(listed, "goes by the log clock")...)
+
+	ahead.Store(0)
+	want(cli.ExitOK, "clock set now", "goes by the log clock")
+	want(cli.ExitOK, "retention unlimit debug_* --yes", "")
+	want(cli.ExitOK, "status", `cutoff_ahead.*"debug_\*" has expired its names until 2`)
+	want(cli.ExitRefused, "add debug_ms 1 --node a", "a retention rule has expired debug_ms")
+
+	// The alarm names two ways out.
+	want(cli.ExitOK, "add renamed_ms 1 --node a", "counted 1")
+	want(cli.ExitOK, "query renamed_ms -o csv", ",1,1,1,")
+	ahead.Store(int64(3 * 24 * time.Hour))
+	want(cli.ExitOK, "add other 1 --node a", "counted 1")
+	want(cli.ExitOK, "clock accept", "goes by the log clock")
+	want(cli.ExitOK, "status", "alarms +none")
+	want(cli.ExitOK, fmt.Sprint("add debug_ms 1 --node a --at ", time.Now().Add(3*24*time.Hour).Unix()), "counted 1")
 }
 
 func TestRetention_PromptsBeforeShortening(t *testing.T) {

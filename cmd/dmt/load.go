@@ -317,8 +317,13 @@ func (l *loader) fetchTiers(ctx context.Context) (window.Tiers, error) {
 	if len(st.Clusters) > 0 {
 		l.writeCluster = st.Clusters[0].Name
 	}
+	return parseTiers(st.Tiers)
+}
+
+// parseTiers converts the tiers that a cluster reports.
+func parseTiers(tiers []client.Tier) (window.Tiers, error) {
 	var text strings.Builder
-	for _, t := range st.Tiers {
+	for _, t := range tiers {
 		fmt.Fprintf(&text, "%s node=%s fleet=%s\n", t.Width, cmp.Or(t.KeepNode, "forever"), cmp.Or(t.KeepFleet, "forever"))
 	}
 	return window.ParseTiers(text.String())

@@ -46,6 +46,8 @@ Alarms:
   commit_stalled   the leader has completed no write for 15 s, or has just yielded for that reason
   clock_skew       a member's clock is more than a minute from the median
   clock_held       the log clock has jumped and expiry is suspended; see "dmt clock"
+  cutoff_ahead     a retention rule has expired the present, under a clock that was ahead,
+                   so current values of its names are rejected
   members_differ   members have different log entries or values
   damaged_records  a member's state file is damaged; the text says whether it is being repaired
   halted           such damage keeps the member from applying log entries

@@ -165,6 +165,31 @@ func (r Rules) LatestCutoff() int64 {
 	return r.cutoffAt(r.peakClock, MinAgeSeconds(r.width))
 }
 
+// CutoffsAfter returns the patterns, also of removed rules, that have expired values after a time, each with
+// its cutoff. Only a clock that was ahead leads to any. A longer rule may have spared some of their names.
+func (r Rules) CutoffsAfter(now int64) map[string]int64 {
+	if r.LatestCutoff() <= now {
+		return nil
+	}
+
+	cutoffs := make(map[string]int64)
+	ageByPattern := make(map[string]int64)
+	expire := func(clock int64) {
+		for pattern, age := range ageByPattern {
+			if cutoff := r.cutoffAt(clock, age); cutoff > max(now, cutoffs[pattern]) {
+				cutoffs[pattern] = cutoff
+			}
+		}
+	}
+
+	for _, c := range r.changes {
+		expire(c.clock)
+		ageByPattern[c.Pattern] = c.MaxAgeSeconds
+	}
+	expire(r.clock)
+	return cutoffs
+}
+
 // Version identifies a moment in the history of a Rules. The zero value precedes the first rule.
 type Version struct {
 	changeCount int

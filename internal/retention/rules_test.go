@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"testing"
 
@@ -169,4 +170,27 @@ func FuzzReadRules(f *testing.F) {
 			t.Errorf("%x is encoded again as %x", data, got)
 		}
 	})
+}
+
+func TestRules_CutoffsAfterOutlastRewindAndRemoval(t *testing.T) {
+	now := 1000*day + 5
+	r := mustSet(t, Rules{}, "short", 1, now)
+	r = mustSet(t, r, "long", 7, now)
+	r = mustSet(t, r, "removed_before", 1, now)
+	r = mustSet(t, r, "removed_before", 0, now)
+	f := func(r Rules, at int64, want map[string]int64) {
+		t.Helper()
+		if got := r.CutoffsAfter(at); !maps.Equal(got, want) {
+			t.Errorf("CutoffsAfter(%d) = %v, want %v", at, got, want)
+		}
+	}
+	f(r, now, nil)
+
+	r = r.At(now + 3*day)
+	f(r, now, map[string]int64{"short": 1002 * day})
+
+	r = mustSet(t, r.At(now), "short", 0, now)
+	r = mustSet(t, r, "added_after", 1, now)
+	f(r, 1002*day-1, map[string]int64{"short": 1002 * day})
+	f(r, 1002*day, nil)
 }

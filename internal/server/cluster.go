@@ -101,10 +101,10 @@ func (s *Server) localStatus() *dmtv1.StatusResponse {
 }
 
 // nodeStatus returns the status of the Raft node, with the server's alarms about limits,
-// certificates and tokens added.
+// retention rules, certificates and tokens added.
 func (s *Server) nodeStatus(limitAlarms []raftfsm.Alarm) raftfsm.Status {
 	st := s.raftNode.Status()
-	for _, a := range slices.Concat(limitAlarms, s.certificateAlarms(), tokenExpiryAlarms(s.raftNode.Store().Tokens(), s.raftNode.Now())) {
+	for _, a := range slices.Concat(limitAlarms, s.cutoffAlarms(), s.certificateAlarms(), tokenExpiryAlarms(s.raftNode.Store().Tokens(), s.raftNode.Now())) {
 		if !slices.Contains(st.Alarms, a.Name) {
 			st.Alarms = append(st.Alarms, a.Name)
 		}

@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -12,9 +13,24 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
+
+const alarmCutoffAhead = "cutoff_ahead"
+
+// cutoffAlarms returns an alarm for each rule that has expired the present, under a clock that was ahead.
+func (s *Server) cutoffAlarms() (alarms []raftfsm.Alarm) {
+	cutoffs := s.raftNode.Store().RetentionRules().CutoffsAfter(s.raftNode.Now().Unix())
+	for _, pattern := range slices.Sorted(maps.Keys(cutoffs)) {
+		text := fmt.Sprintf("the retention rule for %q has expired its names until %s, because the log clock was ahead: "+
+			"their values are rejected as too_old until then, even if the rule is removed; meanwhile, send them under a name that no rule matches",
+			pattern, window.FormatTime(cutoffs[pattern]))
+		alarms = append(alarms, raftfsm.Alarm{Name: alarmCutoffAhead, Text: text})
+	}
+	return alarms
+}
 
 // RetentionRules lists the retention rules and their names, or previews the change of a rule. It is not
 // forwarded, because the leader would not know the limits of the caller's token.
