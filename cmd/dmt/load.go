@@ -30,6 +30,7 @@ type loadArgs struct {
 	at          string
 	files       []string
 	loadAgain   bool
+	judgeNew    bool
 
 	missingMetricErr error  // non-nil if --metric is missing
 	dryRun           bool   // set by --check
@@ -51,6 +52,8 @@ Each row is one value. With --count-column, it counts as often as that column sa
 Invalid rows are skipped and saved to FILE.rejected.csv; the exit code is then 1. It is
 5 if the cluster rejected rows, in this load or in an earlier one of the same file. Values
 that it may accept later are saved to FILE.refused.jsonl; load that file to add them.
+With --judge-new-rows, the exit code ignores the rows of earlier loads, which suits a
+scheduled load of a growing file.
 
 Loading is idempotent for a week: an interrupted load resumes, and if a file has grown,
 only its new rows are ingested. --again ingests all rows again, so that they count twice.
@@ -103,6 +106,7 @@ func (a *loadArgs) declareFlags(cmd *cobra.Command) {
 	f.StringVar(&a.fileOptions.Encoding, "encoding", "", "character `encoding`, such as windows-1252 (default: UTF-8 or UTF-16)")
 	f.BoolVar(&a.dryRun, "check", false, "validate the files without ingesting them; needs no cluster")
 	f.BoolVar(&a.loadAgain, "again", false, "ingest rows even if they were loaded before")
+	f.BoolVar(&a.judgeNew, "judge-new-rows", false, "base the exit code only on the rows that no earlier load has seen")
 	a.RequestFlags.Flags(cmd)
 	f.Lookup("timeout").Usage = loadTimeoutUsage
 }
@@ -167,6 +171,9 @@ func (a *loadArgs) checkFileOptions(s cli.Streams, now time.Time) error {
 	if a.loadAgain && a.dryRun {
 		cli.Notef(s.Err, "warning: --again has no effect with --check")
 	}
+	if a.judgeNew && (a.dryRun || a.loadAgain) {
+		cli.Notef(s.Err, "warning: --judge-new-rows has no effect with --check or --again")
+	}
 	return a.fileOptions.Check()
 }
 
@@ -191,6 +198,7 @@ type loader struct {
 
 	rowsRead        uint64 // rows read, including invalid ones
 	invalidRowCount uint64
+	oldInvalidRows  uint64           // those that precede a row of an earlier load
 	stats           client.LoadStats // totals over all files
 	tally           valueTally       // totals over all files
 	sentBytes       uint64
@@ -202,6 +210,7 @@ type loadFile struct {
 	name string
 
 	rowCount, invalidRowCount int
+	invalidRowPositions       []int    // the number of valid rows before each invalid one; only with --judge-new-rows
 	zeroCountRows             int      // rows with the count 0, which rowCount excludes
 	valueCount                uint64   // number of values in the valid rows
 	contentID                 [16]byte // hash of the metric and all rows
@@ -409,18 +418,25 @@ type loadResult struct {
 // exitError returns an error with the right exit code if any row was invalid or rejected. Invalid
 // rows determine the code if there are both.
 func (l *loader) exitError() error {
+	invalid, refusedBefore, inDoubt := l.invalidRowCount, l.tally.refusedBefore, l.tally.inDoubt
+	if l.args.judgeNew {
+		invalid -= l.oldInvalidRows
+		refusedBefore = 0
+		inDoubt = l.tally.newlyInDoubt
+	}
+
 	var errs []error
-	if l.invalidRowCount > 0 {
+	if invalid > 0 {
 		errs = append(errs, cli.Failuref("skipped %d of %d rows as invalid", l.invalidRowCount, l.rowsRead))
 	}
 	if n := cli.Counts(l.stats.Refused).Total(); n > 0 {
 		errs = append(errs, &client.RefusedError{Reason: strings.Join(slices.Sorted(maps.Keys(l.stats.Refused)), ", "), Values: n})
 	}
-	if n := l.tally.refusedBefore; n > 0 {
-		errs = append(errs, &client.RefusedError{Values: n, Message: "in an earlier load"})
+	if refusedBefore > 0 {
+		errs = append(errs, &client.RefusedError{Values: refusedBefore, Message: "in an earlier load"})
 	}
-	if n := l.tally.inDoubt; n > 0 {
-		errs = append(errs, &client.RefusedError{Message: "an unknown part of " + cli.Count(n, "value")})
+	if inDoubt > 0 {
+		errs = append(errs, &client.RefusedError{Message: "an unknown part of " + cli.Count(inDoubt, "value")})
 	}
 	return errors.Join(errs...)
 }

@@ -127,6 +127,7 @@ type valueTally struct {
 	loadedBefore  uint64 // an earlier run ingested them
 	refusedBefore uint64 // the cluster rejected them in an earlier run
 	inDoubt       uint64 // the cluster rejected some of them, and does not know which
+	newlyInDoubt  uint64 // the part of inDoubt whose rejection no earlier run has recorded
 	unverified    uint64 // an earlier run sent them, and left no record
 }
 
@@ -134,6 +135,7 @@ func (t *valueTally) add(o valueTally) {
 	t.loadedBefore += o.loadedBefore
 	t.refusedBefore += o.refusedBefore
 	t.inDoubt += o.inDoubt
+	t.newlyInDoubt += o.newlyInDoubt
 	t.unverified += o.unverified
 }
 
@@ -149,9 +151,12 @@ func settlePart(earlier loadRecord, st client.LoadStats, refused uint64) (loadRe
 	case earlier.rejectedValues > 0:
 		tally.refusedBefore = min(earlier.rejectedValues, sentBefore)
 		tally.loadedBefore = sentBefore - tally.refusedBefore
-	case earlier.hasRejections, st.InDoubt > 0:
+	case earlier.hasRejections:
+		tally.inDoubt = sentBefore
+	case st.InDoubt > 0:
 		earlier.hasRejections = true
 		tally.inDoubt = sentBefore
+		tally.newlyInDoubt = sentBefore
 	case earlier.isTracked:
 		tally.loadedBefore = sentBefore
 	default:

@@ -102,6 +102,41 @@ func TestLoad_RefusedValuesAreAddedOnce(t *testing.T) {
 	wantExit(t, addrs, cli.ExitOK, loadWhole, `"loaded_before":"2"`)
 }
 
+func TestLoad_JudgeNewRowsIgnoresEarlierFaults(t *testing.T) {
+	t.Parallel()
+	addr, _ := startSkewedServer(t)
+	g, rows := newGrowingLog(t, addr, "m"), ""
+	f := func(added string, judged, usual int) {
+		t.Helper()
+		rows += added
+		g.write(rows)
+		wantExit(t, addr, judged, []string{"load", g.name, "--metric", "m", "--judge-new-rows"})
+		wantExit(t, addr, usual, []string{"load", g.name, "--metric", "m"})
+	}
+	valid := fmt.Sprintf("%d,a,1\n", time.Now().Unix())
+	const tooOld, invalid = "1000000000,a,1\n", "1000000000,a,x\n"
+
+	f(valid+tooOld+valid, cli.ExitRefused, cli.ExitRefused)
+	f("", cli.ExitOK, cli.ExitRefused)
+	f(valid, cli.ExitOK, cli.ExitRefused)
+	f(tooOld, cli.ExitRefused, cli.ExitRefused)
+	f(invalid+valid, cli.ExitFailure, cli.ExitFailure)
+	f(valid, cli.ExitOK, cli.ExitFailure)
+	wantExit(t, addr, cli.ExitOK, []string{"query", "m"}, `"count":"5"`)
+}
+
+// A rejection whose response was lost shows only as doubt, and --judge-new-rows must report it once.
+func TestSettlePart_DoubtIsNewUntilItIsRecorded(t *testing.T) {
+	record := loadRecord{isTracked: true}
+	for _, want := range []uint64{10, 0} {
+		var tally valueTally
+		record, tally = settlePart(record, client.LoadStats{InDoubt: 10}, 0)
+		if tally.inDoubt != 10 || tally.newlyInDoubt != want {
+			t.Errorf("settlePart = %+v, want 10 values in doubt, %d of them newly", tally, want)
+		}
+	}
+}
+
 // Earlier releases sent the same batches and done markers, but wrote no record.
 func TestLoad_AfterLoadWithoutRecord(t *testing.T) {
 	t.Parallel()

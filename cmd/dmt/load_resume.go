@@ -124,6 +124,8 @@ type loadPlan struct {
 	parts []plannedRowRange
 	// series of the first row that no earlier load sent; it is used to warn about duplicate values
 	firstSeriesOfNewRows duplicateCheckSeries
+	// number of valid rows up to the end of the earlier loads
+	oldRowCount int
 	// line at which the new rows begin, if the file has grown since an earlier load; otherwise 0
 	firstNewLine int
 	// number of a line that may have been incomplete when an earlier load read it, because it had
@@ -330,6 +332,7 @@ func planResumedLoad(f *loadFile, found []earlierLoad) (plan loadPlan) {
 		}
 	}
 	for _, e := range found {
+		plan.oldRowCount = e.end
 		plan.parts = append(plan.parts, plannedRowRange{
 			end: e.end, contentID: e.contentID, id: e.id, alreadySent: e.completed,
 			markerIDsBeforeSend: f.resumeHintIDs(e.end), markerIDsAfterSend: [][16]byte{deriveProducerID(doneID, e.contentID)},

@@ -83,6 +83,9 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form 
 		switch refused, isRefused := errors.AsType[*datafile.RejectedRow](err); {
 		case isRefused:
 			l.rejectRow(bar.Above(), f, refused)
+			if l.args.judgeNew {
+				f.invalidRowPositions = append(f.invalidRowPositions, f.rowCount)
+			}
 			continue
 		case errors.Is(err, io.EOF):
 			f.contentID = sum.id()

@@ -61,6 +61,11 @@ func (l *loader) ingestFile(ctx context.Context, f *loadFile, loadID [16]byte, t
 	if err != nil {
 		return err
 	}
+
+	// The cluster remembers only valid rows, so invalid ones at the end of an earlier load count as new.
+	oldInvalidRows, _ := slices.BinarySearch(f.invalidRowPositions, plan.oldRowCount)
+	l.oldInvalidRows += uint64(oldInvalidRows)
+
 	if line := plan.lineLoadedWithoutNewline; line > 0 {
 		say("warning: %s: line %d had no newline during an earlier load; if it was incomplete, "+
 			"its truncated value may have been ingested", f.name, line)
