@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"time"
 
 	"connectrpc.com/connect"
@@ -87,9 +88,15 @@ const (
 	readyCatchUpTimeout = 3 * raftfsm.MaxRoundTrip
 )
 
-// checkFollowing returns an error if this member lags behind the entries that the others commit. The
-// leader never does, so a cluster with a leader has a ready member.
+// checkFollowing returns an error if this member has no vote, or lags behind the entries that the others
+// commit. Neither holds for the leader, so a cluster with a leader has a ready member.
 func (s *Server) checkFollowing(ctx context.Context) error {
+	// Operators and disruption budgets stop another member once this one is ready.
+	isOwnVote := func(m raftfsm.Member) bool { return m.ID == s.raftNode.ID() && m.Voter }
+	if !slices.ContainsFunc(s.raftNode.Members(), isOwnVote) {
+		return errors.New("member is not a voter yet")
+	}
+
 	lag := s.raftNode.CheckAge(maxReadyLag)
 	if lag == nil {
 		return nil
