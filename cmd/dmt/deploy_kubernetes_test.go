@@ -33,6 +33,7 @@ type (
 	kubeWorkload struct {
 		Replicas                         int
 		ServiceName, PodManagementPolicy string
+		UpdateStrategy                   struct{ Type string }
 		Template                         kubeObject[kubePod]
 	}
 	kubeSelector struct{ MatchLabels map[string]string }
@@ -119,6 +120,20 @@ func TestDeploy_ManifestsAreConsistent(t *testing.T) {
 	}
 }
 
+// Only an eviction respects the disruption budget.
+func TestDeploy_UpdateLeavesRestartsToTheBudget(t *testing.T) {
+	set := readYAML[kubeObject[kubeWorkload]](t, "kubernetes/statefulset.yaml")[0].Spec
+	budget := readYAML[kubeObject[struct{ MaxUnavailable int }]](t, "kubernetes/disruption-budget.yaml")[0].Spec
+	probe := set.Template.Spec.Containers[0].ReadinessProbe.HTTPGet.Path
+	if set.UpdateStrategy.Type != "OnDelete" || budget.MaxUnavailable != 1 || probe != "/readyz" {
+		t.Errorf("the strategy is %q, the budget %d and the probe %s, want OnDelete, 1 and /readyz", set.UpdateStrategy.Type, budget.MaxUnavailable, probe)
+	}
+
+	if steps := deploySteps(t, "Kubernetes"); !strings.Contains(steps, "/eviction") || strings.Contains(steps, "kubectl rollout") {
+		t.Error(`the steps must evict the pods, and "kubectl rollout" does not support OnDelete`)
+	}
+}
+
 // checkReferences checks that the objects of a kustomization refer to the pods of its workload, and returns that.
 func checkReferences(t *testing.T, dir, workloadFile, servicesFile string) kubeWorkload {
 	t.Helper()
@@ -166,6 +181,14 @@ func TestDeploy_Kubernetes(t *testing.T) {
 	pods[0].probe(spec.LivenessProbe, http.StatusOK)
 	pods[0].probe(spec.ReadinessProbe, http.StatusServiceUnavailable)
 	bootstrapCluster(t, pods[:3], steps)
+
+	t.Log("back up and compact in a pod")
+	backup := pods[0].command(strings.Fields(findIn(t, steps, `-- dmt (backup .*?) >`) + "/")) // only a path with a slash is mapped
+	backup.Env = append(backup.Env, "TMPDIR="+pods[0].root+"/tmp")                             // the image has none
+	if out, err := backup.Output(); err != nil || len(out) == 0 {
+		t.Errorf("%v writes %d bytes: %v", backup, len(out), err)
+	}
+	pods[0].exec(findIn(t, steps, "-- (dmt compact .*?)`"), "dmt-2")
 
 	t.Log("renew the certificate")
 	e.issueCertificate(steps, dir, mode)

@@ -117,3 +117,8 @@ func TestDeploy_SizesAgreeWithTheManual(t *testing.T) {
 	f("containers.md", `gets (\d+) GiB of memory`, memory)
 	f("containers.md", `volume of (\d+) GiB`, volume)
 }
+
+func TestDeploy_ImageHasRootCertificates(t *testing.T) {
+	// This is the first file in which Go looks for them on Linux.
+	findIn(t, readDoc(t, "docker/Dockerfile"), `(?s)FROM scratch.*COPY --from=build \S+ (/etc/ssl/certs/ca-certificates\.crt)\n`)
+}

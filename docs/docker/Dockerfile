@@ -11,6 +11,8 @@ RUN CGO_ENABLED=0 go build -trimpath -o /out/dmt ./cmd/dmt && mkdir /out/data
 
 FROM scratch
 COPY --from=build /out/dmt /usr/local/bin/dmt
+# The root certificates verify an https:// upstream.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 COPY --from=build --chown=65532:65532 /out/data /data
 ENV PATH=/usr/local/bin
 USER 65532:65532
@@ -18,7 +20,8 @@ USER 65532:65532
 WORKDIR /data
 VOLUME /data
 EXPOSE 7171
-# The check succeeds as long as the member responds, even without a leader.
+# The check succeeds as long as the member responds, even without a leader. It always fails for a
+# gateway or an agent, so turn it off for those.
 HEALTHCHECK --start-period=60s CMD ["dmt", "members", "--addr", "127.0.0.1:7171", "--timeout", "10s"]
 ENTRYPOINT ["dmt"]
 CMD ["serve"]

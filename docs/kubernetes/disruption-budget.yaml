@@ -1,4 +1,4 @@
-# Draining nodes evicts one member at a time, which keeps the quorum.
+# Updates and drains of nodes evict a ready member only while all others are ready, which keeps the quorum.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

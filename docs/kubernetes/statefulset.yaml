@@ -9,7 +9,12 @@ spec:
   serviceName: dmt-members
   # No member is ready without a quorum, so starting them in order would deadlock.
   podManagementPolicy: Parallel
-  minReadySeconds: 10
+  # A rolling update ignores the disruption budget, and with Parallel it deletes a pod while another is
+  # down. Evict the pods instead, as docs/containers.md shows.
+  updateStrategy:
+    type: OnDelete
+    # Clears the default of an existing StatefulSet, which would make OnDelete invalid.
+    rollingUpdate: null
   selector:
     matchLabels:
       app.kubernetes.io/name: dmt
@@ -93,12 +98,14 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Three failures outlast an election.
+          # A ready member is a voter that keeps up, so the disruption budget counts those. Three failures
+          # outlast an election, and three successes keep a member that soon crashes from counting.
           readinessProbe:
             httpGet: {scheme: HTTPS, port: https, path: /readyz}
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 3
+            successThreshold: 3
           lifecycle:
             # Keep serving until the Service has stopped sending connections here.
             preStop:
