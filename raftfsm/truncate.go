@@ -160,7 +160,8 @@ func (t *truncator) maxPinnedDiskBytes() int64 {
 }
 
 // maxExportPinnedBytes returns how much disk space an export may pin: half of the space above the reserve
-// that would be free without it. The free space already lacks that half, so it equals the other one.
+// that would be free without it. The pinned pages are already missing from the free space, so the export has
+// reached that half when they equal the rest.
 func (t *truncator) maxExportPinnedBytes() int64 {
 	free := t.o.freeDiskBytes(t.dir)
 	if free < 0 {

@@ -8,6 +8,7 @@ import (
 	"os"
 	"time"
 
+	"connectrpc.com/connect"
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/client"
@@ -90,6 +91,10 @@ func exportQuery(ctx context.Context, s cli.Streams, op *cli.Operation, a *expor
 		}
 		if errors.Is(err, client.ErrNoData) {
 			return querycmd.NoData(window.Answer{Metric: q.Metric, Asked: q.Span})
+		}
+		if connect.IsWireError(err) && connect.CodeOf(err) == connect.CodeDeadlineExceeded {
+			// The member has aborted the export and said why. The advice for an unreachable one would mislead.
+			return cli.ExitError{Code: cli.ExitCode(err), Err: err}
 		}
 		return err
 	})
