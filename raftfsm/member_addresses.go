@@ -129,3 +129,14 @@ func (n *Node) stopDialingUnresponsiveMembers(seen []discoveredPeerAddress) {
 func placeholderAddress(member raft.ServerID) raft.ServerAddress {
 	return raft.ServerAddress(roster.MemberID(member) + ".invalid:0")
 }
+
+// PeerAddresses returns the addresses of the other members. Unlike Members, it is cheap enough for every request.
+func (n *Node) PeerAddresses() []string {
+	var addresses []string
+	for _, s := range n.currentServers() {
+		if s.ID != n.localID {
+			addresses = append(addresses, string(s.Address))
+		}
+	}
+	return addresses
+}

@@ -76,13 +76,21 @@ func parseAddress(text string) netip.Addr {
 // proxyHeaders are the headers that common proxies add, in addition to X-Forwarded-*.
 var proxyHeaders = []string{"Forwarded", "Via", "X-Real-Ip", "X-Client-Ip", "True-Client-Ip", "Cf-Connecting-Ip"}
 
+// HasHeaders reports whether a request has a header that proxies add.
+func HasHeaders(r *http.Request) bool {
+	for name := range r.Header {
+		if strings.HasPrefix(name, "X-Forwarded-") || slices.Contains(proxyHeaders, name) {
+			return true
+		}
+	}
+	return false
+}
+
 // Evidence returns a sign that a request came through a proxy, such as "proxy headers". It returns
 // "" if the request may have come directly from a member.
 func Evidence(r *http.Request) string {
-	for name := range r.Header {
-		if strings.HasPrefix(name, "X-Forwarded-") || slices.Contains(proxyHeaders, name) {
-			return "proxy headers"
-		}
+	if HasHeaders(r) {
+		return "proxy headers"
 	}
 	// Members always use persistent HTTP/1.1 connections. This check detects nginx, which by default
 	// adds no header.
