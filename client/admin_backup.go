@@ -59,7 +59,7 @@ func (c *Client) Backup(ctx context.Context, w io.Writer, read window.Read, begu
 		return b, written.err
 	}
 	if err != nil {
-		c.conn.members.markFailed(r.member)
+		c.conn.markFailed(r.member)
 		return b, truncatedStreamError(ctx, fmt.Sprintf("%d of %d bytes", written.bytesWritten, b.Size), err)
 	}
 	return b, nil

@@ -114,8 +114,12 @@ type Options struct {
 	TokenFile string
 
 	// HTTPClient sends the requests. The default client keeps connections alive and does not follow
-	// redirects.
+	// redirects. Anything but an *http.Client with an *http.Transport and without a cookie jar may add
+	// credentials. As with a token, the client then uses learned addresses only over verified TLS.
 	HTTPClient HTTPClient
+
+	// NoDiscovery restricts the client to the addresses passed to New. It then learns no other members.
+	NoDiscovery bool
 
 	// OnDrop, if not nil, is called for every loss of values. Calls are made one at a time from a
 	// background goroutine. It should return quickly and must not call Close.
@@ -173,9 +177,13 @@ type Client struct {
 // New returns a client of the cluster whose members are at addrs. Each address is host:port or an
 // http or https URL. The URL of a reverse proxy may have a path.
 //
-// One address is enough, since any member forwards requests to the leader. With all addresses, the
-// client can fail over when a member is down. Clients that are given the same addresses spread
-// evenly over them.
+// One address is enough, since any member forwards requests to the leader. The client learns the
+// other members from each response, and uses them while none of addrs responds, if they have the same
+// cluster ID and epoch. With a token, that requires verified TLS. The client learns nothing from a
+// gateway, through an HTTP proxy, or with Options.NoDiscovery.
+//
+// With all addresses, the client also works if a member is down before its first request, or responds
+// but is cut off from the others. Clients that are given the same addresses spread evenly over them.
 //
 // New does not use the network. It fails only if an address or option is invalid, or the spool or
 // token file cannot be read.

@@ -2,6 +2,7 @@ package client
 
 import (
 	"cmp"
+	"context"
 	"log/slog"
 	"math/rand/v2"
 	"sync"
@@ -13,6 +14,7 @@ import (
 // It is shared by batches, queries and admin commands, and is safe for concurrent use.
 type clusterConn struct {
 	members        *memberList
+	discovery      *discovery
 	transport      *httpTransport
 	log            *slog.Logger
 	attemptTimeout time.Duration
@@ -37,7 +39,7 @@ func newClusterConn(addrs []string, o *Options) (*clusterConn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &clusterConn{
+	c := &clusterConn{
 		members:          members,
 		transport:        t,
 		log:              o.Logger,
@@ -45,11 +47,32 @@ func newClusterConn(addrs []string, o *Options) (*clusterConn, error) {
 		onTokenDenied:    o.OnDenied,
 		randomFloat:      rand.Float64,
 		backoffInterrupt: make(chan struct{}),
-	}, nil
+	}
+	c.discovery = newDiscovery(members, t, o, c.shortenBackoffs)
+	return c, nil
 }
 
-// close closes the idle network connections, unless the caller supplied the HTTP client.
-func (c *clusterConn) close() { c.transport.close() }
+// close stops the probes, and closes the idle network connections unless the caller supplied the HTTP client.
+func (c *clusterConn) close() {
+	c.discovery.close()
+	c.transport.close()
+}
+
+// pickMember returns the member for the next attempt. The context turn ends when requests move from the
+// configured members to learned ones, or back. The caller should then abort the attempt, and pick again.
+func (c *clusterConn) pickMember() (m *member, turn context.Context) {
+	m, turn = c.discovery.pickFallback()
+	if m == nil {
+		m = c.members.pickForNextAttempt()
+	}
+	return m, turn
+}
+
+// markFailed switches to the next member after a request to m has failed, unless m is no longer in use.
+func (c *clusterConn) markFailed(m *member) {
+	c.discovery.markFailed(m)
+	c.members.markFailed(m)
+}
 
 // fillStats sets the counters of requests in s.
 func (c *clusterConn) fillStats(s *Stats) {

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"math/rand/v2"
 	"net"
 	"net/http"
@@ -34,17 +35,35 @@ const (
 type member struct {
 	baseURL string
 	dmtv1connect.TrackerClient
+	send      func(*http.Request) (*http.Response, error) // sends the requests of TrackerClient
+	isLearned bool                                        // the member is from the list of discovery
+
+	// mayRedirect lets the member name a leader whose address was not passed to New. discovery sets it for a
+	// configured member of an older release, which sends no member list.
+	mayRedirect atomic.Bool
 }
 
-// memberList chooses the member for each request. It uses the leader after a redirect, which is
-// only an optimisation, since any member forwards requests. Otherwise it uses one address until
-// that fails, and then the next.
+// Do implements HTTPClient.
+func (m *member) Do(r *http.Request) (*http.Response, error) { return m.send(r) }
+
+// hasPath reports whether the member's URL has a path, as that of a reverse proxy may.
+func (m *member) hasPath() bool { return strings.Count(m.baseURL, "/") > len("//") }
+
+// resolve returns the base URL of a host:port that m has named. The result always has the scheme of m.
+func (m *member) resolve(address string) (base string, ok bool) {
+	scheme, _, _ := strings.Cut(m.baseURL, "://")
+	base, err := baseURL(scheme, address)
+	return base, err == nil && !strings.Contains(address, "://")
+}
+
+// memberList chooses the member for each request, unless discovery has a fallback. It uses the leader
+// after a redirect, which is only an optimisation, since any member forwards requests. Otherwise it
+// uses one address until that fails, and then the next.
 //
 // Each client shuffles its addresses, so that clients spread over all members, even after one
 // fails. The first address after shuffling is the client's preferred member. The client returns to
 // it periodically.
 type memberList struct {
-	scheme          string
 	newMember       func(base string) *member
 	firstConfigured *member // member at the first address passed to New, before shuffling
 	members         []*member
@@ -69,7 +88,6 @@ func newMemberList(addrs []string, t *httpTransport) (*memberList, error) {
 		m.members = append(m.members, t.newMember(base))
 	}
 	m.firstConfigured = m.members[0]
-	m.scheme, _, _ = strings.Cut(m.firstConfigured.baseURL, "://")
 	rand.Shuffle(len(m.members), func(i, j int) { m.members[i], m.members[j] = m.members[j], m.members[i] })
 	return m, nil
 }
@@ -166,23 +184,32 @@ func (m *memberList) switchTo(target *member) {
 	}
 }
 
+// find returns the configured member with the base URL, or nil.
+func (m *memberList) find(base string) *member {
+	for _, e := range m.members {
+		if e.baseURL == base {
+			return e
+		}
+	}
+	return nil
+}
+
 // followLeader sends further requests to the leader address that a member has reported. It returns
-// false if the address is invalid or is the reporting member's own.
+// false if the address is invalid, is the reporting member's own, or may not be contacted.
 func (m *memberList) followLeader(reporter *member, address string) bool {
-	base, err := baseURL(m.scheme, address)
-	if err != nil || base == reporter.baseURL {
+	base, ok := reporter.resolve(address)
+	if !ok || base == reporter.baseURL || reporter.isLearned {
 		return false
 	}
+	e := m.find(base)
+	if e == nil && !reporter.mayRedirect.Load() {
+		return false
+	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.schedulePreferredRetry()
-	for _, e := range m.members {
-		if e.baseURL == base {
-			m.leader = e
-			return true
-		}
-	}
-	e := m.discoveredByAddress[base]
+	e = cmp.Or(e, m.discoveredByAddress[base])
 	if e == nil {
 		if len(m.discoveredByAddress) >= maxDiscoveredLeaders {
 			clear(m.discoveredByAddress)
@@ -200,6 +227,8 @@ type httpTransport struct {
 	scheme     string // default scheme for addresses without one
 	token      *tokenCredential
 	httpClient HTTPClient
+	// requests have a token, or Options.HTTPClient may add a secret to them
+	maySendCredentials bool
 	// transport that this client created and must close; nil if Options.HTTPClient is set
 	ownedTransport     *http.Transport
 	bytesSent          atomic.Uint64
@@ -214,8 +243,9 @@ func newHTTPTransport(o *Options, token *tokenCredential) *httpTransport {
 	if o.TLS != nil {
 		scheme = "https"
 	}
+	hasToken := o.Token != "" || o.TokenFile != ""
 	if o.HTTPClient != nil {
-		return &httpTransport{httpClient: o.HTTPClient, scheme: scheme, token: token}
+		return &httpTransport{httpClient: o.HTTPClient, scheme: scheme, token: token, maySendCredentials: hasToken || mayAddCredentials(o.HTTPClient)}
 	}
 	transport := &http.Transport{
 		Proxy:                 http.ProxyFromEnvironment,
@@ -226,7 +256,7 @@ func newHTTPTransport(o *Options, token *tokenCredential) *httpTransport {
 		TLSHandshakeTimeout:   5 * time.Second,
 		ExpectContinueTimeout: time.Second,
 	}
-	return &httpTransport{scheme: scheme, token: token, ownedTransport: transport, httpClient: &http.Client{
+	return &httpTransport{scheme: scheme, token: token, maySendCredentials: hasToken, ownedTransport: transport, httpClient: &http.Client{
 		Transport: transport,
 		// Members never redirect, so a redirect must come from some other server.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -250,10 +280,12 @@ func (t *httpTransport) Do(r *http.Request) (*http.Response, error) {
 }
 
 func (t *httpTransport) newMember(base string) *member {
-	return &member{baseURL: base, TrackerClient: dmtv1connect.NewTrackerClient(t, base,
+	m := &member{baseURL: base, send: t.Do}
+	m.TrackerClient = dmtv1connect.NewTrackerClient(m, base,
 		connect.WithSendGzip(),
 		connect.WithCompressMinBytes(compressMinBytes),
-		connect.WithReadMaxBytes(api.MaxResponseBytes))}
+		connect.WithReadMaxBytes(api.MaxResponseBytes))
+	return m
 }
 
 func (t *httpTransport) close() {

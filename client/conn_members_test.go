@@ -122,6 +122,7 @@ func TestStatus_UsesDiscoveredLeader(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+		c.conn.transport.maySendCredentials = false // w adds none
 		defer closeNow(t, c)
 		c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
 		flush(t, c)

@@ -90,7 +90,7 @@ func (c *clusterConn) fetchStatusFromAnyMember(
 	}
 	all := c.members.members
 	if !slices.Contains(all, inUse) {
-		// The member in use may be a leader whose address was not passed to New.
+		// The member in use may be one whose address was not passed to New.
 		all = append(slices.Clip(all), inUse)
 	}
 	responses := make(chan response, len(all))

@@ -59,12 +59,15 @@ func callWithRetries[R any](ctx context.Context, c *clusterConn, p retryPolicy, 
 		if ctx.Err() != nil {
 			return zero, contextEndedError(ctx, last)
 		}
-		m, preferred := c.members.pickForNextAttempt(), false
-		if !p.isForeground && try == 0 {
+		m, turn := c.pickMember()
+		preferred := false
+		if !p.isForeground && try == 0 && !m.isLearned {
 			m, preferred = c.members.pickPreferredMemberIfDue(m)
 		}
 		attemptCtx, cancel := r.attemptContext(ctx, try)
+		stop := context.AfterFunc(turn, cancel)
 		res, err := f(attemptCtx, m)
+		stop()
 		cancel()
 		decision := classifyError(err)
 		if r.authErrorCount > 0 && !p.isForeground && (err == nil || decision.kind == failureRejected) {
@@ -76,6 +79,11 @@ func callWithRetries[R any](ctx context.Context, c *clusterConn, p retryPolicy, 
 				c.members.switchTo(m)
 			}
 			return res, nil
+		}
+		if turn.Err() != nil && decision.kind == failureRetryable {
+			// The client itself may have aborted the attempt, so its error says nothing about the cluster.
+			p.recordMaybeApplied(decision)
+			continue
 		}
 		// A gateway takes seconds to give up on a cluster, so the last attempt is often cut short. Its
 		// error would hide the name of that cluster.
@@ -163,7 +171,7 @@ func (r *retrier) failOver(m *member, err error, decision retryDecision) (retryN
 	if connect.CodeOf(err) == connect.CodeResourceExhausted && decision.reason != api.ReasonTooMany {
 		return false // the cluster is overloaded, so another member would not help
 	}
-	members.markFailed(m)
+	r.conn.markFailed(m)
 	if !isConnectError(err) {
 		return false
 	}

@@ -154,6 +154,9 @@
 // also holds across a crash of the process. [Client.Flush] returns nil once the
 // cluster has ingested every value added before the call.
 //
+// A running client survives the loss of the only member that it was given, because
+// it learns the others from that member's responses. [New] states the conditions.
+//
 // Every loss is reported. Values are lost if the cluster rejects them (too old or
 // too new), if they are invalid (NaN, a bad metric or node ID), or if the memory
 // limit forces them out. [Stats] counts losses by reason, Flush returns each loss
@@ -209,7 +212,7 @@
 //
 // The bound is a theoretical minimum: the entropy of the bin counts for a known
 // distribution, without count, minimum, maximum, sum, names and time. HTTP headers
-// add 237 bytes per request and 200 per response. Each step of precision halves the
+// add 268 bytes per request and 219 per response. Each step of precision halves the
 // certified interval, and costs about one bit for each value that is alone in its bin.
 //
 // Options.FlushEvery trades freshness for traffic. At the default of ten seconds,

@@ -50,7 +50,7 @@ func (c *Client) QueryStream(ctx context.Context, q window.Query) iter.Seq2[wind
 		for !s.reader.Ended {
 			part, err := s.nextPart()
 			if err != nil {
-				c.conn.members.markFailed(s.member)
+				c.conn.markFailed(s.member)
 				yield(window.Answer{}, truncatedStreamError(ctx, pluralise(uint64(results), "result"), err))
 				return
 			}
@@ -140,7 +140,7 @@ func (c *Client) NodesStream(ctx context.Context, metric string, read window.Rea
 				return
 			}
 			if part, err = r.next(); err != nil {
-				c.conn.members.markFailed(r.member)
+				c.conn.markFailed(r.member)
 				yield(nil, truncatedStreamError(ctx, pluralise(uint64(nodes), "node"), err))
 				return
 			}
@@ -211,7 +211,7 @@ func (c *Client) Sketches(ctx context.Context, q window.Query) iter.Seq2[[]Store
 				return
 			}
 			if part, err = r.next(); err != nil {
-				c.conn.members.markFailed(r.member)
+				c.conn.markFailed(r.member)
 				yield(nil, truncatedStreamError(ctx, pluralise(uint64(n), "sketch"), err))
 				return
 			}

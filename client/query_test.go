@@ -121,6 +121,7 @@ func TestClient_FollowsTheLeader(t *testing.T) {
 	for _, leader := range []string{"c:1", "stranger:1"} {
 		synctest.Test(t, func(t *testing.T) {
 			c, f, w := newTestClient(t, Options{})
+			c.conn.transport.maySendCredentials = false // w adds none
 			for _, h := range []string{"a:1", "b:1", "c:1"} {
 				w.serve(h, follower{f, leader})
 			}

@@ -110,13 +110,16 @@ func (w *watchState) setOutage(err error) {
 func (c *clusterConn) runWatch(ctx context.Context, w *watchState) error {
 	denials := 0 // consecutive attempts on which the token was rejected
 	for try := 0; ; try++ {
-		m := c.members.pickForNextAttempt()
-		received, err := c.watchMember(ctx, m, w)
+		m, turn := c.pickMember()
+		received, err := c.watchMember(ctx, turn, m, w)
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
 		if received {
 			try, denials = 0, 0
+		}
+		if turn.Err() != nil {
+			continue
 		}
 		decision := classifyError(err)
 		if decision.kind == failureDenied {
@@ -129,16 +132,17 @@ func (c *clusterConn) runWatch(ctx context.Context, w *watchState) error {
 			w.setOutage(err)
 		}
 		c.recordFailure(err, retryPolicy{isForeground: true})
-		c.members.markFailed(m)
+		c.markFailed(m)
 		c.backOff(ctx, retryPolicy{isForeground: true}, try, decision)
 	}
 }
 
-// watchMember runs a watch on one member until the stream ends. It reports whether any message was
-// received.
-func (c *clusterConn) watchMember(ctx context.Context, m *member, w *watchState) (received bool, err error) {
+// watchMember runs a watch on one member until the stream or turn ends. It reports whether any message
+// was received.
+func (c *clusterConn) watchMember(ctx, turn context.Context, m *member, w *watchState) (received bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	defer context.AfterFunc(turn, cancel)()
 	idle := time.AfterFunc(watchIdleTimeout, cancel)
 	defer idle.Stop()
 	stream, err := m.Watch(ctx, connect.NewRequest(w.request))

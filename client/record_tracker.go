@@ -39,7 +39,7 @@ type MedianTracker struct {
 // NewMedianTracker returns a tracker for the metric "values" in the cluster at addrs, each
 // host:port. Without addresses, the tracker covers only this process and keeps its values in
 // memory. It then also keeps every node ID, to count the nodes. NewMedianTracker fails only if an
-// address is invalid.
+// address is invalid. See New for the failover to other members.
 func NewMedianTracker(addrs ...string) (*MedianTracker, error) {
 	if len(addrs) == 0 {
 		t := newEmptyTracker(trackerMetric)

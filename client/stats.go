@@ -25,7 +25,7 @@ type Stats struct {
 	InDoubt uint64 `json:"in_doubt,string"`
 
 	// BytesSent is the total body size of all ingest requests after compression, and Requests is
-	// their number. Both include retries. HTTP headers add 237 bytes per request.
+	// their number. Both include retries. HTTP headers add 268 bytes per request.
 	BytesSent uint64 `json:"bytes_sent,string"`
 	Requests  uint64 `json:"requests,string"`
 

@@ -21,6 +21,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	serverdiscovery "github.com/distributed-median-tracker/dmt/internal/server/discovery"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
@@ -107,14 +108,15 @@ func poissonBits(mean float64) (bits float64) {
 
 // wireHeaders holds the documented sizes in bytes of the HTTP headers of an ingest request and of
 // the whole response, excluding TCP.
-var wireHeaders = struct{ request, answer int }{237, 200}
+var wireHeaders = struct{ request, answer int }{268, 219}
 
 // The test counts every byte on a real connection.
 func TestWire_HeadersAreAsDocumented(t *testing.T) {
 	f := newFakeCluster()
 	_, handler := dmtv1connect.NewTrackerHandler(f)
 	var in, out atomic.Int64
-	srv := httptest.NewUnstartedServer(handler)
+	node := fakeNode{cluster: f.id}
+	srv := httptest.NewUnstartedServer(serverdiscovery.Wrap(node, serverdiscovery.ListMembers(node, handler)))
 	srv.Listener = countingListener{srv.Listener, &in, &out}
 	srv.Start()
 	defer srv.Close()
