@@ -4,15 +4,20 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"io"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/testing/loopback"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -107,5 +112,22 @@ func TestAgent_SpoolSurvivesAnOutage(t *testing.T) {
 	ans, err := c.Query(t.Context(), window.Query{Metric: "m"})
 	if err != nil || ans.Count() != 4 {
 		t.Errorf("the cluster counts %d values, want 4; %v", ans.Count(), err)
+	}
+}
+
+func TestAgent_NoDiscovery(t *testing.T) {
+	t.Parallel()
+	for flag, want := range map[string]bool{"--no-discovery=false": true, "--no-discovery": false} {
+		var asks atomic.Bool
+		member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			asks.Store(r.Header.Get(api.MembersHeader) != "")
+			w.WriteHeader(http.StatusUnauthorized) // ends the agent
+		}))
+		args := []string{"agent", "--addr", member.Listener.Addr().String(), "--node", "n", flag}
+		code := run(t.Context(), args, cli.Streams{In: strings.NewReader("m 1\n"), Out: io.Discard, Err: io.Discard})
+		member.Close()
+		if asks.Load() != want {
+			t.Errorf("%s: asks for members: %v, want %v; exit code %d", flag, asks.Load(), want, code)
+		}
 	}
 }

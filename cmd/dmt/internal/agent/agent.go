@@ -31,6 +31,7 @@ type options struct {
 	socketPath        string
 	readStdin         bool
 	insecure          bool
+	noDiscovery       bool
 	flushEvery        time.Duration
 	maxSeries         int
 	socketBufferBytes int64
@@ -54,6 +55,9 @@ Without a socket, it reads stdin and exits at its end. Otherwise it prints "read
 its addresses, and runs until it is interrupted. On exit it sends the pending values and
 prints a summary. With --spool, unsent values are kept on disk for the next start, even
 after a crash.
+
+The agent learns the other members whenever it sends, and uses them while no address of
+--addr responds. With a token, that requires TLS. --no-discovery turns it off.
 
 The kernel drops UDP datagrams while the receive buffer is full. On Linux, the agent
 logs a warning and reports their number as kernel_dropped; --statsd-buffer enlarges the
@@ -80,6 +84,7 @@ docs/settings.md how to set flags in the environment or a --config file.`,
 	cli.DurationVar(f, &a.flushEvery, "flush-every", 10*time.Second, "`duration` between sends; by default, each ten-second bucket is sent when it ends")
 	f.IntVar(&a.maxSeries, "max-series", 10_000, "maximum number of metrics, counting each label set; lines for further metrics are rejected")
 	f.StringVar(&a.spoolDir, "spool", "", "`directory` that keeps unacknowledged values across restarts")
+	f.BoolVar(&a.noDiscovery, "no-discovery", false, "use only the addresses of --addr, and do not learn the other members")
 	a.RequestFlags.Flags(cmd)
 	a.logs.Flags(cmd, "info")
 	a.settings.Flags(cmd)
@@ -142,6 +147,7 @@ func run(ctx context.Context, s cli.Streams, a *options) error {
 		return errors.Join(err, closeSockets(sockets))
 	}
 	o.Logger, o.Spool = logger, a.spoolDir
+	o.NoDiscovery = a.noDiscovery
 	c, err := cli.NewSender(a.Addrs, o)
 	if err != nil {
 		return errors.Join(fmt.Errorf("client: %w", err), closeSockets(sockets))
