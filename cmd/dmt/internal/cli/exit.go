@@ -165,7 +165,8 @@ func ReportError(w io.Writer, cmd *cobra.Command, err error) {
 	case errors.As(err, new(timeoutError)):
 		Notef(w, `The cluster responded, but did not finish in time. Raise --timeout, or narrow the window or selector of a query.`)
 	case ExitCode(err) == ExitUnavailable:
-		Notef(w, `Is a cluster running there? Set the address with --addr or DMT_ADDR, or start a cluster with "dmt local".`)
+		Notef(w, `Is a cluster running there? If that member is down, list the others in --addr or DMT_ADDR, separated by commas. `+
+			`To start a new cluster, run "dmt local".`)
 	case ExitCode(err) == ExitUsage:
 		Notef(w, "Run the command with --help for usage.")
 	}
