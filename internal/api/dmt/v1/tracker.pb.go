@@ -10884,7 +10884,9 @@ type HelloRequest struct {
 	// The last log entry that the caller knows to be committed.
 	Committed *EntryMark `protobuf:"bytes,22,opt,name=committed,proto3" json:"committed,omitempty"`
 	// The caller's log or state is not empty.
-	HoldsData     bool `protobuf:"varint,23,opt,name=holds_data,json=holdsData,proto3" json:"holds_data,omitempty"`
+	HoldsData bool `protobuf:"varint,23,opt,name=holds_data,json=holdsData,proto3" json:"holds_data,omitempty"`
+	// As in HelloResponse. The receiver does not adopt them, but may call back.
+	LaterEpochs   []*LaterEpoch `protobuf:"bytes,24,rep,name=later_epochs,json=laterEpochs,proto3" json:"later_epochs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -11010,6 +11012,13 @@ func (x *HelloRequest) GetHoldsData() bool {
 	return false
 }
 
+func (x *HelloRequest) GetLaterEpochs() []*LaterEpoch {
+	if x != nil {
+		return x.LaterEpochs
+	}
+	return nil
+}
+
 type HelloResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -11032,7 +11041,9 @@ type HelloResponse struct {
 	// the caller's index, so that the caller can compare the two.
 	Committed *EntryMark `protobuf:"bytes,22,opt,name=committed,proto3" json:"committed,omitempty"`
 	// The responding member's log or state is not empty.
-	HoldsData     bool `protobuf:"varint,23,opt,name=holds_data,json=holdsData,proto3" json:"holds_data,omitempty"`
+	HoldsData bool `protobuf:"varint,23,opt,name=holds_data,json=holdsData,proto3" json:"holds_data,omitempty"`
+	// The restores and recoveries that the responding member knows of.
+	LaterEpochs   []*LaterEpoch `protobuf:"bytes,24,rep,name=later_epochs,json=laterEpochs,proto3" json:"later_epochs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -11165,6 +11176,86 @@ func (x *HelloResponse) GetHoldsData() bool {
 	return false
 }
 
+func (x *HelloResponse) GetLaterEpochs() []*LaterEpoch {
+	if x != nil {
+		return x.LaterEpochs
+	}
+	return nil
+}
+
+// LaterEpoch records that a restored or recovered cluster has responded at the address of a member
+// of an earlier epoch.
+type LaterEpoch struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The epoch of the restored cluster.
+	History string `protobuf:"bytes,1,opt,name=history,proto3" json:"history,omitempty"`
+	// The ID and address of the member that it has replaced.
+	Member  string `protobuf:"bytes,2,opt,name=member,proto3" json:"member,omitempty"`
+	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
+	// An operator has decided to continue with the earlier epoch.
+	Undone        bool `protobuf:"varint,4,opt,name=undone,proto3" json:"undone,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LaterEpoch) Reset() {
+	*x = LaterEpoch{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LaterEpoch) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LaterEpoch) ProtoMessage() {}
+
+func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LaterEpoch.ProtoReflect.Descriptor instead.
+func (*LaterEpoch) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
+}
+
+func (x *LaterEpoch) GetHistory() string {
+	if x != nil {
+		return x.History
+	}
+	return ""
+}
+
+func (x *LaterEpoch) GetMember() string {
+	if x != nil {
+		return x.Member
+	}
+	return ""
+}
+
+func (x *LaterEpoch) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *LaterEpoch) GetUndone() bool {
+	if x != nil {
+		return x.Undone
+	}
+	return false
+}
+
 // EntryMark is a fingerprint that distinguishes different log entries at the same index.
 type EntryMark struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -11178,7 +11269,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11190,7 +11281,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11203,7 +11294,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -11242,7 +11333,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11254,7 +11345,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11267,7 +11358,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -11328,7 +11419,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11340,7 +11431,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11353,7 +11444,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -11463,7 +11554,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11475,7 +11566,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11488,7 +11579,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -11512,7 +11603,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11524,7 +11615,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11537,7 +11628,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -11594,7 +11685,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11606,7 +11697,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11619,7 +11710,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -11669,7 +11760,7 @@ type SendersRequest struct {
 
 func (x *SendersRequest) Reset() {
 	*x = SendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11681,7 +11772,7 @@ func (x *SendersRequest) String() string {
 func (*SendersRequest) ProtoMessage() {}
 
 func (x *SendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11694,7 +11785,7 @@ func (x *SendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersRequest.ProtoReflect.Descriptor instead.
 func (*SendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *SendersRequest) GetName() string {
@@ -11725,7 +11816,7 @@ type SendersResponse struct {
 
 func (x *SendersResponse) Reset() {
 	*x = SendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11737,7 +11828,7 @@ func (x *SendersResponse) String() string {
 func (*SendersResponse) ProtoMessage() {}
 
 func (x *SendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11750,7 +11841,7 @@ func (x *SendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersResponse.ProtoReflect.Descriptor instead.
 func (*SendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
@@ -11809,7 +11900,7 @@ type SenderOutcome struct {
 
 func (x *SenderOutcome) Reset() {
 	*x = SenderOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11821,7 +11912,7 @@ func (x *SenderOutcome) String() string {
 func (*SenderOutcome) ProtoMessage() {}
 
 func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11834,7 +11925,7 @@ func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SenderOutcome.ProtoReflect.Descriptor instead.
 func (*SenderOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *SenderOutcome) GetName() string {
@@ -11949,7 +12040,7 @@ type SendersMember struct {
 
 func (x *SendersMember) Reset() {
 	*x = SendersMember{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11961,7 +12052,7 @@ func (x *SendersMember) String() string {
 func (*SendersMember) ProtoMessage() {}
 
 func (x *SendersMember) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11974,7 +12065,7 @@ func (x *SendersMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersMember.ProtoReflect.Descriptor instead.
 func (*SendersMember) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *SendersMember) GetId() string {
@@ -12011,7 +12102,7 @@ type PeerSendersRequest struct {
 
 func (x *PeerSendersRequest) Reset() {
 	*x = PeerSendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12023,7 +12114,7 @@ func (x *PeerSendersRequest) String() string {
 func (*PeerSendersRequest) ProtoMessage() {}
 
 func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12036,7 +12127,7 @@ func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersRequest.ProtoReflect.Descriptor instead.
 func (*PeerSendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *PeerSendersRequest) GetClusterId() string {
@@ -12070,7 +12161,7 @@ type PeerSendersResponse struct {
 
 func (x *PeerSendersResponse) Reset() {
 	*x = PeerSendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12082,7 +12173,7 @@ func (x *PeerSendersResponse) String() string {
 func (*PeerSendersResponse) ProtoMessage() {}
 
 func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12095,7 +12186,7 @@ func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersResponse.ProtoReflect.Descriptor instead.
 func (*PeerSendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *PeerSendersResponse) GetOutcomes() []*SenderOutcome {
@@ -12132,7 +12223,7 @@ type ChangesRequest struct {
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12144,7 +12235,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12157,7 +12248,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *ChangesRequest) GetNames() []string {
@@ -12239,7 +12330,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12251,7 +12342,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12264,7 +12355,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *ChangesResponse) GetChanges() []*MetricChange {
@@ -12362,7 +12453,7 @@ type MetricChange struct {
 
 func (x *MetricChange) Reset() {
 	*x = MetricChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12374,7 +12465,7 @@ func (x *MetricChange) String() string {
 func (*MetricChange) ProtoMessage() {}
 
 func (x *MetricChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12387,7 +12478,7 @@ func (x *MetricChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricChange.ProtoReflect.Descriptor instead.
 func (*MetricChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *MetricChange) GetName() string {
@@ -12502,7 +12593,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12514,7 +12605,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12527,7 +12618,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *Period) GetFrom() *timestamppb.Timestamp {
@@ -13546,7 +13637,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x17PeerVerificationRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x0e\n" +
-	"\x02id\x18\x02 \x01(\tR\x02id\"\x8c\x03\n" +
+	"\x02id\x18\x02 \x01(\tR\x02id\"\xc3\x03\n" +
 	"\fHelloRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x0e\n" +
@@ -13562,7 +13653,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04life\x18\x15 \x01(\tR\x04life\x12/\n" +
 	"\tcommitted\x18\x16 \x01(\v2\x11.dmt.v1.EntryMarkR\tcommitted\x12\x1d\n" +
 	"\n" +
-	"holds_data\x18\x17 \x01(\bR\tholdsData\"\xa7\x03\n" +
+	"holds_data\x18\x17 \x01(\bR\tholdsData\x125\n" +
+	"\flater_epochs\x18\x18 \x03(\v2\x12.dmt.v1.LaterEpochR\vlaterEpochs\"\xde\x03\n" +
 	"\rHelloResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12\x14\n" +
@@ -13580,7 +13672,14 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04life\x18\x15 \x01(\tR\x04life\x12/\n" +
 	"\tcommitted\x18\x16 \x01(\v2\x11.dmt.v1.EntryMarkR\tcommitted\x12\x1d\n" +
 	"\n" +
-	"holds_data\x18\x17 \x01(\bR\tholdsData\"G\n" +
+	"holds_data\x18\x17 \x01(\bR\tholdsData\x125\n" +
+	"\flater_epochs\x18\x18 \x03(\v2\x12.dmt.v1.LaterEpochR\vlaterEpochs\"p\n" +
+	"\n" +
+	"LaterEpoch\x12\x18\n" +
+	"\ahistory\x18\x01 \x01(\tR\ahistory\x12\x16\n" +
+	"\x06member\x18\x02 \x01(\tR\x06member\x12\x18\n" +
+	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x16\n" +
+	"\x06undone\x18\x04 \x01(\bR\x06undone\"G\n" +
 	"\tEntryMark\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x10\n" +
@@ -13778,7 +13877,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 159)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 160)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -13918,38 +14017,39 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*PeerVerificationRequest)(nil), // 135: dmt.v1.PeerVerificationRequest
 	(*HelloRequest)(nil),            // 136: dmt.v1.HelloRequest
 	(*HelloResponse)(nil),           // 137: dmt.v1.HelloResponse
-	(*EntryMark)(nil),               // 138: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 139: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 140: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 141: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 142: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 143: dmt.v1.ErrorDetail
-	(*SendersRequest)(nil),          // 144: dmt.v1.SendersRequest
-	(*SendersResponse)(nil),         // 145: dmt.v1.SendersResponse
-	(*SenderOutcome)(nil),           // 146: dmt.v1.SenderOutcome
-	(*SendersMember)(nil),           // 147: dmt.v1.SendersMember
-	(*PeerSendersRequest)(nil),      // 148: dmt.v1.PeerSendersRequest
-	(*PeerSendersResponse)(nil),     // 149: dmt.v1.PeerSendersResponse
-	(*ChangesRequest)(nil),          // 150: dmt.v1.ChangesRequest
-	(*ChangesResponse)(nil),         // 151: dmt.v1.ChangesResponse
-	(*MetricChange)(nil),            // 152: dmt.v1.MetricChange
-	(*Period)(nil),                  // 153: dmt.v1.Period
-	nil,                             // 154: dmt.v1.Cause.LabelsEntry
-	nil,                             // 155: dmt.v1.Cause.AliasesEntry
-	nil,                             // 156: dmt.v1.Mover.LabelsEntry
-	nil,                             // 157: dmt.v1.Mover.AliasesEntry
-	nil,                             // 158: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 159: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	(*timestamppb.Timestamp)(nil),   // 160: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 161: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 162: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 163: google.protobuf.Struct
+	(*LaterEpoch)(nil),              // 138: dmt.v1.LaterEpoch
+	(*EntryMark)(nil),               // 139: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 140: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 141: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 142: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 143: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 144: dmt.v1.ErrorDetail
+	(*SendersRequest)(nil),          // 145: dmt.v1.SendersRequest
+	(*SendersResponse)(nil),         // 146: dmt.v1.SendersResponse
+	(*SenderOutcome)(nil),           // 147: dmt.v1.SenderOutcome
+	(*SendersMember)(nil),           // 148: dmt.v1.SendersMember
+	(*PeerSendersRequest)(nil),      // 149: dmt.v1.PeerSendersRequest
+	(*PeerSendersResponse)(nil),     // 150: dmt.v1.PeerSendersResponse
+	(*ChangesRequest)(nil),          // 151: dmt.v1.ChangesRequest
+	(*ChangesResponse)(nil),         // 152: dmt.v1.ChangesResponse
+	(*MetricChange)(nil),            // 153: dmt.v1.MetricChange
+	(*Period)(nil),                  // 154: dmt.v1.Period
+	nil,                             // 155: dmt.v1.Cause.LabelsEntry
+	nil,                             // 156: dmt.v1.Cause.AliasesEntry
+	nil,                             // 157: dmt.v1.Mover.LabelsEntry
+	nil,                             // 158: dmt.v1.Mover.AliasesEntry
+	nil,                             // 159: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 160: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	(*timestamppb.Timestamp)(nil),   // 161: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 162: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 163: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 164: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	5,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
 	1,   // 1: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	4,   // 2: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	143, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	144, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	9,   // 4: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	8,   // 5: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	7,   // 6: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -13962,35 +14062,35 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	8,   // 13: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
 	18,  // 14: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
 	11,  // 15: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
-	160, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	160, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	160, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	160, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	161, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	161, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	161, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	161, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
 	31,  // 20: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
 	29,  // 21: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
-	160, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	161, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	161, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	162, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
 	23,  // 24: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	161, // 25: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	161, // 26: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	162, // 25: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	162, // 26: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
 	24,  // 27: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
 	23,  // 28: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
 	22,  // 29: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
 	31,  // 30: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
 	28,  // 31: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	160, // 32: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	160, // 33: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	161, // 32: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	161, // 33: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
 	30,  // 34: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	162, // 35: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	162, // 36: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	162, // 37: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	160, // 38: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	160, // 39: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	160, // 40: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	162, // 41: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	162, // 42: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	163, // 35: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	163, // 36: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	163, // 37: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	161, // 38: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	161, // 39: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	161, // 40: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	163, // 41: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	163, // 42: dmt.v1.Result.max:type_name -> google.protobuf.Value
 	41,  // 43: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	163, // 44: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	164, // 44: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
 	36,  // 45: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
 	35,  // 46: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
 	32,  // 47: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
@@ -14002,112 +14102,112 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	37,  // 53: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
 	38,  // 54: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
 	39,  // 55: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	162, // 56: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	162, // 57: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	162, // 58: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	162, // 59: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	162, // 60: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	163, // 56: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	163, // 57: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	163, // 58: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	163, // 59: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	163, // 60: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
 	40,  // 61: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
 	40,  // 62: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	162, // 63: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	162, // 64: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	162, // 65: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	162, // 66: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	163, // 63: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	163, // 64: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	163, // 65: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	163, // 66: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
 	21,  // 67: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
 	22,  // 68: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
 	46,  // 69: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	161, // 70: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	160, // 71: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	160, // 72: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	162, // 70: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	161, // 71: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	161, // 72: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
 	49,  // 73: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	161, // 74: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
-	161, // 75: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	160, // 76: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	160, // 77: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	162, // 74: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
+	162, // 75: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	161, // 76: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	161, // 77: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
 	52,  // 78: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
 	23,  // 79: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	161, // 80: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	160, // 81: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	160, // 82: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	162, // 80: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	161, // 81: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	161, // 82: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
 	55,  // 83: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
 	23,  // 84: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	160, // 85: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	160, // 86: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	160, // 87: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	160, // 88: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	161, // 85: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	161, // 86: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	161, // 87: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	161, // 88: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
 	55,  // 89: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
 	23,  // 90: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
 	60,  // 91: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	161, // 92: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	160, // 93: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	160, // 94: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	160, // 95: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	160, // 96: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	160, // 97: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	160, // 98: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	160, // 99: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	160, // 100: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	162, // 92: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	161, // 93: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	161, // 94: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	161, // 95: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	161, // 96: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	161, // 97: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	161, // 98: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	161, // 99: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	161, // 100: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
 	41,  // 101: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
 	64,  // 102: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
 	64,  // 103: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
 	63,  // 104: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
 	33,  // 105: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
 	23,  // 106: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	161, // 107: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	161, // 108: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	161, // 109: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	162, // 107: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	162, // 108: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	162, // 109: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
 	41,  // 110: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
 	41,  // 111: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
 	64,  // 112: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	162, // 113: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	162, // 114: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	162, // 115: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	162, // 116: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	163, // 113: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	163, // 114: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	163, // 115: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	163, // 116: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
 	68,  // 117: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
 	67,  // 118: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
 	67,  // 119: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
 	71,  // 120: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
 	71,  // 121: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	161, // 122: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	161, // 123: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
-	161, // 124: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	162, // 122: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	162, // 123: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
+	162, // 124: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
 	69,  // 125: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
 	70,  // 126: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	160, // 127: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	160, // 128: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	160, // 129: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	160, // 130: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	161, // 127: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	161, // 128: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	161, // 129: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	161, // 130: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
 	23,  // 131: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	154, // 132: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	155, // 133: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	155, // 132: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	156, // 133: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
 	71,  // 134: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
 	71,  // 135: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	156, // 136: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	157, // 137: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	157, // 136: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	158, // 137: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
 	71,  // 138: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
 	71,  // 139: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
 	72,  // 140: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
 	72,  // 141: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
 	41,  // 142: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	160, // 143: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	161, // 143: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
 	84,  // 144: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
 	85,  // 145: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
 	82,  // 146: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
 	83,  // 147: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
 	81,  // 148: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	160, // 149: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	161, // 149: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
 	80,  // 150: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
 	75,  // 151: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
 	76,  // 152: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
 	74,  // 153: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
 	79,  // 154: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	160, // 155: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	158, // 156: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	161, // 155: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	159, // 156: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
 	85,  // 157: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
 	94,  // 158: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	160, // 159: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	160, // 160: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	160, // 161: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	161, // 159: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	161, // 160: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	161, // 161: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
 	94,  // 162: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
 	100, // 163: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
 	111, // 164: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
@@ -14115,160 +14215,162 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	106, // 166: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
 	106, // 167: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
 	110, // 168: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	160, // 169: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	160, // 170: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	160, // 171: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	160, // 172: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	160, // 173: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	160, // 174: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	160, // 175: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	160, // 176: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	161, // 169: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	161, // 170: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	161, // 171: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	161, // 172: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	161, // 173: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	161, // 174: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	161, // 175: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	161, // 176: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
 	85,  // 177: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
 	120, // 178: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
 	121, // 179: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
 	126, // 180: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
 	127, // 181: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	160, // 182: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	161, // 182: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
 	130, // 183: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
 	131, // 184: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	160, // 185: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	161, // 185: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
 	84,  // 186: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
 	46,  // 187: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	160, // 188: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	160, // 189: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	162, // 190: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	162, // 191: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	161, // 188: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	161, // 189: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	163, // 190: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	163, // 191: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
 	134, // 192: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
 	32,  // 193: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
 	33,  // 194: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	162, // 195: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	162, // 196: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	138, // 197: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	138, // 198: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	159, // 199: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	138, // 200: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	81,  // 201: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	138, // 202: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	146, // 203: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	147, // 204: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	161, // 205: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	160, // 206: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	160, // 207: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	146, // 208: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	160, // 209: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	152, // 210: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	160, // 211: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	160, // 212: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	161, // 213: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	161, // 214: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	160, // 215: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	153, // 216: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	153, // 217: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	68,  // 218: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	69,  // 219: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	160, // 220: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	160, // 221: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	41,  // 222: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	41,  // 223: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 224: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 225: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 226: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 227: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	42,  // 228: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	44,  // 229: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	47,  // 230: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	47,  // 231: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	50,  // 232: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	53,  // 233: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	56,  // 234: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	25,  // 235: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	58,  // 236: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	144, // 237: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	12,  // 238: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 239: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	61,  // 240: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	65,  // 241: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	150, // 242: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	73,  // 243: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	86,  // 244: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	88,  // 245: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	90,  // 246: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	103, // 247: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	104, // 248: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	107, // 249: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	108, // 250: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	112, // 251: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	114, // 252: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	115, // 253: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	92,  // 254: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	95,  // 255: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	96,  // 256: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	116, // 257: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	118, // 258: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	77,  // 259: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	128, // 260: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	122, // 261: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	124, // 262: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	136, // 263: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	139, // 264: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	141, // 265: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 266: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	135, // 267: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	98,  // 268: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	101, // 269: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	148, // 270: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	9,   // 271: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 272: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 273: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	27,  // 274: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	43,  // 275: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	45,  // 276: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	48,  // 277: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	48,  // 278: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	51,  // 279: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	54,  // 280: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	57,  // 281: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	26,  // 282: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	59,  // 283: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	145, // 284: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	13,  // 285: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 286: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	62,  // 287: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	66,  // 288: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	151, // 289: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	74,  // 290: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	87,  // 291: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	89,  // 292: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	91,  // 293: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	105, // 294: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	105, // 295: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	109, // 296: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	109, // 297: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	113, // 298: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	113, // 299: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	113, // 300: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	93,  // 301: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	94,  // 302: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	97,  // 303: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	117, // 304: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	119, // 305: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	78,  // 306: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	129, // 307: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	123, // 308: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	125, // 309: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	137, // 310: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	140, // 311: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	142, // 312: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 313: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	120, // 314: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	99,  // 315: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	102, // 316: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	149, // 317: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	271, // [271:318] is the sub-list for method output_type
-	224, // [224:271] is the sub-list for method input_type
-	224, // [224:224] is the sub-list for extension type_name
-	224, // [224:224] is the sub-list for extension extendee
-	0,   // [0:224] is the sub-list for field type_name
+	163, // 195: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	163, // 196: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	139, // 197: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	138, // 198: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	139, // 199: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	138, // 200: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	160, // 201: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	139, // 202: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	81,  // 203: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	139, // 204: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	147, // 205: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	148, // 206: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	162, // 207: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	161, // 208: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	161, // 209: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	147, // 210: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	161, // 211: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	153, // 212: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	161, // 213: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	161, // 214: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	162, // 215: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	162, // 216: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	161, // 217: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	154, // 218: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	154, // 219: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	68,  // 220: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	69,  // 221: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	161, // 222: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	161, // 223: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	41,  // 224: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	41,  // 225: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 226: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 227: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 228: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 229: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	42,  // 230: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	44,  // 231: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	47,  // 232: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	47,  // 233: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	50,  // 234: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	53,  // 235: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	56,  // 236: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	25,  // 237: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	58,  // 238: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	145, // 239: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	12,  // 240: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 241: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	61,  // 242: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	65,  // 243: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	151, // 244: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	73,  // 245: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	86,  // 246: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	88,  // 247: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	90,  // 248: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	103, // 249: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	104, // 250: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	107, // 251: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	108, // 252: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	112, // 253: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	114, // 254: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	115, // 255: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	92,  // 256: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	95,  // 257: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	96,  // 258: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	116, // 259: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	118, // 260: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	77,  // 261: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	128, // 262: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	122, // 263: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	124, // 264: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	136, // 265: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	140, // 266: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	142, // 267: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 268: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	135, // 269: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	98,  // 270: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	101, // 271: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	149, // 272: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	9,   // 273: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 274: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 275: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	27,  // 276: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	43,  // 277: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	45,  // 278: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	48,  // 279: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	48,  // 280: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	51,  // 281: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	54,  // 282: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	57,  // 283: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	26,  // 284: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	59,  // 285: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	146, // 286: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	13,  // 287: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 288: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	62,  // 289: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	66,  // 290: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	152, // 291: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	74,  // 292: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	87,  // 293: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	89,  // 294: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	91,  // 295: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	105, // 296: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	105, // 297: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	109, // 298: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	109, // 299: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	113, // 300: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	113, // 301: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	113, // 302: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	93,  // 303: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	94,  // 304: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	97,  // 305: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	117, // 306: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	119, // 307: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	78,  // 308: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	129, // 309: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	123, // 310: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	125, // 311: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	137, // 312: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	141, // 313: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	143, // 314: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 315: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	120, // 316: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	99,  // 317: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	102, // 318: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	150, // 319: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	273, // [273:320] is the sub-list for method output_type
+	226, // [226:273] is the sub-list for method input_type
+	226, // [226:226] is the sub-list for extension type_name
+	226, // [226:226] is the sub-list for extension extendee
+	0,   // [0:226] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -14309,18 +14411,18 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[130].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[132].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[133].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[138].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[143].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[145].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[149].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[151].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[139].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[144].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[146].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[150].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[152].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   159,
+			NumMessages:   160,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
