@@ -235,3 +235,22 @@ func TestLogStore_FailedTermWriteDoesNotPanic(t *testing.T) {
 		c.members[0].kill()
 	})
 }
+
+func TestRestore_EpochFollowsTheReplacedOneDespiteTheClock(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 1, nil)
+		m := c.members[0]
+		path, _ := m.backup(window.Linearizable)
+		const future = "29990101T000000Z-00000000"
+		if err := m.running().memberFile.BindToCluster(m.running().ClusterID(), future); err != nil {
+			t.Fatal(err)
+		}
+		m.kill()
+		if _, err := Restore(t.Context(), path, m.dir, RestoreOptions{Force: true}); err != nil {
+			t.Fatal(err)
+		}
+		if got := m.start().Identity().History; got <= future {
+			t.Errorf("epoch %q, want one after %q", got, future)
+		}
+	})
+}

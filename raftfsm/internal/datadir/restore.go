@@ -102,7 +102,8 @@ type restoreJob struct {
 	sourceDir       string // directory of the member whose log is applied, or ""
 	o               RestoreOptions
 	isDamaged       bool
-	dirHasMember    bool // the directory already holds a member
+	dirHasMember    bool   // the directory already holds a member
+	previousEpoch   string // epoch of the member that is replaced, if it is known
 	// the files of the member that is being replaced were moved away, so the restore can no longer
 	// be undone
 	oldFilesMoved bool
@@ -125,6 +126,7 @@ func (r *restoreJob) lockExistingMember() (release func() error, err error) {
 		source, _ = ReadIdentity(r.sourceDir) // any ID will do if this file is damaged too
 	}
 	r.o.ID = cmp.Or(r.o.ID, ident.ID, source.ID, "m-"+roster.RandomHex(4))
+	r.previousEpoch = max(ident.History, source.History)
 	state := StatePath(r.dir)
 	some := pathExists(state)
 	r.Again = pathExists(filepath.Join(GroupDir(r.dir), identityFile)) || !some && pathExists(r.stagingDir())
@@ -317,7 +319,7 @@ func (r *restoreJob) writeRaftFiles(path string) (err error) {
 	if r.o.NewCluster {
 		r.State.Cluster.ID = roster.RandomHex(8) + federation.Origin(r.State.Cluster.ID)
 	}
-	ident := Identity{ID: r.ID, UUID: roster.RandomHex(16), ClusterID: r.State.Cluster.ID, History: newEpoch("")}
+	ident := Identity{ID: r.ID, UUID: roster.RandomHex(16), ClusterID: r.State.Cluster.ID, History: newEpoch(r.previousEpoch)}
 	if err := storage.SetClusterID(path, ident.ClusterID); err != nil {
 		return err
 	}
