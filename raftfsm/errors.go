@@ -34,6 +34,11 @@ var (
 	// retry may succeed.
 	ErrClockSkew = fmt.Errorf("%w: the elected leader's clock is too far from the other members'", ErrNoLeader)
 
+	// ErrSplitCluster means that the member rejects values because a restore or recovery has replaced
+	// its cluster, or because its own restore was undone. Nothing was written. A member of the other
+	// side may accept the values.
+	ErrSplitCluster = errors.New("raftfsm: this member accepts no values")
+
 	// ErrRemoved means that the member was removed from the cluster. It can join again only with an
 	// empty data directory.
 	ErrRemoved = errors.New("raftfsm: this member was removed from the cluster; to join again, start it with an empty directory")

@@ -80,6 +80,9 @@ func (n *Node) Status() Status {
 	if n.repairer.withdrawnError() != nil || n.db.Health().Halted {
 		s.Ready, s.WaitingFor = false, "waiting for the repair of its state file"
 	}
+	if n.checkEpoch() != nil {
+		s.Ready, s.WaitingFor = false, "waiting for an operator to end the split of the cluster"
+	}
 	s.HeldBack = n.entryKindsAwaitingUpgrade()
 	var voters []Alarm
 	voters, s.FailuresTolerated = n.checkVoterHealth(&s)
@@ -87,7 +90,7 @@ func (n *Node) Status() Status {
 		if !slices.Contains(s.Alarms, a.Name) {
 			s.Alarms = append(s.Alarms, a.Name)
 		}
-		if a.Text != "" {
+		if a.Text != "" && !slices.Contains(s.AlarmDetails, a) {
 			s.AlarmDetails = append(s.AlarmDetails, a)
 		}
 	}
@@ -136,6 +139,7 @@ func (n *Node) Stats() Stats {
 //   - unreachable: a voter does not respond;
 //   - wrong_directory: a voter runs on a different data directory than it joined with,
 //     for example after losing its disk;
+//   - split_cluster: a restored or recovered cluster and the members from before it have met;
 //   - round_trip: the round-trip time to a voter exceeds the configured maximum;
 //   - behind: a voter has not applied entries that were committed 30 s ago.
 //
@@ -150,14 +154,14 @@ func AlarmNames() []string {
 	return []string{
 		alarmDiskFull, "disk_stalled", "clock_skew", "clock_held", "cutoff_ahead", alarmDiffer, alarmDamaged, alarmMissing, "old_member", "no_leader",
 		"removed", "unreachable", "wrong_directory", "round_trip", "behind", "certificate", "limit", "expiry", alarmNeedsUpgrade,
-		alarmHalted, alarmCommitStalled,
+		alarmHalted, alarmCommitStalled, alarmSplitCluster,
 	}
 }
 
 // ownAlarms returns the alarms that this member reports about itself in health checks.
 func (n *Node) ownAlarms() []Alarm {
 	member := n.id + " at " + n.o.Address
-	return slices.Concat(n.repairer.alarms(), n.stall.alarms(member), n.diskAlarms(member))
+	return slices.Concat(n.repairer.alarms(), n.stall.alarms(member), n.diskAlarms(member), n.epochAlarms())
 }
 
 // clockSkewAlarmThreshold is how far a member's wall clock may be from the median of a quorum
@@ -268,6 +272,7 @@ func (n *Node) checkVoterHealth(s *Status) (alarms []Alarm, tolerated int) {
 		case responding && shortage.text != "":
 			raise(alarmDiskFull, shortage.text+": "+shortage.advice)
 		case !voter:
+		case !responding && n.wasRestored(server.ID): // the advice below would undo the restore without saying so
 		case h.hasWrongDataDir && h.missedCheckCount <= maxMissedChecks:
 			raise("wrong_directory", fmt.Sprintf("runs on another data directory than the one it joined with: start it on the original directory, or if that is lost, run \"dmt remove %s\", and it joins again", shell.Quote(id)))
 		case h.isUnreachable(), s.LeaderID == "" && !responding && h.missedCheckCount > 0:

@@ -165,6 +165,7 @@ func (n *Node) buildParts() (err error) {
 	n.divergence = divergenceDetector{
 		id: n.id, log: n.log, db: n.db, logStore: n.logStore, disconnect: n.disconnect, alarmTextByMember: make(map[raft.ServerID]string),
 	}
+	n.epochs = newEpochTable(n.memberFile)
 	n.missingBatches = missingBatchTable{db: n.db, log: n.log, ackedSeqByProducer: make(map[storage.ProducerID]acknowledgedSeqReport)}
 	n.readIndexBatcher = readIndexBatcher{goroutines: &n.goroutinesUsingRaft, confirm: n.confirmReadIndex}
 	n.commandCache = commandCache{clockMs: n.db.ClockMs, recordingStartedAt: time.Now()}
@@ -321,6 +322,7 @@ func (n *Node) start() {
 	n.backgroundLoops.Go(n.truncator.run)
 	n.backgroundLoops.Go(n.repairer.run)
 	n.backgroundLoops.Go(n.stopWhenEvicted)
+	n.backgroundLoops.Go(n.watchEpochs)
 }
 
 // observeRaft turns Raft's observations of role, leader and peers into notifications on n.stateChanged.

@@ -366,6 +366,9 @@ func (n *Node) commitMemberAddress(ctx context.Context, member raft.ServerID, ad
 // Remove removes a member from the cluster. It returns ErrQuorum if too few of the remaining voters
 // are reachable. Followers return a NotLeaderError. A leader that removes itself stays leader until
 // the change is committed.
+//
+// If the member was restored or recovered, Remove undoes that: this cluster accepts values again, and
+// the restored one rejects them.
 func (n *Node) Remove(ctx context.Context, id string) error {
 	if n.raft.State() != raft.Leader {
 		return n.notLeaderError()
@@ -374,6 +377,11 @@ func (n *Node) Remove(ctx context.Context, id string) error {
 	responded := n.pollMembers(servers)
 	i := roster.Index(servers, id)
 	if i < 0 {
+		// The member may have been restored again since its removal, or the previous leader may have
+		// removed it without undoing the restore.
+		if undone, err := n.undoEpochsOf(id); undone {
+			return err
+		}
 		return n.checkAlreadyRemoved(ctx, id)
 	}
 	target, voters, reachable := servers[i].ID, 0, 0
@@ -399,7 +407,11 @@ func (n *Node) Remove(ctx context.Context, id string) error {
 	}
 	defer unlock()
 	n.log.Info("removing member", "id", id)
-	return n.changeMembership(ctx, func() raft.Future { return n.raft.RemoveServer(target, 0, peerTimeout) })
+	if err := n.changeMembership(ctx, func() raft.Future { return n.raft.RemoveServer(target, 0, peerTimeout) }); err != nil {
+		return err
+	}
+	_, err = n.undoEpochsOf(id)
+	return err
 }
 
 // checkAlreadyRemoved handles a request to remove a member that is not in the configuration. It

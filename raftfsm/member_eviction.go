@@ -17,7 +17,8 @@ import (
 //
 //   - The member was removed: an earlier configuration includes it, but the latest
 //     does not.
-//   - The leader has a later epoch: the cluster was recovered or restored.
+//   - The leader has a later epoch: the cluster was recovered or restored. See laterEpochError
+//     for the exception.
 //   - The leader's log conflicts with entries committed here: one side has lost data.
 //
 // Without a quorum the member keeps running. Its directory is never changed.
@@ -80,7 +81,9 @@ func (n *Node) checkStillInCluster(addrs []string, silent bool) error {
 		}
 		switch ours := n.Identity().History; {
 		case leader.History > ours:
-			return &HistoryError{Ours: leader.History, Theirs: ours}
+			if err := n.laterEpochError(leader.History); err != nil {
+				return err
+			}
 		case leader.History < ours:
 		case leader.Differs || n.divergence.checkPeerDiverged(roster.ServerID(leader.ID, leader.UUID), leader.Committed) ||
 			index.Index < applied:
@@ -107,4 +110,20 @@ func (n *Node) checkStillInCluster(addrs []string, silent bool) error {
 		}
 	}
 	return nil
+}
+
+// laterEpochError returns the error with which a member without a leader stops, once it has found the
+// leader of a later epoch. It returns nil if the member has been part of a working cluster since its
+// start, and already rejects values. The operator may yet undo the restore, which needs this member.
+func (n *Node) laterEpochError(epoch string) error {
+	err := &HistoryError{Ours: epoch, Theirs: n.Identity().History}
+	if len(n.supersedingEpochs()) == 0 {
+		return err
+	}
+	select {
+	case <-n.ready:
+		return nil
+	default:
+		return fmt.Errorf(`%w; to undo the restore instead, stop the restored member, start the old ones, and see their "dmt status"`, err)
+	}
 }

@@ -31,6 +31,7 @@ func (n *Node) HandleHello(h Hello) Hello {
 		return me
 	}
 	n.recordPeerAddress(h)
+	n.noticeEpochs(h)
 	// A Hello from the leader may mean that this member's log has diverged. Remember the leader's
 	// address, so that the next eviction check compares the two logs.
 	if h.LeaderAddress == h.Address {
@@ -50,12 +51,12 @@ func (n *Node) newHello() Hello {
 		History: n.Identity().History, Life: n.incarnation, Committed: n.divergence.fingerprintAt(math.MaxUint64),
 		ID: n.id, UUID: n.uuid, Address: n.o.Address, HoldsData: appliedIndex(n.db) > 0 || n.raft.LastIndex() > 0,
 		ClusterID: n.ClusterID(), Empty: n.raft.LastIndex() == 0 && n.ClusterID() == "", LeaderAddress: string(addr),
-		JoinList: n.o.Join, BootstrapExpect: n.o.BootstrapExpect, Precision: n.o.Precision,
+		JoinList: n.o.Join, BootstrapExpect: n.o.BootstrapExpect, Precision: n.o.Precision, LaterEpochs: n.epochs.list(),
 	}
 }
 
 // sendHellos sends the Hello me to all addresses concurrently, and returns the replies keyed by
-// dialed address.
+// dialed address. It learns of other epochs from the replies, and omits those of an undone epoch.
 func (n *Node) sendHellos(addrs []string, me Hello) map[string]Hello {
 	ctx, cancel := context.WithTimeout(n.ctx, peerTimeout)
 	defer cancel()
@@ -72,12 +73,14 @@ func (n *Node) sendHellos(addrs []string, me Hello) map[string]Hello {
 				n.log.Debug("hello request failed", "address", addr, "error", err)
 				return // the caller sends another Hello on its next attempt
 			}
+			n.learnEpochs(addr, r)
 			mu.Lock()
 			defer mu.Unlock()
 			replies[addr] = r
 		})
 	}
 	wg.Wait()
+	n.dropUndoneReplies(replies)
 	return replies
 }
 
@@ -143,6 +146,10 @@ func (n *Node) pollMembers(servers []raft.Server) map[raft.ServerID]Heartbeat {
 	return pollOthers(&n.clusterView, servers, func(s raft.Server) (Heartbeat, bool) {
 		sentAt := time.Now()
 		h, err := n.fetchHeartbeat(ctx, s)
+		if h.History > n.Identity().History {
+			// Record a restore first, or the status would advise removing the member as a wrong directory.
+			n.probeEpochs([]string{string(s.Address)})
+		}
 		switch {
 		case errors.Is(err, errWrongDataDir):
 			n.memberHealth.recordHealthCheck(s.ID, peerHealth{lastResponseAt: time.Now(), hasWrongDataDir: true})

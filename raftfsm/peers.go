@@ -59,6 +59,18 @@ type Hello struct {
 	JoinList        []string
 	BootstrapExpect int
 	Precision       int
+
+	// LaterEpochs lists the restores and recoveries that the server knows of. Versions up to 0.5.0 do
+	// not set it.
+	LaterEpochs []LaterEpoch
+}
+
+// LaterEpoch records that a restored or recovered cluster has responded at the address of a member of
+// an earlier epoch.
+type LaterEpoch struct {
+	History         string // the epoch of the restored cluster
+	Member, Address string // the member that it has replaced, as the earlier epoch knows it
+	Undone          bool   // an operator has decided to continue with the earlier epoch
 }
 
 // Heartbeat is a member's response to the health check that the leader sends every two seconds.

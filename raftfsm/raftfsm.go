@@ -62,6 +62,7 @@ import (
 //   - the lock that logStore holds during a deletion, before divergence.mu and the locks of
 //     memberFile and storage.
 //   - readIndexBatcher.mu and the lock of shim, each before goroutinesUsingRaft.mu.
+//   - epochs.saveMu, before epochs.mu and the lock of memberFile.
 //   - missingBatches.mu, before the locks of storage.
 //   - the lock of raftshim.StableStore, held while Raft handles a heartbeat.
 //
@@ -115,7 +116,9 @@ type Node struct {
 	// goroutine of monitorMembers uses it
 	lastWithoutSuccessorAt time.Time
 
-	stateChanged broadcast // fires when the leader, the configuration, the applied term or the file's health changes, or a removal needs steps
+	// stateChanged fires when the leader, the configuration, the applied term, the file's health or the known
+	// epochs change, and when a delete or quarantine needs steps.
+	stateChanged broadcast
 }
 
 // membership is this member's view of its peers and of its own place in the cluster.
@@ -126,6 +129,7 @@ type membership struct {
 	peerFormats            atomic.Pointer[supportedFormatsByMember] // formats that the peers support; updated only during an upgrade
 	membershipChangeSem    chan struct{}                            // semaphore for changes of membership; see lockMembershipChanges
 	divergence             divergenceDetector
+	epochs                 *epochTable
 	peersTooOldForSnapshot sync.Map // set of peerInTerm; see needsUpgrade
 	// migrationDiskRequirement is nil unless this member lacked the disk space to convert the
 	// leader's last snapshot to the current file layout; see migrateSnapshot.

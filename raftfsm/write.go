@@ -75,12 +75,16 @@ func (n *Node) IngestMarked(ctx context.Context, list []storage.Marked) ([]stora
 }
 
 // Admits returns the error with which Ingest would reject any batch right now, or nil. Callers use
-// it to avoid validating a request that will be rejected.
+// it to avoid validating a request that will be rejected. Followers report ErrSplitCluster too, and
+// must not forward values then.
 func (n *Node) Admits() error {
 	full := n.memberHealth.diskFullError()
+	split := n.checkEpoch()
 	switch {
 	case n.closing.Load():
 		return ErrClosed
+	case split != nil:
+		return split
 	case !n.IsLeader() || !n.isInitialised() || n.fsm.suspended.Load():
 		return n.notLeaderError()
 	case full != nil:

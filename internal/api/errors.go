@@ -75,6 +75,10 @@ const (
 	ReasonTimeout      = "timeout"
 	ReasonShuttingDown = "shutting_down"
 
+	// ReasonSplitCluster means that the member rejects values because a restore or recovery has replaced
+	// its cluster, or was undone. Its status is unavailable, and it names no leader.
+	ReasonSplitCluster = "split_cluster"
+
 	ReasonTooStale = "too_stale" // the member lags more than the caller accepts (status unavailable)
 
 	// Reasons for an HTTP request that does not match its route.

@@ -26,11 +26,13 @@ func (p peerService) Hello(_ context.Context, req *connect.Request[dmtv1.HelloRe
 		ID: m.GetId(), UUID: m.GetUuid(), Address: m.GetAddress(), ClusterID: m.GetClusterId(), Empty: m.GetEmpty(),
 		JoinList: m.GetJoinList(), BootstrapExpect: int(m.GetBootstrapExpect()), Precision: int(m.GetPrecision()),
 		LeaderAddress: m.GetLeaderAddress(), History: m.GetHistory(), Life: m.GetLife(), Committed: peer.FingerprintFromProto(m.GetCommitted()), HoldsData: m.GetHoldsData(),
+		LaterEpochs: peer.LaterEpochsFromProto(m.GetLaterEpochs()),
 	})
 	return connect.NewResponse(&dmtv1.HelloResponse{
 		Id: h.ID, Uuid: h.UUID, Address: h.Address, ClusterId: h.ClusterID, Empty: h.Empty, LeaderAddress: h.LeaderAddress,
 		JoinList: h.JoinList, BootstrapExpect: uint32(h.BootstrapExpect), Precision: uint32(h.Precision),
 		History: h.History, Life: h.Life, Committed: peer.FingerprintToProto(h.Committed), HoldsData: h.HoldsData, Differs: h.Differs,
+		LaterEpochs: peer.LaterEpochsToProto(h.LaterEpochs),
 	}), nil
 }
 

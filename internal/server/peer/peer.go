@@ -142,6 +142,7 @@ func (p *Pool) Hello(ctx context.Context, address string, local raftfsm.Hello) (
 		Id: local.ID, Uuid: local.UUID, Address: local.Address, ClusterId: local.ClusterID, Empty: local.Empty,
 		JoinList: local.JoinList, BootstrapExpect: uint32(local.BootstrapExpect), Precision: uint32(local.Precision),
 		LeaderAddress: local.LeaderAddress, History: local.History, Life: local.Life, Committed: FingerprintToProto(local.Committed), HoldsData: local.HoldsData,
+		LaterEpochs: LaterEpochsToProto(local.LaterEpochs),
 	}))
 	if err != nil {
 		p.logAuthFailure(c, address, err)
@@ -152,6 +153,7 @@ func (p *Pool) Hello(ctx context.Context, address string, local raftfsm.Hello) (
 		ID: m.GetId(), UUID: m.GetUuid(), Address: m.GetAddress(), ClusterID: m.GetClusterId(), Empty: m.GetEmpty(), LeaderAddress: m.GetLeaderAddress(),
 		JoinList: m.GetJoinList(), BootstrapExpect: int(m.GetBootstrapExpect()), Precision: int(m.GetPrecision()),
 		History: m.GetHistory(), Life: m.GetLife(), Committed: FingerprintFromProto(m.GetCommitted()), HoldsData: m.GetHoldsData(), Differs: m.GetDiffers(),
+		LaterEpochs: LaterEpochsFromProto(m.GetLaterEpochs()),
 	}, nil
 }
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
@@ -16,6 +17,20 @@ func FingerprintToProto(m raftfsm.EntryMark) *dmtv1.EntryMark {
 // FingerprintFromProto is the inverse of FingerprintToProto.
 func FingerprintFromProto(m *dmtv1.EntryMark) raftfsm.EntryMark {
 	return raftfsm.EntryMark{Index: m.GetIndex(), Term: m.GetTerm(), Sum: m.GetSum()}
+}
+
+// LaterEpochsToProto converts the records of restores and recoveries to their messages.
+func LaterEpochsToProto(list []raftfsm.LaterEpoch) []*dmtv1.LaterEpoch {
+	return lists.Map(list, func(e raftfsm.LaterEpoch) *dmtv1.LaterEpoch {
+		return &dmtv1.LaterEpoch{History: e.History, Member: e.Member, Address: e.Address, Undone: e.Undone}
+	})
+}
+
+// LaterEpochsFromProto is the inverse of LaterEpochsToProto.
+func LaterEpochsFromProto(list []*dmtv1.LaterEpoch) []raftfsm.LaterEpoch {
+	return lists.Map(list, func(e *dmtv1.LaterEpoch) raftfsm.LaterEpoch {
+		return raftfsm.LaterEpoch{History: e.GetHistory(), Member: e.GetMember(), Address: e.GetAddress(), Undone: e.GetUndone()}
+	})
 }
 
 // VerificationToProto converts a member's verification result to its message.

@@ -37,7 +37,7 @@ func Remote(err error) error {
 	case connect.CodeUnimplemented:
 		ce, retryable = api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonMemberTooOld, RetryAfterMs: api.ShortRetryMs}, "the leader is too old for this request: update it first"), false
 	case connect.CodeUnavailable:
-		retryable = detail.GetReason() != api.ReasonDiskFull
+		retryable = detail.GetReason() != api.ReasonDiskFull && detail.GetReason() != api.ReasonSplitCluster
 	case connect.CodeResourceExhausted:
 		retryable = detail.GetReason() == api.ReasonOverload
 	}

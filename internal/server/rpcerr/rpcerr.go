@@ -76,6 +76,9 @@ func (m *Mapper) Map(err error) error {
 		return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonClock, "time", ""), "%s", Message(err))
 	case errors.As(err, &notLeader), errors.Is(err, ErrNotLeader), errors.Is(err, raftfsm.ErrNoLeader), errors.Is(err, storage.ErrNotInitialised):
 		return fail(connect.CodeUnavailable, api.ReasonNoLeader, api.ShortRetryMs)
+	case errors.Is(err, raftfsm.ErrSplitCluster):
+		// Name no leader. Clients would follow it, instead of trying their other addresses.
+		return api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonSplitCluster, RetryAfterMs: api.ShortRetryMs}, "%s", Message(err))
 	case errors.Is(err, raftfsm.ErrIndeterminate):
 		return fail(connect.CodeUnavailable, api.ReasonTimeout, api.ShortRetryMs)
 	case errors.Is(err, context.Canceled):

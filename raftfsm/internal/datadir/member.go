@@ -43,6 +43,16 @@ type memberFile struct {
 	LogBase   *logBase    `json:"log_base,omitempty"`
 	Repairs   []time.Time `json:"repairs,omitempty"`           // times of the latest repairs of the state file
 	Differing []string    `json:"differing_members,omitempty"` // IDs of the members whose content is known to differ
+
+	LaterEpochs []LaterEpoch `json:"later_histories,omitempty"`
+}
+
+// LaterEpoch is documented at raftfsm.LaterEpoch.
+type LaterEpoch struct {
+	History string `json:"history"`
+	Member  string `json:"member"`
+	Address string `json:"address"`
+	Undone  bool   `json:"undone,omitempty"`
 }
 
 // logBase repeats the facts about a flushed state that Raft needs to continue with the log. A member
@@ -188,6 +198,14 @@ func (f *MemberFile) SetDiffering(ids []string) error {
 // Differing returns the IDs passed to SetDiffering.
 func (f *MemberFile) Differing() []string { return f.content.Load().Differing }
 
+// SetLaterEpochs records the known restores and recoveries, so that a restart does not forget them.
+func (f *MemberFile) SetLaterEpochs(list []LaterEpoch) error {
+	return f.update(func(m *memberFile) { m.LaterEpochs = list })
+}
+
+// LaterEpochs returns the list passed to SetLaterEpochs.
+func (f *MemberFile) LaterEpochs() []LaterEpoch { return f.content.Load().LaterEpochs }
+
 // update changes member.json, unless change has no effect.
 func (f *MemberFile) update(change func(*memberFile)) error {
 	f.saveMu.Lock()
@@ -196,7 +214,8 @@ func (f *MemberFile) update(change func(*memberFile)) error {
 	m := *old
 	change(&m)
 	if m.Identity == old.Identity && (m.LogEnds == nil) == (old.LogEnds == nil) && slices.Equal(m.LogEnds, old.LogEnds) &&
-		m.LogBase == old.LogBase && slices.Equal(m.Repairs, old.Repairs) && slices.Equal(m.Differing, old.Differing) {
+		m.LogBase == old.LogBase && slices.Equal(m.Repairs, old.Repairs) && slices.Equal(m.Differing, old.Differing) &&
+		slices.Equal(m.LaterEpochs, old.LaterEpochs) {
 		return nil
 	}
 	if err := m.save(f.dir); err != nil {
