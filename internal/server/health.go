@@ -12,6 +12,7 @@ import (
 	"connectrpc.com/grpchealth"
 
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -30,8 +31,8 @@ func (s healthService) serveHealthz(w http.ResponseWriter, _ *http.Request) {
 }
 
 // serveReadyz is the readiness check. It responds with 200 if the member belongs to a cluster with
-// a leader, follows that leader, has the current tokens, and is neither awaiting a repair nor shutting
-// down. With ?noleader it does not require a leader, which suits rolling restarts.
+// a leader, follows that leader, has the current tokens, and is not awaiting a repair, replaced by a
+// restore, or shutting down. With ?noleader it does not require a leader, which suits rolling restarts.
 func (s healthService) serveReadyz(w http.ResponseWriter, r *http.Request) {
 	writeHealthResponse(w, s.checkReady(r.Context(), !r.URL.Query().Has("noleader")))
 }
@@ -61,6 +62,9 @@ func (s *Server) checkReady(ctx context.Context, requireLeader bool) error {
 	}
 	if _, formed := s.raftNode.Store().Cluster(); !formed {
 		return errors.New("not a member of a cluster yet")
+	}
+	if err := s.raftNode.Admits(); errors.Is(err, raftfsm.ErrSplitCluster) {
+		return errors.New(rpcerr.Message(err))
 	}
 	if !requireLeader {
 		return nil

@@ -34,6 +34,9 @@ func (in *Ingester) IngestBatches(ctx context.Context, req *connect.Request[dmtv
 	if err := in.checkEntriesSupported(req.Msg); err != nil {
 		return nil, err
 	}
+	if err := in.checkNotSplit(); err != nil {
+		return nil, err
+	}
 	ctx = resend.NewContext(ctx, admission.ReceivedBody(ctx))
 	forwarded := api.IsForwarded(req.Header())
 	res, err := forward.Retry(ctx, in.forwarder, forwarded, func(ctx context.Context) (*dmtv1.IngestResponse, error) {

@@ -4,6 +4,7 @@ package ingest
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -113,6 +114,15 @@ func (in *Ingester) Close() {
 // SendSpread returns the time over which this member, as the leader, asks clients to spread their
 // batches. It is 0 unless the cluster is busy.
 func (in *Ingester) SendSpread() time.Duration { return in.sendSpread.spread() }
+
+// checkNotSplit returns an error if a restore or recovery keeps this member from accepting values. Every
+// member checks that before it forwards a request, because the leader may not know of the restore.
+func (in *Ingester) checkNotSplit() error {
+	if err := in.raftNode.Admits(); errors.Is(err, raftfsm.ErrSplitCluster) {
+		return in.errMapper.Map(err)
+	}
+	return nil
+}
 
 // newValidator returns a Validator for the current settings and log clock.
 func (in *Ingester) newValidator() (validate.Validator, error) {

@@ -138,6 +138,9 @@ func (in *Ingester) submitPayload(ctx context.Context, protocol *Protocol, p Pay
 		return c.Peer.Export(ctx, r)
 	}
 	res, err := forward.Retry(ctx, in.forwarder, false, func(ctx context.Context) (*dmtv1.PeerExportResponse, error) {
+		if err := in.checkNotSplit(); err != nil {
+			return nil, err
+		}
 		return forward.Attempt(ctx, in.forwarder, false, req, in.commitPayload, send)
 	})
 
@@ -153,6 +156,10 @@ func (in *Ingester) submitPayload(ctx context.Context, protocol *Protocol, p Pay
 func (in *Ingester) IngestForwardedPoints(ctx context.Context, req *connect.Request[dmtv1.PeerExportRequest]) (*connect.Response[dmtv1.PeerExportResponse], error) {
 	if !in.raftNode.IsLeader() {
 		return nil, in.errMapper.Map(rpcerr.ErrNotLeader)
+	}
+	// The follower may not know of a restore, and part of a classic histogram is acknowledged without a commit.
+	if err := in.checkNotSplit(); err != nil {
+		return nil, err
 	}
 
 	payload, err := decompressForwarded(ctx, req.Msg)

@@ -31,6 +31,9 @@ func (in *Ingester) IngestSalvagedStreams(ctx context.Context, req *connect.Requ
 		if err := auth.CallerOf(ctx).Require(route.Write); err != nil {
 			return nil, err
 		}
+		if err := in.checkNotSplit(); err != nil {
+			return nil, err
+		}
 	}
 	if n := len(streams); n > api.MaxSalvagedStreams {
 		return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "streams", fmt.Sprint(api.MaxSalvagedStreams)),

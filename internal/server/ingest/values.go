@@ -45,6 +45,9 @@ func (in *Ingester) AddValues(ctx context.Context, req *connect.Request[dmtv1.Ad
 	if err := in.CheckMetric(v.metric); err != nil {
 		return nil, err
 	}
+	if err := in.checkNotSplit(); err != nil {
+		return nil, err
+	}
 
 	received := admission.ReceivedBody(ctx)
 	if req.Msg.GetRequestId() == "" && req.Msg.GetCaller() == "" {
