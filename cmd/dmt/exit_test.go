@@ -14,6 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
@@ -48,5 +49,14 @@ func TestExit_SlowRequestDoesNotBlameTheCluster(t *testing.T) {
 		if code != cli.ExitUnavailable || !strings.Contains(text, want[0]) || !strings.Contains(text, want[1]) {
 			t.Errorf("after %v: exit code %d and %q, want %d and %q", lastTry, code, text, cli.ExitUnavailable, want)
 		}
+	}
+}
+
+func TestExit_SplitClusterPointsToTheStatus(t *testing.T) {
+	var out strings.Builder
+	rejected := api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonSplitCluster}, "no values")
+	cli.ReportError(&out, nil, fmt.Errorf("%w: %w", client.ErrUnavailable, rejected))
+	if text := out.String(); !strings.Contains(text, "keep the restore") || strings.Contains(text, "Is a cluster running") {
+		t.Errorf("ReportError = %q, want advice about the restore", text)
 	}
 }

@@ -52,8 +52,9 @@ Procedure:
      Start each one with: dmt serve --dir NEW --join SURVIVOR-ADDRESS
   5. Once they have joined, run "dmt verify" to compare their data.
 
-Members restarted with their old directories cannot connect to the recovered member, but
-together they may still form a second cluster that serves queries and writes.
+Members restarted with their old directories may still form a second cluster. It rejects
+values once it reaches the recovered member at its old address, and both sides raise the
+alarm split_cluster. If it cannot reach that member, it serves queries and writes.
 
 Recover first probes the other members, and fails if a quorum responds; use "dmt remove"
 in that case. It also verifies every page, record and log entry, and fails on corruption

@@ -25,6 +25,10 @@ func newRemoveCmd(s cli.Streams) *cobra.Command {
 		Long: `Remove removes a member from the cluster, whether or not it is running. Its data
 directory is left in place, but the cluster cannot use it again.
 
+During the alarm split_cluster, removing the restored or recovered member undoes its
+restore. The old members accept values again, and the restored cluster rejects them. Name
+only old members in --addr.
+
 On a terminal, remove asks for confirmation unless --yes is given.`,
 		Example: "  dmt remove member-3",
 		Args:    cli.ExactArgs("ID"),

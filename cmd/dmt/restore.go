@@ -65,7 +65,9 @@ Tokens return to their state in the backup, so a token revoked since then is val
 again. Restore lists the valid tokens.
 
 A running cluster cannot be restored in place. Stop all members, restore one with
---force, delete the directories of the others, and let them rejoin.`,
+--force, delete the directories of the others, and let them rejoin. Old members that
+keep their directories reject values once they reach the restored one, and both sides
+raise the alarm split_cluster. It says how to keep the restore, or undo it.`,
 		Example: `  dmt restore dmt-2026-11-23.db --dir dmt-data
   dmt restore dmt-2026-11-23.db --dir drill --new-cluster
   gzip -dc today.db.gz | dmt restore --stdin --dir restored

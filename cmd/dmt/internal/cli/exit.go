@@ -79,6 +79,12 @@ func ExitCode(err error) int {
 	return ExitFailure
 }
 
+// isSplitClusterError reports whether a member kept rejecting values because of a restore or recovery.
+func isSplitClusterError(err error) bool {
+	d, _ := api.FromError(err)
+	return d.GetReason() == api.ReasonSplitCluster
+}
+
 // isDiskFullOrOverloadError reports whether the cluster kept rejecting values because of a full
 // disk or overload.
 func isDiskFullOrOverloadError(err error) bool {
@@ -150,6 +156,8 @@ func ReportError(w io.Writer, cmd *cobra.Command, err error) {
 		Notef(w, "no leader: %s", leaderless.reason)
 	case isDiskFullOrOverloadError(err):
 		Notef(w, `"dmt status" shows the alarms, and "dmt members" the free disk space of each member.`)
+	case isSplitClusterError(err):
+		Notef(w, `"dmt status" shows how to keep the restore, or undo it.`)
 	case denialAdvice[authFailureReason(err)] != "":
 		Notef(w, "%s", denialAdvice[authFailureReason(err)])
 	case errors.Is(err, client.ErrUnknownMetric):
