@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"maps"
 	"math"
 	"slices"
@@ -77,12 +78,21 @@ func (rm *remover) planRemovals(run *removalRun, removals []removal) error {
 	// finds the cutoffs advanced already.
 	rm.fileState.cutoffs = rm.fileState.cutoffs.atLeast(run.tierCutoffs)
 
+	// The series of recalled metrics share one oversized page until the commit, and bbolt shifts all later keys
+	// of a page for each that it deletes. So the last metric is planned first.
 	nodes := rm.view.selectNodes(run.nodes)
-	for i, r := range removals {
+	earlier := len(rm.fileState.pendingRemovals)
+	for i, r := range slices.Backward(removals) {
 		rm.yielder.maybeYield(i, rollupRowsPerYield)
 		if err := rm.planRemoval(run, nodes, &r); err != nil {
 			return err
 		}
+	}
+
+	// Moved rows are inserted, which is faster in ascending order.
+	slices.Reverse(rm.fileState.pendingRemovals[earlier:])
+	for i := earlier; i < len(rm.fileState.pendingRemovals); i++ {
+		rm.indexPending(i)
 	}
 	return nil
 }
@@ -191,7 +201,15 @@ func (rm *remover) rollUpToCutoffs(cutoffs retentionCutoffs) error {
 // and rebuilds the fleet row from the remaining node rows.
 func (rm *remover) executeRemovals(budget int) error {
 	for len(rm.fileState.pendingRemovals) > 0 {
+		// The metrics of one command share a buffer, because the block of their rows would otherwise be stored
+		// again for each.
 		r := &rm.fileState.pendingRemovals[0]
+		if rm.moved.logIndex != r.logIndex {
+			if err := rm.writeMovedRows(); err != nil {
+				return err
+			}
+		}
+
 		m := rm.catalogue.metricByNumber(r.metric)
 		for r.currentTier < len(rm.tiers) {
 			done, err := rm.executeRemovalInTier(r, m, budget)
@@ -203,13 +221,10 @@ func (rm *remover) executeRemovals(budget int) error {
 			}
 			r.advanceProgressTo(r.currentTier+1, window.MinTime)
 		}
-		if err := rm.writeMovedRows(); err != nil {
-			return err
-		}
 		rm.fileState.pendingRemovals = rm.fileState.pendingRemovals[1:]
 		rm.finishedCount++
 	}
-	return rm.writer.Err
+	return cmp.Or(rm.writeMovedRows(), rm.writer.Err)
 }
 
 // maxPendingRemovalBytes limits the pending removals in the state record, which every flush writes and every
@@ -443,11 +458,12 @@ func (rm *remover) mergeNodeRows(m *metric, tier int, start int64, nodes []uint3
 // metric. A larger value rewrites coarse rows less often, and uses more memory.
 const moveBatchRows = 1 << 14
 
-// quarantineMoveBuffer buffers rows that were removed from one metric and are not merged into the
-// destination yet.
+// quarantineMoveBuffer buffers rows that a command has removed, and that are not merged into their
+// destinations yet.
 type quarantineMoveBuffer struct {
 	*head
-	removal  *removal
+	logIndex uint64 // of the command
+	cutoffs  retentionCutoffs
 	rowCount int
 }
 
@@ -463,7 +479,7 @@ func (rm *remover) bufferMovedRow(r *removal, tier int, start int64, node uint32
 		return err
 	}
 	if rm.moved.head == nil {
-		rm.moved = quarantineMoveBuffer{head: newHead(), removal: r}
+		rm.moved = quarantineMoveBuffer{head: newHead(), logIndex: r.logIndex, cutoffs: r.cutoffs}
 	}
 	rm.moved.add(r.destinationMetric, start, node, &Delta{Sketch: row, Count: count}, start < r.cutoffs.fleetRows[0])
 	rm.moved.rowCount++
@@ -480,7 +496,7 @@ func (rm *remover) writeMovedRows() error {
 
 	// The cutoffs of the removal include the retention rules of its time.
 	cutoffs, rules := rm.fileState.cutoffs, rm.fileState.retentionRules
-	rm.fileState.cutoffs, rm.fileState.retentionRules = moved.removal.cutoffs, retention.Rules{}
+	rm.fileState.cutoffs, rm.fileState.retentionRules = moved.cutoffs, retention.Rules{}
 	defer func() { rm.fileState.cutoffs, rm.fileState.retentionRules = cutoffs, rules }()
 
 	return rm.writeRows(moved.bucketsByMetric, rm.applyRemovalsBeforeWrite)
