@@ -28,6 +28,9 @@ func asksForMembers(r *http.Request) bool {
 	return r.Header.Get(api.MembersHeader) != "" && strings.HasPrefix(r.URL.Path, trackerPath)
 }
 
+// isProxied reports whether r shows signs of an HTTP proxy. By default, nginx adds no header but uses HTTP/1.0.
+func isProxied(r *http.Request) bool { return proxy.HasHeaders(r) || !r.ProtoAtLeast(1, 1) }
+
 // Wrap removes this member's pinned prefix from the path of a public RPC, so that the request gets the route and
 // permission of that RPC. With any other pin, the path stays unknown. Wrap must precede all other middleware.
 func Wrap(node Node, next http.Handler) http.Handler {
@@ -37,7 +40,8 @@ func Wrap(node Node, next http.Handler) http.Handler {
 			w.Header().Set(api.MembersHeader, api.MembersUnchanged)
 		}
 
-		if strings.HasPrefix(r.URL.Path, api.PinnedRoot) {
+		// The prefix would evade a proxy's rules for single RPCs, and the clients of a proxy never need it.
+		if strings.HasPrefix(r.URL.Path, api.PinnedRoot) && !isProxied(r) {
 			pin := pinOf(node)
 			if prefix := api.PinnedPrefix(pin); strings.HasPrefix(r.URL.Path, prefix+trackerPath) {
 				w.Header().Set(api.PinHeader, pin)
@@ -60,10 +64,9 @@ func ListMembers(node Node, next http.Handler) http.Handler {
 			return
 		}
 
-		// The client of a proxy gets no addresses, because it is meant to use the proxy. By default, nginx adds
-		// no header but uses HTTP/1.0.
+		// The client of a proxy gets no addresses, because it is meant to use the proxy.
 		list := api.MemberList{Pin: pinOf(node)}
-		if !proxy.HasHeaders(r) && r.ProtoAtLeast(1, 1) {
+		if !isProxied(r) {
 			list.Addresses = node.PeerAddresses()
 		}
 

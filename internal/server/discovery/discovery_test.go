@@ -71,3 +71,18 @@ func TestWrap_RemovesOnlyItsOwnPin(t *testing.T) {
 		}
 	}
 }
+
+// The rules of a proxy for single RPCs would not match the pinned path.
+func TestWrap_ServesNoPinnedPathThroughAProxy(t *testing.T) {
+	const pinned = "/pinned/" + pin + trackerPath + "Delete"
+	for name, change := range map[string]func(*http.Request){
+		"proxy header": func(r *http.Request) { r.Header.Set("X-Forwarded-For", "127.0.0.9") },
+		"HTTP/1.0":     func(r *http.Request) { r.ProtoMinor = 0 },
+	} {
+		r := httptest.NewRequest(http.MethodPost, pinned, nil)
+		change(r)
+		if header, path := serve(fakeNode("c1"), r); path != pinned || header.Get(api.PinHeader) != "" {
+			t.Errorf("%s: path %q, confirmed %q; want it unchanged and unconfirmed", name, path, header.Get(api.PinHeader))
+		}
+	}
+}
