@@ -29,6 +29,7 @@ const (
 //
 // While no configured address responds, it probes all addresses in the background. A learned member that responds
 // becomes a fallback, and only fallbacks receive the client's requests. So an unreachable one delays no request.
+// The exception is a leader that a configured member names in an error; see findLeader.
 type discovery struct {
 	configured   *memberList
 	transport    *httpTransport
@@ -187,6 +188,22 @@ func (d *discovery) recordSilence(m *member) {
 	ctx, cancel := context.WithCancel(context.Background())
 	d.stopProbes = cancel
 	d.probes.Go(func() { d.runProbes(ctx, learned) })
+}
+
+// findLeader returns the learned member at an address that reporter has named as its leader. It returns nil
+// if reporter is not configured, or the address is not on a list that the client may use.
+func (d *discovery) findLeader(reporter *member, address string) *member {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if reporter.isLearned || d.listSource == nil || !slices.Contains(d.list.Addresses, address) {
+		return nil
+	}
+
+	base, ok := d.listSource.resolve(address)
+	if !ok || base == reporter.baseURL {
+		return nil
+	}
+	return d.newLearnedMember(base, d.list.Pin)
 }
 
 // newLearnedMember returns a member whose requests only a server with the pin runs.

@@ -193,9 +193,17 @@ func TestDiscovery_StaysWhileConfiguredAddressResponds(t *testing.T) {
 			t.Errorf("%d requests to learned members, want 0", n)
 		}
 	}
-	runDiscoveryTest(t, "error that names the leader", func(t *testing.T, d *discoveryTest) {
+	runDiscoveryTest(t, "error that names no leader", func(t *testing.T, d *discoveryTest) {
 		d.connect(Options{}, "a:1")
-		d.start("a:1", follower{d.cluster, "b:1"}, fakeNode{cluster: "c1", peers: []string{"b:1", "c:1"}})
+		d.start("a:1", follower{d.cluster, ""}, fakeNode{cluster: "c1", peers: []string{"b:1", "c:1"}})
+		if err := d.write(); err == nil {
+			t.Error("Flush = nil, want the member's error")
+		}
+		check(t, d)
+	})
+	runDiscoveryTest(t, "proxied error that names the leader", func(t *testing.T, d *discoveryTest) {
+		d.connect(Options{}, "a:1")
+		d.start("a:1", follower{d.cluster, "b:1"}, fakeNode{cluster: "c1"})
 		if err := d.write(); !errors.As(err, new(*NotLeaderError)) {
 			t.Errorf("Flush = %v, want the member's error", err)
 		}
@@ -236,6 +244,37 @@ func TestDiscovery_StaysWhileConfiguredAddressResponds(t *testing.T) {
 	})
 }
 
+// A member that lags, or cannot forward, responds with errors that name the leader.
+func TestDiscovery_RetriesAtTheNamedLeader(t *testing.T) {
+	t.Parallel()
+	node := fakeNode{cluster: "c1", peers: []string{"b:1", "c:1"}}
+	runDiscoveryTest(t, "for one request", func(t *testing.T, d *discoveryTest) {
+		d.connect(Options{}, "a:1")
+		d.start("a:1", follower{d.cluster, "b:1"}, node)
+		d.mustWrite()
+
+		d.start("a:1", d.cluster, node)
+		d.mustWrite()
+		d.checkCount(3)
+		if n := d.learnedCalls(""); n != 1 {
+			t.Errorf("%d requests to learned members, want 1", n)
+		}
+	})
+	runDiscoveryTest(t, "other epoch", func(t *testing.T, d *discoveryTest) {
+		d.connect(Options{}, "a:1")
+		restored := newFakeCluster()
+		d.start("b:1", restored, fakeNode{cluster: "c1", epoch: "restored"})
+		d.start("a:1", follower{d.cluster, "b:1"}, node)
+		if err := d.write(); err == nil || restored.valueCount("m") != 0 {
+			t.Errorf("Flush = %v with %d values in the other epoch, want an error and 0", err, restored.valueCount("m"))
+		}
+
+		d.start("a:1", d.cluster, node)
+		flush(t, d.client)
+		d.checkCount(2)
+	})
+}
+
 func TestDiscovery_ProtectsCredentials(t *testing.T) {
 	t.Parallel()
 	verified := &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{}}}
@@ -256,7 +295,7 @@ func TestDiscovery_ProtectsCredentials(t *testing.T) {
 		"URL of a proxy with a path": {address: "http://a:1/dmt"},
 		"NoDiscovery":                {address: "a:1", options: Options{NoDiscovery: true}},
 	} {
-		for _, source := range []string{"list", "redirect of an older release"} {
+		for _, source := range []string{"list", "redirect", "redirect of an older release"} {
 			runDiscoveryTest(t, name+", "+source, func(t *testing.T, d *discoveryTest) {
 				options := c.options
 				if c.isWrapped {
@@ -264,9 +303,12 @@ func TestDiscovery_ProtectsCredentials(t *testing.T) {
 				}
 				d.tls = c.tls
 				d.connect(options, c.address)
-				if source == "list" {
+				switch source {
+				case "list":
 					d.kill("a:1")
-				} else {
+				case "redirect":
+					d.start("a:1", follower{d.cluster, "b:1"}, fakeNode{cluster: "c1", peers: []string{"b:1"}})
+				default:
 					d.serve("a:1", follower{d.cluster, "b:1"})
 				}
 

@@ -60,6 +60,11 @@ func callWithRetries[R any](ctx context.Context, c *clusterConn, p retryPolicy, 
 			return zero, contextEndedError(ctx, last)
 		}
 		m, turn := c.pickMember()
+		if r.learnedLeader != nil && !m.isLearned {
+			m = r.learnedLeader
+		}
+		r.learnedLeader = nil
+
 		preferred := false
 		if !p.isForeground && try == 0 && !m.isLearned {
 			m, preferred = c.members.pickPreferredMemberIfDue(m)
@@ -115,6 +120,9 @@ type retrier struct {
 	memberErrorCount, timeoutCount, connectErrorCount, authErrorCount int
 
 	redirectCount int // number of redirects to the leader since the last back-off
+
+	// learnedLeader, if not nil, gets the next attempt. Later calls begin at a configured member again.
+	learnedLeader *member
 }
 
 // attemptContext returns the context for one attempt, with its timeout. For a query or command,
@@ -160,7 +168,7 @@ func (r *retrier) recordFailure(err error, decision retryDecision) {
 // whether the next attempt should start without a back-off.
 func (r *retrier) failOver(m *member, err error, decision retryDecision) (retryNow bool) {
 	members := r.conn.members
-	if decision.leaderAddress != "" && members.followLeader(m, decision.leaderAddress) {
+	if decision.leaderAddress != "" && r.followLeader(m, decision.leaderAddress) {
 		// Back off after every third redirect, in case members name each other as leader.
 		if r.redirectCount++; r.redirectCount <= 2 {
 			return true
@@ -178,6 +186,22 @@ func (r *retrier) failOver(m *member, err error, decision retryDecision) (retryN
 	// Another member may be up, so back off only after all members have been tried.
 	r.connectErrorCount++
 	return r.connectErrorCount%len(members.members) != 0
+}
+
+// followLeader directs the next attempt to the leader that m has named, and reports whether it may go there.
+func (r *retrier) followLeader(m *member, address string) bool {
+	if r.conn.members.followLeader(m, address) {
+		return true
+	}
+
+	r.learnedLeader = r.conn.discovery.findLeader(m, address)
+	if r.learnedLeader == nil {
+		return false
+	}
+
+	// Another configured member may work, so do not begin every call at this one.
+	r.conn.markFailed(m)
+	return true
 }
 
 // contextEndedError returns the error for a call whose context has ended. The result wraps last,
