@@ -138,5 +138,10 @@ func (n *Node) PeerAddresses() []string {
 			addresses = append(addresses, string(s.Address))
 		}
 	}
+
+	// A joining server hears from the leader long before a large snapshot brings it the configuration.
+	if leader, id := n.raft.LeaderWithID(); len(addresses) == 0 && leader != "" && id != n.localID {
+		addresses = append(addresses, string(leader))
+	}
 	return addresses
 }
