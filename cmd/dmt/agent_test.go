@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -12,6 +13,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/rogpeppe/go-internal/testscript"
 
@@ -129,5 +131,26 @@ func TestAgent_NoDiscovery(t *testing.T) {
 		if asks.Load() != want {
 			t.Errorf("%s: asks for members: %v, want %v; exit code %d", flag, asks.Load(), want, code)
 		}
+	}
+}
+
+// The member may die before the first value arrives.
+func TestAgent_AsksForTheMembersWhileIdle(t *testing.T) {
+	t.Parallel()
+	ctx, stop := context.WithTimeout(t.Context(), 20*time.Second)
+	defer stop()
+
+	var asks atomic.Bool
+	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		asks.Store(r.Header.Get(api.MembersHeader) != "")
+		w.WriteHeader(http.StatusUnauthorized)
+		stop()
+	}))
+	defer member.Close()
+
+	args := []string{"agent", "--addr", member.Listener.Addr().String(), "--node", "n", "--statsd", "127.0.0.1:0"}
+	code := run(ctx, args, cli.Streams{In: strings.NewReader(""), Out: io.Discard, Err: io.Discard})
+	if !asks.Load() || code != 0 {
+		t.Errorf("asks for members: %v, exit code %d; want true and 0", asks.Load(), code)
 	}
 }

@@ -56,8 +56,9 @@ its addresses, and runs until it is interrupted. On exit it sends the pending va
 prints a summary. With --spool, unsent values are kept on disk for the next start, even
 after a crash.
 
-The agent learns the other members whenever it sends, and uses them while no address of
---addr responds. With a token, that requires TLS. --no-discovery turns it off.
+The agent learns the other members whenever it sends, and at its start if it listens on
+a socket. It uses them while no address of --addr responds. With a token, that requires
+TLS. --no-discovery turns it off.
 
 The kernel drops UDP datagrams while the receive buffer is full. On Linux, the agent
 logs a warning and reports their number as kernel_dropped; --statsd-buffer enlarges the
@@ -154,7 +155,18 @@ func run(ctx context.Context, s cli.Streams, a *options) error {
 	}
 	k := newLineIngester(c.Recorder(a.node, client.RecorderOptions{FlushEvery: a.flushEvery}), a.maxSeries, logger)
 	cli.Notify(logger, "READY=1")
+
+	// A socket may be idle for hours, and the configured member may die meanwhile. So learn the others now.
+	var discovery sync.WaitGroup
+	discoveryCtx, stopDiscovery := context.WithCancel(ctx)
+	if len(sockets) > 0 && !a.noDiscovery {
+		discovery.Go(func() { _ = c.Reach(discoveryCtx) }) // the first send reports a lasting failure
+	}
+
 	err = a.readInputs(ctx, s, k, sockets)
+	stopDiscovery()
+	discovery.Wait()
+
 	cli.Notify(logger, "STOPPING=1")
 	// Close gets its own timeout, so that values read before an interrupt are still sent.
 	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.Timeout)
