@@ -188,7 +188,7 @@ func statusFromProto(r *dmtv1.StatusResponse) *Status {
 		Tiers: make([]Tier, 0, len(r.GetTiers())), Members: membersFromProto(r.GetMembers()),
 		Alarms:      append([]string{}, r.GetAlarms()...),
 		Quarantines: int(r.GetQuarantines()), PendingRemovals: r.GetPendingRemovals(),
-		DataBytes:   r.GetDataBytes(), HeadBytes: r.GetHeadBytes(), Version: r.GetVersion(),
+		DataBytes: r.GetDataBytes(), HeadBytes: r.GetHeadBytes(), Version: r.GetVersion(),
 		ReusableBytes:     r.GetReusableBytes(),
 		FailuresTolerated: -1, Warnings: r.GetWarnings(), ClusterFormat: int(r.GetClusterFormat()), ContinuingLoss: r.GetContinuingLoss(),
 	}
