@@ -42,6 +42,7 @@ type appliedCommand struct {
 	cacheKey                 string // the command's kind and arguments as text; a retry has the same key
 	index                    uint64
 	clockMs                  int64            // log clock when the command was applied
+	appliedAt                time.Time        // on this member
 	span                     window.Span      // of a delete or quarantine, as logged
 	deleteOrQuarantineResult *storage.Removal // result of a delete or quarantine; nil for other commands
 }
@@ -86,6 +87,7 @@ func (c *commandCache) markEarlierCommandsUnknown() {
 func (c *commandCache) add(o appliedCommand) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	o.appliedAt = time.Now()
 	c.commands = append(c.commands, o)
 	c.commands = c.commands[max(0, len(c.commands)-maxCachedCommands):]
 }
@@ -154,7 +156,9 @@ func (c *commandCache) findCoveringAttempt(ctx context.Context, key string, requ
 	span, err := requested.At(first)
 	attempts, _ := c.earlierAttempts(ctx, key, math.MaxUint64)
 	for _, a := range slices.Backward(attempts) {
-		if err == nil && a.clockMs >= first.UnixMilli() && a.span.From <= span.From && span.To <= a.span.To {
+		// Neither time suffices alone: the log clock may stand still, and a member may apply an entry late.
+		isLater := a.clockMs >= first.UnixMilli() && !a.appliedAt.Before(began)
+		if err == nil && isLater && a.span.From <= span.From && span.To <= a.span.To {
 			return a, true
 		}
 	}

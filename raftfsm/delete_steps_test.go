@@ -5,8 +5,10 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -97,6 +99,23 @@ func TestDelete_ConcurrentCommandsOfANameTakeTurns(t *testing.T) {
 
 		if got := appliedIndex(n.db) - before; got > 3*commands {
 			t.Errorf("the deletes took %d entries, want about two each", got)
+		}
+	})
+}
+
+// The log clock stands still while it is ahead of the wall clocks, so it cannot order a command and a request.
+func TestCommandCache_EarlierCommandDoesNotCoverARetryWhileTheLogClockIsAhead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		clockMs := time.Now().Add(time.Minute).UnixMilli()
+		cache := &commandCache{clockMs: func() int64 { return clockMs }}
+		d := &storage.Deletion{Metric: "m", Span: window.Span{From: window.MinTime, To: window.MaxTime}}
+		cache.recordEntry(&storage.Entry{Index: 7, ClockMs: clockMs, Kind: storage.KindDelete, Deletion: d}, nil)
+
+		time.Sleep(30 * time.Second)
+		for since, want := range map[time.Duration]bool{time.Second: false, 31 * time.Second: true} {
+			if _, got := cache.findCoveringAttempt(Repeated(t.Context(), since), deleteCacheKey(d), d.Span, time.Now()); got != want {
+				t.Errorf("a delete of 30s ago covers one that began %v ago: %v, want %v", since, got, want)
+			}
 		}
 	})
 }
