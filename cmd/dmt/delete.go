@@ -100,7 +100,8 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 				}
 				return a.deleteOneByOne(ctx, s, c, metrics, deletion)
 			}
-			if format < storage.ClusterFormat9 {
+			// Without a leader, the request would wait that long for an election.
+			if format < storage.ClusterFormat9 && status.LeaderID != "" {
 				timeout = max(timeout, timeoutWithoutProgress)
 			}
 		}
@@ -141,6 +142,9 @@ func runRemoval(ctx context.Context, s cli.Streams, c *client.Client, timeout ti
 		})()
 		defer cancel()
 
+		// Without a deadline, the client would give up after its own default timeout.
+		ctx, cancelRequest := context.WithTimeout(ctx, cli.NoTimeout)
+		defer cancelRequest()
 		return request(ctx)
 	})
 }

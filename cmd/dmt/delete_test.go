@@ -1,8 +1,11 @@
 package main
 
 import (
+	"context"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 )
@@ -38,4 +41,19 @@ func TestDelete_PromptsForConfirmation(t *testing.T) {
 	if code, out := run(cli.Streams{}, "query", "m"); code != cli.ExitNoData {
 		t.Errorf("after yes: %d, %s", code, out)
 	}
+}
+
+// The client limits a call without a deadline to 30 s.
+func TestRunRemoval_OverridesTheTimeoutOfTheClient(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		err := runRemoval(t.Context(), cli.Streams{}, nil, time.Minute, func(ctx context.Context) error {
+			if deadline, ok := ctx.Deadline(); !ok || time.Until(deadline) < 24*time.Hour {
+				t.Errorf("the request has the deadline %v, %v, want one that progress never reaches", deadline, ok)
+			}
+			return nil
+		})
+		if err != nil {
+			t.Errorf("runRemoval = %v, want nil", err)
+		}
+	})
 }

@@ -108,7 +108,7 @@ func (c *Connection) withClient(ctx context.Context, f func(context.Context, *cl
 	}
 
 	err = errors.Join(err, cl.Close(ctx))
-	if c.memberResponded && c.Timeout != noTimeout && isPlainTimeout(err) && !IsStall(err) {
+	if c.memberResponded && c.Timeout != NoTimeout && isPlainTimeout(err) && !IsStall(err) {
 		err = timeoutError{err, c.Timeout}
 	}
 	return c.WithAddresses(err)
@@ -206,13 +206,13 @@ func (c *Connection) explainIfLeaderless(err error) error {
 	return leaderlessError{err, why}
 }
 
-// noTimeout is the default --timeout of commands that read or write a whole database. It is a deadline that
+// NoTimeout is the default --timeout of commands that read or write a whole database. It is a deadline that
 // is never reached, because the client limits a call without any deadline to 30 s.
-const noTimeout = 10 * 365 * 24 * time.Hour
+const NoTimeout = 10 * 365 * 24 * time.Hour
 
 // RemoveDefaultTimeout is for commands that read or write a whole database. They need a StallLimit instead.
 func (c *Connection) RemoveDefaultTimeout(cmd *cobra.Command) {
-	c.Timeout = noTimeout
+	c.Timeout = NoTimeout
 	flag := cmd.Flags().Lookup("timeout")
 	flag.DefValue = ""
 	flag.Usage = "limit on the total time, even with progress (default: none)"

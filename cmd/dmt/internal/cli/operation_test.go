@@ -96,7 +96,7 @@ func TestConnection_LongCommandHasOnlyAnExplicitTimeout(t *testing.T) {
 	cmd := new(cobra.Command)
 	c.Flags(cmd)
 	c.RemoveDefaultTimeout(cmd)
-	if c.Timeout != noTimeout {
+	if c.Timeout != NoTimeout {
 		t.Errorf("default timeout = %v, want none", c.Timeout)
 	}
 
