@@ -75,6 +75,10 @@ type metricSelection struct {
 	candidates *familyReader
 }
 
+// isEmpty reports whether the selection has no name, as that of readCatalogue. No removal affects it, so
+// Apply need not visit the pending ones for each write. A nil selection has all metrics.
+func (c *metricSelection) isEmpty() bool { return c != nil && c.selector.Name() == "" }
+
 // matches reports whether a metric meets the selector and all extra label conditions.
 func (c *metricSelection) matches(m *metric) bool {
 	return c.selector.Match(m.nameWithLabels()) && (len(c.extraLabelConditions) == 0 || meetsAllConditions(m.nameWithLabels(), c.extraLabelConditions))

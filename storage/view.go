@@ -110,7 +110,7 @@ func (v *view) beginTxAndDropFlushedHeads(testHook func()) error {
 	}
 	v.openCatalogue()
 	// The file may have a pending delete that was not yet known when the heads were captured.
-	if anyRemovalAffects(v.fileState.pendingRemovals, v.catalogue.dependsOn(v.selection)) {
+	if !v.selection.isEmpty() && anyRemovalAffects(v.fileState.pendingRemovals, v.catalogue.dependsOn(v.selection)) {
 		return errRemovalPending
 	}
 	return nil
@@ -412,7 +412,7 @@ func (db *DB) captureHeads(v *view, capture func()) (err error) {
 	if db.cluster.ID == "" {
 		return ErrNotInitialised
 	}
-	if db.hasPendingRemoval(db.catalogue.dependsOn(v.selection)) {
+	if !v.selection.isEmpty() && db.hasPendingRemoval(db.catalogue.dependsOn(v.selection)) {
 		return errRemovalPending
 	}
 	v.cluster, v.catalogue, v.appliedState = db.cluster, db.catalogue, db.appliedState
