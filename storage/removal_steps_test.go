@@ -285,8 +285,8 @@ func TestRemovalSteps_FileThatIsReadOnlyNamesTheCause(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer db.Close()
-	if _, err := db.count(ctx, "m{*}"); !errors.Is(err, errRemovalUnfinished) {
-		t.Errorf("count of the deleted name: %v, want %v", err, errRemovalUnfinished)
+	if _, err := db.count(ctx, "m{*}"); !errors.Is(err, errRemovalUnfinished) || !errors.Is(err, ErrReadOnly) {
+		t.Errorf("count of the deleted name: %v, want %v and %v", err, errRemovalUnfinished, ErrReadOnly)
 	}
 	if got, err := db.count(ctx, "n"); got != 1 || err != nil {
 		t.Errorf("count of another name = %d, %v, want 1", got, err)

@@ -347,7 +347,7 @@ func (db *DB) openView(ctx context.Context, c *metricSelection) (*view, error) {
 		v.close()
 
 		if db.readOnly {
-			return nil, errRemovalUnfinished
+			return nil, fmt.Errorf("%w: %w", errRemovalUnfinished, ErrReadOnly)
 		}
 		if err := db.waitUntil(ctx, isUnaffected); err != nil {
 			return nil, fmt.Errorf("%w: %w", errRemovalUnfinished, err)
