@@ -204,12 +204,20 @@ func (n *Node) Backup(ctx context.Context, read window.Read) (io.ReadCloser, sto
 	if err := n.db.Flush(ctx); err != nil {
 		return nil, storage.FlushedState{}, 0, err
 	}
-	// A file with a pending delete cannot be queried. The backup does not wait for further steps, which need a
-	// leader and may take long. A restored cluster continues them.
-	if err := n.flushRemovals(ctx); err != nil {
-		return nil, storage.FlushedState{}, 0, err
+
+	// A file with an unfinished delete cannot be queried. Its steps need a leader, so a stale backup does not wait
+	// for them. A restored cluster continues them.
+	for {
+		if err := n.flushRemovals(ctx); err != nil {
+			return nil, storage.FlushedState{}, 0, err
+		}
+		if read == window.Stale || n.db.Stats().RemovalBacklog == 0 {
+			return n.db.OpenStream(ctx)
+		}
+		if err := n.pause(ctx, stepRetryInterval, nil); err != nil {
+			return nil, storage.FlushedState{}, 0, fmt.Errorf("wait for a delete: %w", err)
+		}
 	}
-	return n.db.OpenStream(ctx)
 }
 
 // Snapshot flushes the state and truncates the log immediately. It keeps no extra entries for

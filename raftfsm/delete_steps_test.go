@@ -78,6 +78,38 @@ func TestDelete_RetryDoesNotWaitForItsOwnSteps(t *testing.T) {
 	})
 }
 
+func TestBackup_WaitsForStepsUnlessItIsStale(t *testing.T) {
+	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
+		c.ingest(testBatch(t, 1, 1, "n", 5))
+		n := c.leader().running()
+		release := holdSteps(n)
+		if _, err := n.Delete(t.Context(), Delete{Metric: "m"}); err != nil {
+			t.Fatal(err)
+		}
+
+		backUp := func(read window.Read) error {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			file, _, _, err := n.Backup(ctx, read)
+			if err != nil {
+				return err
+			}
+			return file.Close()
+		}
+		if err := backUp(window.Stale); err != nil {
+			t.Errorf("stale backup: %v", err)
+		}
+		if err := backUp(window.Linearizable); err == nil {
+			t.Error("a backup of the half-done delete succeeds, want it to wait")
+		}
+
+		release()
+		if err := backUp(window.Linearizable); err != nil {
+			t.Errorf("backup after the steps: %v", err)
+		}
+	})
+}
+
 func TestDelete_ConcurrentCommandsOfANameTakeTurns(t *testing.T) {
 	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
 		const commands = 20

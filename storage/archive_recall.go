@@ -79,7 +79,7 @@ func (db *DB) findNeeds(e *Entry) (*entryNeeds, error) {
 	db.mu.RLock()
 	needs := &entryNeeds{residents: db.catalogue.residents}
 	isApplicable := e.Index > db.appliedState.index && db.cluster.ID != ""
-	hasUnfinished := len(db.appliedState.unfinishedRemovals) > 0
+	unfinished := db.appliedState.unfinishedRemovals
 	var absent absentNames
 	if isApplicable && needs.residents.archiveVersion > 0 {
 		absent = db.findAbsentNames(e)
@@ -87,7 +87,10 @@ func (db *DB) findNeeds(e *Entry) (*entryNeeds, error) {
 	db.mu.RUnlock()
 
 	removal := removalOf(e)
-	if !isApplicable || absent.isEmpty() && removal == nil && !hasUnfinished {
+	meetsUnfinished := slices.ContainsFunc(unfinished, func(u unfinishedRemoval) bool {
+		return e.Kind == KindRemovalStep || len(metricsWrittenBy(e, u.name())) > 0
+	})
+	if !isApplicable || absent.isEmpty() && removal == nil && !meetsUnfinished {
 		return needs, nil
 	}
 

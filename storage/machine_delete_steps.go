@@ -10,9 +10,13 @@ import (
 // then logs steps, each with a bounded list of metrics. A write to a metric that the steps have not reached
 // makes the command reach it first. Each metric is thus changed as if the command had reached it at once.
 
-// removalBytesInHead estimates the memory that the removal of one metric needs until its flush has ended.
-// Through the size of the head, it makes a member that lags behind stop applying further steps.
-const removalBytesInHead = 4 << 10
+// These estimate the memory that the removal of one metric needs until its flush has ended. Through the size
+// of the head, they make a member that lags behind stop applying entries. A step recalls its metrics, but those
+// of a write would be resident anyway.
+const (
+	stepRemovalBytes  = 4 << 10
+	earlyRemovalBytes = 512
+)
 
 func (sm *stateMachine) beginSteps(run *removalRun) {
 	s := &sm.appliedState
@@ -31,7 +35,7 @@ func (sm *stateMachine) applyRemovalStep(step *removalstep.Step, index uint64) {
 	if at < 0 {
 		return
 	}
-	sm.queueReachedMetrics(step.Command, index)
+	sm.queueReachedMetrics(step.Command, index, stepRemovalBytes)
 
 	list := slices.Clone(sm.appliedState.unfinishedRemovals)
 	u := &list[at]
@@ -62,7 +66,7 @@ func (sm *stateMachine) removeBeforeWrite(index uint64) {
 	for i := range list {
 		u := &list[i]
 		if reached := sm.removalInput.reachedByCommand[u.index]; len(reached) > 0 {
-			sm.queueReachedMetrics(u.index, index)
+			sm.queueReachedMetrics(u.index, index, earlyRemovalBytes)
 			u.doneEarly = slices.Concat(u.doneEarly, reached)
 			slices.Sort(u.doneEarly)
 		}
@@ -71,12 +75,12 @@ func (sm *stateMachine) removeBeforeWrite(index uint64) {
 }
 
 // queueReachedMetrics queues the removals for the metrics that a command reaches with the current entry.
-func (sm *stateMachine) queueReachedMetrics(command, index uint64) {
+func (sm *stateMachine) queueReachedMetrics(command, index uint64, bytesEach int64) {
 	var sources []*metric
 	for _, number := range sm.removalInput.reachedByCommand[command] {
 		sources = append(sources, sm.catalogue.metricsByNumber[number])
 	}
 
 	sm.queueRemovals(sm.removalRuns[command], sources, index)
-	sm.currentHead.sizeBytes += int64(len(sources)) * removalBytesInHead
+	sm.currentHead.sizeBytes += int64(len(sources)) * bytesEach
 }

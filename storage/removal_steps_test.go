@@ -300,8 +300,8 @@ func TestRemovalSteps_CountTowardsTheSizeOfTheHead(t *testing.T) {
 	db.begin(quarantine(0, 0, false, "m{*}", allTime))
 	db.finish(func(*removalstep.Step) {})
 
-	if got, _ := db.HeadBytes(); got < 10*removalBytesInHead {
-		t.Errorf("HeadBytes = %d, want at least %d", got, 10*removalBytesInHead)
+	if got, _ := db.HeadBytes(); got < 10*stepRemovalBytes {
+		t.Errorf("HeadBytes = %d, want at least %d", got, 10*stepRemovalBytes)
 	}
 }
 

@@ -130,7 +130,7 @@ const removalPollInterval = time.Second
 // runRemoval calls request, which sends a delete, quarantine or release. The cluster makes it wait for an
 // earlier one of the same name, so the timeout begins again whenever the cluster has made progress.
 func runRemoval(ctx context.Context, s cli.Streams, c *client.Client, timeout time.Duration, request func(context.Context) error) error {
-	return (&cli.StallLimit{Timeout: timeout}).Run(ctx, s, func(ctx context.Context, op *cli.Operation) error {
+	err := (&cli.StallLimit{Timeout: timeout}).Run(ctx, s, func(ctx context.Context, op *cli.Operation) error {
 		pollCtx, cancel := context.WithCancel(ctx)
 		var backlog uint64
 		defer progress.Every(removalPollInterval, func() {
@@ -147,6 +147,11 @@ func runRemoval(ctx context.Context, s cli.Streams, c *client.Client, timeout ti
 		defer cancelRequest()
 		return request(ctx)
 	})
+
+	if cli.IsStall(err) {
+		return fmt.Errorf("%w; the command may still take effect, and can be repeated", err)
+	}
+	return err
 }
 
 func describeRemovalBacklog(labelSets uint64) string {

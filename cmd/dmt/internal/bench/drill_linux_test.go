@@ -84,7 +84,7 @@ func runDrill(b *testing.B, binary string) {
 
 	fmt.Printf("%-28s %4s %7s %10s %11s %10s %10s\n", "step", "exit", "wall s", "member MiB", "command MiB", "wait CPU s", "wait s")
 	members := d.cluster.members
-	d.run("restore", "restore", filepath.Join(*agedFlag, member.Name(0), "group-0", "state.db"), "--dir", members[0].dir, "--new-cluster")
+	d.run("restore", "restore", filepath.Join(*agedFlag, member.Name(0), "group-0", "state.db"), "--dir", members[0].dir, "--id", members[0].name, "--new-cluster")
 	d.check(members[0].start())
 	d.check(d.cluster.waitForVoters(b.Context(), 1, drillPatience))
 
