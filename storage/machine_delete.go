@@ -45,7 +45,8 @@ func (sm *stateMachine) applyRemoval(e *Entry) Outcome {
 	sm.catalogue.recordMetricChange(c.Metric, e.Index)
 
 	result.counts = &removalCounts{index: e.Index}
-	if run := newRemovalRun(c, result.counts); e.InSteps {
+	run := newRemovalRun(c, result.counts)
+	if e.InSteps {
 		sm.beginSteps(run)
 	} else {
 		sm.removeAtOnce(run)

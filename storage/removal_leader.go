@@ -181,7 +181,11 @@ func (v *view) findMetricsLiveOnNodes(ctx context.Context, nodes *rows.NodeSet) 
 				return nil, err
 			}
 
-			if k, _ := rows.ParseLivenessKey(key); present&wanted != 0 {
+			k, err := rows.ParseLivenessKey(key)
+			if err != nil {
+				return nil, newDamagedError(rows.TableLiveness, "key "+rows.KeyText(key), err)
+			}
+			if present&wanted != 0 {
 				metrics.Add(k.Metric)
 			}
 		}

@@ -133,22 +133,34 @@ func (d *drill) operate() {
 	d.run("retention limit, wide", "retention", "limit", d.fleet.Name, "300d", "--yes")
 }
 
-// repair removes values of one service at a time. A narrow selector has 50 label sets, and a wide one all
-// that the service ever had.
+// repair removes values, and checks the count of one service for each command. A pod has 50 label sets. With
+// the first column of sizing, a service has had 91,250, and each pattern selects 89,600 of all services.
 func (d *drill) repair() {
 	all := d.fleet.Name + "{*}"
-	pod := func(service int) string { return fleet.Service(service) + "-d100-0" }
-	pods := func(service int) string { return fleet.Service(service) + "-*" }
 
-	hidden := d.remove("quarantine, one node", 1, pod(1), "quarantine", all, "--node", pod(1))
-	d.release("release, one node", 1, hidden, all, "--node", pod(1))
-	d.remove("delete, one pod", 2, pod(2), "delete", fmt.Sprintf("%s{pod=%q,*}", d.fleet.Name, pod(2)))
-	d.remove("delete, one node", 3, pod(3), "delete", all, "--node", pod(3))
-	d.remove("delete, service", 4, pods(4), "delete", d.selectorOf(4))
+	node := d.nodeOfPastPod(1)
+	hidden := d.remove("quarantine, one node", 1, node, "quarantine", all, "--node", node)
+	d.release("release, one node", 1, hidden, all, "--node", node)
 
-	hidden = d.remove("quarantine, node pattern", 5, pods(5), "quarantine", all, "--node", pods(5))
-	d.release("release, node pattern", 5, hidden, all, "--node", pods(5))
-	d.remove("delete, node pattern", 6, pods(6), "delete", all, "--node", pods(6))
+	d.remove("delete, one pod", 2, d.nodeOfPastPod(2), "delete", d.selectorOfPastPod(2))
+	node = d.nodeOfPastPod(3)
+	d.remove("delete, one node", 3, node, "delete", all, "--node", node)
+	d.remove("delete, service", 4, "*", "delete", d.selectorOf(4))
+
+	const someAddresses, otherAddresses = "*10.255.16[0-6].*", "*10.255.17[0-6].*"
+	hidden = d.remove("quarantine, node pattern", 5, someAddresses, "quarantine", all, "--node", someAddresses)
+	d.release("release, node pattern", 5, hidden, all, "--node", someAddresses)
+	d.remove("delete, node pattern", 6, otherAddresses, "delete", all, "--node", otherAddresses)
+}
+
+func (d *drill) selectorOfPastPod(service int) string {
+	return fmt.Sprintf("%s{pod=%q,*}", d.fleet.Name, fleet.Service(service)+"-d100-0")
+}
+
+func (d *drill) nodeOfPastPod(service int) string {
+	answer, err := d.client.Query(d.Context(), window.Query{Metric: window.Metric(d.selectorOfPastPod(service)), Span: d.past(), ByNode: true})
+	d.check(err)
+	return answer.Results[0].Node
 }
 
 func (d *drill) removeWholeName() {
@@ -222,7 +234,7 @@ func (d *drill) count(selector string, span window.Span, nodes ...string) (count
 		defer cancel()
 
 		answer, err := d.client.Query(ctx, window.Query{Metric: window.Metric(selector), Span: span, Nodes: nodes})
-		if errors.Is(err, window.ErrUnknownMetric) {
+		if errors.Is(err, window.ErrUnknownMetric) || errors.Is(err, window.ErrNoData) {
 			return nil
 		}
 		if err == nil && len(answer.Results) > 0 {
@@ -248,12 +260,15 @@ func (d *drill) execute(args ...string) commandResult {
 	ctx, cancel := context.WithTimeout(d.Context(), drillPatience)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, d.binary, args...)
-	output, err := cmd.CombinedOutput()
-	if cmd.ProcessState == nil {
+
+	// A command's peak memory begins with that of this process, which therefore keeps little of the output.
+	output := new(stderrTail)
+	cmd.Stderr = output
+	if err := cmd.Run(); cmd.ProcessState == nil {
 		d.Fatal(err)
 	}
 
-	result := commandResult{exitCode: cmd.ProcessState.ExitCode(), output: string(output)}
+	result := commandResult{exitCode: cmd.ProcessState.ExitCode(), output: output.String()}
 	if usage, ok := cmd.ProcessState.SysUsage().(*syscall.Rusage); ok {
 		result.peakBytes = usage.Maxrss << 10
 	}
