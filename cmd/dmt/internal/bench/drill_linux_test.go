@@ -264,7 +264,8 @@ func (d *drill) execute(args ...string) commandResult {
 	// A command's peak memory begins with that of this process, which therefore keeps little of the output.
 	output := new(stderrTail)
 	cmd.Stderr = output
-	if err := cmd.Run(); cmd.ProcessState == nil {
+	err := cmd.Run()
+	if cmd.ProcessState == nil {
 		d.Fatal(err)
 	}
 
