@@ -63,9 +63,9 @@ var plantedBugs = []struct{ name, file, before, bug, storageTest string }{
 		storageTest: "TestTiers_AnyPathGivesTheSameResult",
 	},
 	{
-		name: "a delete misses archived label sets", file: "storage/archive_recall.go",
-		before: "if needs.residents == db.catalogue.residents {",
-		bug:    "if e.Kind == KindDelete { clear(needs.metrics) }",
+		name: "a delete misses archived label sets", file: "storage/archive_removal.go",
+		before: "reached = append(reached, m)\n\t}\n\treturn f.addReached(",
+		bug:    "if u.kind == removalDelete && m.archived != nil { continue }",
 	},
 
 	// Each of these disables a workaround for hashicorp/raft.
