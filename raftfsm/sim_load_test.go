@@ -182,7 +182,9 @@ func (s *sim) send(name simBatchID, rnd *rand.Rand, applied *bool) bool {
 	outs, err := n.Ingest(ctx, []storage.Batch{b})
 	switch {
 	case err != nil && (errors.Is(err, ErrNoLeader) || errors.Is(err, ErrClosed) || errors.Is(err, ErrIndeterminate) ||
-		errors.Is(err, ErrOverloaded) || errors.Is(err, ErrDiskFull) || errors.Is(err, ErrSplitCluster) || errors.As(err, new(NotLeaderError))):
+		errors.Is(err, ErrOverloaded) || errors.Is(err, ErrDiskFull) || errors.As(err, new(NotLeaderError))):
+		return false
+	case errors.Is(err, ErrSplitCluster) && n == s.superseded.Load():
 		return false
 	case err != nil:
 		s.fail("batch %v at %s: %w", name, n.ID(), err)
@@ -320,7 +322,6 @@ func simMayFail(err error) bool {
 // simWriteMayFail is simMayFail for commands and marks.
 func simWriteMayFail(err error) bool {
 	return simMayFail(err) || errors.Is(err, ErrIndeterminate) || errors.Is(err, ErrOverloaded) || errors.Is(err, ErrDiskFull) ||
-		errors.Is(err, ErrSplitCluster) ||
 		errors.As(err, new(NotLeaderError)) || errors.As(err, new(*FormatError))
 }
 

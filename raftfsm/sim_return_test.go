@@ -109,6 +109,7 @@ func (s *sim) runReturn() {
 		s.start(missed)
 		s.load(rnd, time.Second)
 		s.start(knows)
+		s.superseded.Store(knows.running())
 		s.load(rnd, time.Second)
 		s.stopsWith(knows, new(HistoryError))
 		s.kill(knows)

@@ -69,6 +69,8 @@ type sim struct {
 	returning atomic.Bool // set in the final phase, in which members may stop themselves
 	hasFailed atomic.Bool
 
+	superseded atomic.Pointer[Node] // the old member that returns after a recovery; no other may report a split
+
 	mu      sync.Mutex // guards the fields below, and changes of simMember.addr
 	current []*simMember
 	created int // number of members ever created
