@@ -102,6 +102,7 @@ func runDrill(b *testing.B, binary string) {
 	d.repair()
 	d.run("verify", "verify")
 	d.loseAMember()
+	d.loseTheQuorum()
 	d.removeWholeName()
 
 	written := d.load.stop()
@@ -167,7 +168,7 @@ func (d *drill) removeWholeName() {
 	d.remove("delete, whole name", 7, "*", "delete", d.fleet.Name+"{*}")
 }
 
-// loseAMember replaces no member, so the rest of the drill has two.
+// loseAMember kills a follower, and does not replace it.
 func (d *drill) loseAMember() {
 	if d.skipped.MatchString("remove") {
 		return
@@ -177,7 +178,30 @@ func (d *drill) loseAMember() {
 	d.check(errors.Join(err, lost.kill()))
 	d.run("salvage", "salvage", lost.dir, "--yes")
 	d.run("remove", "remove", lost.name)
-	d.run("recover", "recover", "--dir", lost.dir, "--dry-run")
+}
+
+// loseTheQuorum recovers the leader as the only member. The writer waits until it runs again.
+func (d *drill) loseTheQuorum() {
+	if d.skipped.MatchString("recover") {
+		return
+	}
+
+	survivor, err := d.cluster.findLeader(d.Context())
+	d.check(err)
+	for _, m := range d.cluster.members {
+		d.check(m.kill())
+	}
+
+	d.measure("recover", func() commandResult {
+		result := d.execute("recover", "--dir", survivor.dir)
+		if result.exitCode != 0 {
+			d.Fatalf("recover: %s", result.output)
+		}
+
+		d.check(survivor.start())
+		d.check(d.cluster.waitForVoters(d.Context(), 1, drillPatience))
+		return result
+	})
 }
 
 func (d *drill) selectorOf(service int) string {
@@ -293,8 +317,7 @@ func (d *drill) measure(step string, run func() commandResult) commandResult {
 	fmt.Printf("%-28s %4d %7.1f %10d %11d %10.2f %10.2f\n", step, result.exitCode, took.Seconds(),
 		worst.memoryBytes>>20, result.peakBytes>>20, worst.waitCPU.Seconds(), worst.wait.Seconds())
 	if result.exitCode != 0 {
-		lines := strings.Split(strings.TrimSpace(result.output), "\n")
-		d.Errorf("%s: %.300s", step, lines[len(lines)-1])
+		d.Errorf("%s: %s", step, result.output)
 	}
 	for _, m := range d.cluster.members {
 		d.check(m.checkUnexpectedExit())

@@ -21,7 +21,7 @@ const (
 	writerInterval = 100 * time.Millisecond
 
 	// maxSendAttempts bounds the retries of one write.
-	maxSendAttempts = 600
+	maxSendAttempts = int(drillPatience / writerInterval)
 )
 
 // drillLoad is the traffic that continues during all steps of a drill.

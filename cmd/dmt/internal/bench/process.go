@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -165,16 +166,22 @@ func (m *memberProcess) fetchStatus(ctx context.Context) (*dmtv1.StatusResponse,
 // maxStderrTailBytes is how much of the end of a member's stderr is kept.
 const maxStderrTailBytes = 2 << 10
 
-// stderrTail keeps the last bytes that a member wrote to stderr.
+// stderrTail keeps the last bytes that a member wrote to stderr. Of a crash it keeps the cause, and drops the
+// stacks that follow it.
 type stderrTail struct {
-	mu        sync.Mutex // guards lastBytes
+	mu        sync.Mutex // guards the fields below
 	lastBytes []byte
+	crashed   bool
 }
 
 func (t *stderrTail) Write(p []byte) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.lastBytes = append(t.lastBytes, p...)
+	if t.crashed {
+		return len(p), nil
+	}
+
+	t.lastBytes, _, t.crashed = bytes.Cut(append(t.lastBytes, p...), []byte("\ngoroutine "))
 	t.lastBytes = t.lastBytes[max(0, len(t.lastBytes)-maxStderrTailBytes):]
 	return len(p), nil
 }
