@@ -166,17 +166,19 @@ func (r Rules) LatestCutoff() int64 {
 }
 
 // CutoffsAfter returns the patterns, also of removed rules, that have expired values after a time, each with
-// its cutoff. Only a clock that was ahead leads to any. A longer rule may have spared some of their names.
+// its cutoff. Only a clock that was ahead leads to any. A longer rule may have spared some of their names; a
+// pattern is left out if that rule has evidently spared all of them.
 func (r Rules) CutoffsAfter(now int64) map[string]int64 {
 	if r.LatestCutoff() <= now {
 		return nil
 	}
 
 	cutoffs := make(map[string]int64)
-	ageByPattern := make(map[string]int64)
+	inForce := make(map[string]change)
 	expire := func(clock int64) {
-		for pattern, age := range ageByPattern {
-			if cutoff := r.cutoffAt(clock, age); cutoff > max(now, cutoffs[pattern]) {
+		for pattern, c := range inForce {
+			cutoff := r.cutoffAt(clock, c.MaxAgeSeconds)
+			if cutoff > max(now, cutoffs[pattern]) && !isOverridden(c.Rule, inForce) {
 				cutoffs[pattern] = cutoff
 			}
 		}
@@ -184,10 +186,22 @@ func (r Rules) CutoffsAfter(now int64) map[string]int64 {
 
 	for _, c := range r.changes {
 		expire(c.clock)
-		ageByPattern[c.Pattern] = c.MaxAgeSeconds
+		inForce[c.Pattern] = c
 	}
 	expire(r.clock)
 	return cutoffs
+}
+
+// isOverridden returns true only if a rule with a longer age matches all names of a rule.
+func isOverridden(rule Rule, inForce map[string]change) bool {
+	for _, other := range inForce {
+		// Without ?, classes and escapes, only a * matches the wildcards in the text of the rule's pattern.
+		isPlain := !strings.ContainsAny(other.Pattern, `?[\`) && !strings.ContainsAny(rule.Pattern, `[\`)
+		if other.MaxAgeSeconds > rule.MaxAgeSeconds && isPlain && other.matcher.Match(rule.Pattern) {
+			return true
+		}
+	}
+	return false
 }
 
 // Version identifies a moment in the history of a Rules. The zero value precedes the first rule.

@@ -194,3 +194,23 @@ func TestRules_CutoffsAfterOutlastRewindAndRemoval(t *testing.T) {
 	f(r, 1002*day-1, map[string]int64{"short": 1002 * day})
 	f(r, 1002*day, nil)
 }
+
+func TestRules_CutoffsAfterOmitsRulesThatExpireNoName(t *testing.T) {
+	const now = 1000*day + 5
+	f := func(short, long string, want bool) {
+		t.Helper()
+		r := mustSet(t, mustSet(t, Rules{}, long, 7, now), short, 1, now).At(now + 3*day)
+		if _, got := r.CutoffsAfter(now)[short]; got != want {
+			t.Errorf("beside the longer rule %q, CutoffsAfter lists %q: %v, want %v", long, short, got, want)
+		}
+	}
+
+	f("debug_*", "*", false)
+	f("debug_?_ms", "*_ms", false)
+	f("debug_ms", "debug_*", false)
+	f("debug_*", "*_ms", true)
+	f("debug_*", "debug_?", true)
+	f("debug_*", "debug_[!a]", true)
+	f("debug_[xy]", "*x*", true)
+	f("debug_*", `debug_\*`, true)
+}

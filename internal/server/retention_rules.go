@@ -25,7 +25,8 @@ func (s *Server) cutoffAlarms() (alarms []raftfsm.Alarm) {
 	cutoffs := s.raftNode.Store().RetentionRules().CutoffsAfter(s.raftNode.Now().Unix())
 	for _, pattern := range slices.Sorted(maps.Keys(cutoffs)) {
 		text := fmt.Sprintf("the retention rule for %q has expired its names until %s, because the log clock was ahead: "+
-			"their values are rejected as too_old until then, even if the rule is removed; meanwhile, send them under a name that no rule matches",
+			"unless a longer rule has spared a name, its values are rejected as too_old until then, even if the rule is removed; "+
+			"meanwhile, send them under a name that no rule matches",
 			pattern, window.FormatTime(cutoffs[pattern]))
 		alarms = append(alarms, raftfsm.Alarm{Name: alarmCutoffAhead, Text: text})
 	}
