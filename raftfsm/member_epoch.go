@@ -109,12 +109,13 @@ func (t *epochTable) recentSightings() []sighting {
 	return slices.SortedFunc(maps.Values(t.sightings), func(a, b sighting) int { return cmp.Compare(a.Address, b.Address) })
 }
 
-// mergeLaterEpochs returns the sorted union of two lists. An epoch is undone if any record says so, so
+// mergeLaterEpochs returns the sorted union of two lists. A mark is set if any record has it, so
 // the order in which members exchange their records does not matter.
 func mergeLaterEpochs(a, b []LaterEpoch) []LaterEpoch {
 	all := slices.Concat(a, b)
 	for i, e := range all {
 		all[i].Undone = isUndone(all, e.History)
+		all[i].Rejoined = slices.ContainsFunc(all, func(o LaterEpoch) bool { return o.Rejoined && o.History == e.History && o.Member == e.Member })
 	}
 	slices.SortFunc(all, func(a, b LaterEpoch) int {
 		return cmp.Or(cmp.Compare(a.History, b.History), cmp.Compare(a.Member, b.Member), cmp.Compare(a.Address, b.Address))
@@ -168,7 +169,7 @@ func (n *Node) memberIDsByAddress() map[string]string {
 	servers := n.currentServers()
 	ids := make(map[string]string)
 	for _, e := range n.epochs.list() {
-		if roster.Index(servers, e.Member) < 0 {
+		if !e.Rejoined && roster.Index(servers, e.Member) < 0 {
 			ids[e.Address] = e.Member
 		}
 	}
@@ -202,7 +203,7 @@ func (n *Node) learnEpochs(address string, r Hello) {
 		learned = []LaterEpoch{{History: r.History, Member: member, Address: address}}
 	default:
 		n.epochs.dropSighting(address)
-		learned = r.LaterEpochs
+		learned = slices.Concat(r.LaterEpochs, n.markRejoined(r.ID))
 	}
 
 	if n.epochs.add(learned) {
@@ -210,6 +211,21 @@ func (n *Node) learnEpochs(address string, r Hello) {
 		n.saveEpochs()
 		n.stateChanged.fire() // makes watchEpochs tell the others
 	}
+}
+
+// markRejoined returns the changed records of a member that has replied from this member's epoch.
+func (n *Node) markRejoined(member string) (changed []LaterEpoch) {
+	if roster.Index(n.currentServers(), member) < 0 {
+		return nil // it was removed, and runs on its old directory
+	}
+
+	for _, e := range n.epochs.list() {
+		if e.Undone && e.Member == member {
+			e.Rejoined = true
+			changed = append(changed, e)
+		}
+	}
+	return changed
 }
 
 // saveEpochs only logs a failure, because the records take effect even on a full disk.

@@ -221,6 +221,52 @@ func TestSplit_SecondRestoreNeedsItsOwnDecision(t *testing.T) {
 	})
 }
 
+// Once the member has rejoined, a later removal frees its address like that of any other member.
+func TestSplit_RejoinEndsTheWatchOnTheAddress(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startSplitCluster(t, nil)
+		c.restore(c.restored, RestoreOptions{})
+		time.Sleep(2 * healthCheckInterval)
+		c.undo()
+
+		c.restored.kill()
+		if err := os.RemoveAll(c.restored.dir); err != nil {
+			t.Fatal(err)
+		}
+		c.restored.start(func(o *Options) { o.BootstrapExpect = 0 })
+		time.Sleep(5 * healthCheckInterval)
+		if st := c.restored.running().Status(); !st.Ready || st.History != "" {
+			t.Fatalf("the member is ready: %v, in the epoch %q, want it in the first", st.Ready, st.History)
+		}
+
+		c.restored.kill()
+		c.undo()
+		c.old[0].kill()
+		c.old[0].start()
+
+		c.restore(c.restored, RestoreOptions{}, withoutJoinList)
+		time.Sleep(3 * healthCheckInterval)
+		c.wantSplit("during a rehearsal at the free address", false, c.old...)
+	})
+}
+
+func TestSplit_RemovedMemberHasNotRejoined(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startSplitCluster(t, nil)
+		c.restore(c.restored, RestoreOptions{})
+		time.Sleep(2 * healthCheckInterval)
+		n := c.old[0].running()
+		if got := n.markRejoined(c.restored.id); len(got) > 0 {
+			t.Errorf("before the undo, markRejoined = %+v, want nothing", got)
+		}
+
+		c.undo()
+		if got := n.markRejoined(c.restored.id); len(got) > 0 {
+			t.Errorf("outside the configuration, markRejoined = %+v, want nothing", got)
+		}
+	})
+}
+
 // A member that returns alone stops as it always has, but remembers why, and tells the others.
 func TestSplit_OneWitnessIsEnough(t *testing.T) {
 	bubble(t, func(t *testing.T) {

@@ -71,6 +71,7 @@ type LaterEpoch struct {
 	History         string // the epoch of the restored cluster
 	Member, Address string // the member that it has replaced, as the earlier epoch knows it
 	Undone          bool   // an operator has decided to continue with the earlier epoch
+	Rejoined        bool   // after that decision, the member has returned to the earlier epoch
 }
 
 // Heartbeat is a member's response to the health check that the leader sends every two seconds.

@@ -49,10 +49,11 @@ type memberFile struct {
 
 // LaterEpoch is documented at raftfsm.LaterEpoch.
 type LaterEpoch struct {
-	History string `json:"history"`
-	Member  string `json:"member"`
-	Address string `json:"address"`
-	Undone  bool   `json:"undone,omitempty"`
+	History  string `json:"history"`
+	Member   string `json:"member"`
+	Address  string `json:"address"`
+	Undone   bool   `json:"undone,omitempty"`
+	Rejoined bool   `json:"rejoined,omitempty"`
 }
 
 // logBase repeats the facts about a flushed state that Raft needs to continue with the log. A member

@@ -11193,7 +11193,9 @@ type LaterEpoch struct {
 	Member  string `protobuf:"bytes,2,opt,name=member,proto3" json:"member,omitempty"`
 	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
 	// An operator has decided to continue with the earlier epoch.
-	Undone        bool `protobuf:"varint,4,opt,name=undone,proto3" json:"undone,omitempty"`
+	Undone bool `protobuf:"varint,4,opt,name=undone,proto3" json:"undone,omitempty"`
+	// After that decision, the member has returned to the earlier epoch.
+	Rejoined      bool `protobuf:"varint,5,opt,name=rejoined,proto3" json:"rejoined,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -11252,6 +11254,13 @@ func (x *LaterEpoch) GetAddress() string {
 func (x *LaterEpoch) GetUndone() bool {
 	if x != nil {
 		return x.Undone
+	}
+	return false
+}
+
+func (x *LaterEpoch) GetRejoined() bool {
+	if x != nil {
+		return x.Rejoined
 	}
 	return false
 }
@@ -13673,13 +13682,14 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\tcommitted\x18\x16 \x01(\v2\x11.dmt.v1.EntryMarkR\tcommitted\x12\x1d\n" +
 	"\n" +
 	"holds_data\x18\x17 \x01(\bR\tholdsData\x125\n" +
-	"\flater_epochs\x18\x18 \x03(\v2\x12.dmt.v1.LaterEpochR\vlaterEpochs\"p\n" +
+	"\flater_epochs\x18\x18 \x03(\v2\x12.dmt.v1.LaterEpochR\vlaterEpochs\"\x8c\x01\n" +
 	"\n" +
 	"LaterEpoch\x12\x18\n" +
 	"\ahistory\x18\x01 \x01(\tR\ahistory\x12\x16\n" +
 	"\x06member\x18\x02 \x01(\tR\x06member\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x16\n" +
-	"\x06undone\x18\x04 \x01(\bR\x06undone\"G\n" +
+	"\x06undone\x18\x04 \x01(\bR\x06undone\x12\x1a\n" +
+	"\brejoined\x18\x05 \x01(\bR\brejoined\"G\n" +
 	"\tEntryMark\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x10\n" +
