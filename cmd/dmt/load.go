@@ -198,7 +198,7 @@ type loader struct {
 
 	rowsRead        uint64 // rows read, including invalid ones
 	invalidRowCount uint64
-	oldInvalidRows  uint64           // those that precede a row of an earlier load
+	oldInvalidRows  uint64           // those that an earlier load has seen
 	stats           client.LoadStats // totals over all files
 	tally           valueTally       // totals over all files
 	sentBytes       uint64
@@ -210,10 +210,10 @@ type loadFile struct {
 	name string
 
 	rowCount, invalidRowCount int
-	invalidRowPositions       []int    // the number of valid rows before each invalid one; only with --judge-new-rows
-	zeroCountRows             int      // rows with the count 0, which rowCount excludes
-	valueCount                uint64   // number of values in the valid rows
-	contentID                 [16]byte // hash of the metric and all rows
+	invalidRows               invalidRowList // only with --judge-new-rows
+	zeroCountRows             int            // rows with the count 0, which rowCount excludes
+	valueCount                uint64         // number of values in the valid rows
+	contentID                 [16]byte       // hash of the metric and all rows
 	// prefixHashes[i] is the content hash of the file's first (i+1)*blockRows rows
 	prefixHashes [][16]byte
 	// hash of all rows except the last; set only if the last row has no newline, and so may be

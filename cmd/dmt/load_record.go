@@ -110,10 +110,9 @@ func writeRecord(ctx context.Context, load *client.Load, id [16]byte, r loadReco
 	return load.Mark(ctx, last...)
 }
 
-// markRejections writes the rejected marker of a running load. It uses a client.Load of its own,
-// because it is called from within a method of the running one.
-func (l *loader) markRejections(ctx context.Context, id [16]byte) error {
-	marker := deriveProducerID(rejectedID, id)
+// writeMarker writes one marker. It uses a client.Load of its own, so that it can be called from within a
+// method of a running one.
+func (l *loader) writeMarker(ctx context.Context, marker [16]byte) error {
 	load, err := l.beginLoad(ctx, marker, client.LoadOptions{})
 	if err != nil {
 		return err

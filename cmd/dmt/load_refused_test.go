@@ -122,7 +122,19 @@ func TestLoad_JudgeNewRowsIgnoresEarlierFaults(t *testing.T) {
 	f(tooOld, cli.ExitRefused, cli.ExitRefused)
 	f(invalid+valid, cli.ExitFailure, cli.ExitFailure)
 	f(valid, cli.ExitOK, cli.ExitFailure)
-	wantExit(t, addr, cli.ExitOK, []string{"query", "m"}, `"count":"5"`)
+
+	// No valid row shows that these were seen.
+	f(invalid, cli.ExitFailure, cli.ExitFailure)
+	f("", cli.ExitOK, cli.ExitFailure)
+	f(invalid, cli.ExitFailure, cli.ExitFailure)
+	f(valid, cli.ExitOK, cli.ExitFailure)
+	wantExit(t, addr, cli.ExitOK, []string{"query", "m"}, `"count":"6"`)
+
+	// Another file has the same valid rows, and another invalid one in the same place.
+	before := rows
+	f(invalid, cli.ExitFailure, cli.ExitFailure)
+	rows = before
+	f("1000000000,a,y\n", cli.ExitFailure, cli.ExitFailure)
 }
 
 // A rejection whose response was lost shows only as doubt, and --judge-new-rows must report it once.

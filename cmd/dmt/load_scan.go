@@ -83,8 +83,8 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form 
 		switch refused, isRefused := errors.AsType[*datafile.RejectedRow](err); {
 		case isRefused:
 			l.rejectRow(bar.Above(), f, refused)
-			if l.args.judgeNew {
-				f.invalidRowPositions = append(f.invalidRowPositions, f.rowCount)
+			if l.args.judgeNew && !l.args.loadAgain {
+				f.invalidRows.add(refused.Text, f.rowCount, sum)
 			}
 			continue
 		case errors.Is(err, io.EOF):

@@ -62,8 +62,10 @@ func (l *loader) ingestFile(ctx context.Context, f *loadFile, loadID [16]byte, t
 		return err
 	}
 
-	// The cluster remembers only valid rows, so invalid ones at the end of an earlier load count as new.
-	oldInvalidRows, _ := slices.BinarySearch(f.invalidRowPositions, plan.oldRowCount)
+	oldInvalidRows, err := l.countOldInvalidRows(ctx, f.invalidRows, plan.oldRowCount)
+	if err != nil {
+		return err
+	}
 	l.oldInvalidRows += uint64(oldInvalidRows)
 
 	if line := plan.lineLoadedWithoutNewline; line > 0 {
@@ -75,6 +77,9 @@ func (l *loader) ingestFile(ctx context.Context, f *loadFile, loadID [16]byte, t
 	}
 
 	err = l.sendPlannedRows(ctx, f, plan, bar)
+	if err == nil {
+		err = l.markTrailingInvalidRows(ctx, f)
+	}
 	l.reportRefusedRows(f, tiers.Base(), say)
 	if err != nil {
 		say("%s: only partly loaded. %s", f.name, l.adviseAfterFailure(err))
@@ -210,7 +215,7 @@ func (s *partSender) sendPart(ctx context.Context, part plannedRowRange) error {
 		}
 
 		isMarked = true
-		if err := s.loader.markRejections(ctx, part.id); err != nil {
+		if err := s.loader.writeMarker(ctx, deriveProducerID(rejectedID, part.id)); err != nil {
 			abort(err)
 		}
 	}
