@@ -100,10 +100,7 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 				}
 				return a.deleteOneByOne(ctx, s, c, metrics, deletion)
 			}
-			// Without a leader, the request would wait that long for an election.
-			if format < storage.ClusterFormat9 && status.LeaderID != "" {
-				timeout = max(timeout, timeoutWithoutProgress)
-			}
+			timeout = timeoutOfSelectorDelete(timeout, status)
 		}
 
 		return runRemoval(ctx, s, c, timeout, func(ctx context.Context) error {
@@ -123,6 +120,15 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 // timeoutWithoutProgress is the least timeout for the delete of a selector below cluster format 9. Such a
 // cluster applies it to all label sets at once, and reports no progress.
 const timeoutWithoutProgress = cli.DefaultStallTimeout
+
+// timeoutOfSelectorDelete returns the time for which the delete of a selector may show no progress.
+func timeoutOfSelectorDelete(given time.Duration, status *client.Status) time.Duration {
+	// Without a leader, the request would wait that long for an election.
+	if storage.ClusterFormat(status.ClusterFormat) < storage.ClusterFormat9 && status.LeaderID != "" {
+		return max(given, timeoutWithoutProgress)
+	}
+	return given
+}
 
 // removalPollInterval is the time between two requests for the progress of deletes and quarantines.
 const removalPollInterval = time.Second

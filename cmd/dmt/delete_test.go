@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 )
 
@@ -56,4 +57,18 @@ func TestRunRemoval_OverridesTheTimeoutOfTheClient(t *testing.T) {
 			t.Errorf("runRemoval = %v, want nil", err)
 		}
 	})
+}
+
+func TestTimeoutOfSelectorDelete_IsLongOnlyWithoutProgressReports(t *testing.T) {
+	f := func(given time.Duration, status client.Status, want time.Duration) {
+		t.Helper()
+		if got := timeoutOfSelectorDelete(given, &status); got != want {
+			t.Errorf("timeoutOfSelectorDelete(%v) at format %d with the leader %q = %v, want %v", given, status.ClusterFormat, status.LeaderID, got, want)
+		}
+	}
+
+	f(time.Minute, client.Status{ClusterFormat: 8, LeaderID: "a"}, 30*time.Minute)
+	f(time.Hour, client.Status{ClusterFormat: 8, LeaderID: "a"}, time.Hour)
+	f(time.Minute, client.Status{ClusterFormat: 8}, time.Minute)
+	f(time.Minute, client.Status{ClusterFormat: 9, LeaderID: "a"}, time.Minute)
 }
