@@ -10,6 +10,7 @@ import (
 	"slices"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"go.etcd.io/bbolt"
 
@@ -124,10 +125,11 @@ type stepsDB struct {
 	*DB
 	t     testing.TB
 	index uint64
+	clock time.Time
 }
 
 func newStepsDB(t testing.TB, labelSets int) *stepsDB {
-	db := &stepsDB{DB: mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manualFlush(t)), t: t}
+	db := &stepsDB{DB: mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manualFlush(t)), t: t, clock: epoch}
 	db.apply(&Entry{Kind: KindInit, Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: window.ForeverTiers(), Format: ClusterFormat9}})
 
 	deltas := []Delta{newDelta("n", "a", epoch.Unix(), 1)}
@@ -141,7 +143,7 @@ func newStepsDB(t testing.TB, labelSets int) *stepsDB {
 func (db *stepsDB) apply(e *Entry) []Outcome {
 	db.t.Helper()
 	db.index++
-	e.Index, e.Term, e.ClockMs = db.index, 1, epoch.UnixMilli()
+	e.Index, e.Term, e.ClockMs = db.index, 1, db.clock.UnixMilli()
 	return mustApply(db.t, db.DB, e)
 }
 
@@ -290,6 +292,39 @@ func TestRemovalSteps_FileThatIsReadOnlyNamesTheCause(t *testing.T) {
 	}
 	if got, err := db.count(ctx, "n"); got != 1 || err != nil {
 		t.Errorf("count of another name = %d, %v, want 1", got, err)
+	}
+	if got, _, err := db.Metrics(ctx); len(got) != 2 || err != nil || db.Stats().RemovalBacklog == 0 {
+		t.Errorf("Metrics = %+v, %v with the backlog %d, want both metrics and a backlog", got, err, db.Stats().RemovalBacklog)
+	}
+}
+
+func TestRemovalSteps_WriteOfAnotherNameOpensNoView(t *testing.T) {
+	db := newStepsDB(t, 3)
+	db.begin(deletion(0, 0, "m{*}", allTime))
+
+	for metric, want := range map[string]bool{"n": false, `m{i="0"}`: true} {
+		opened := false
+		db.testHookOpenView = func() { opened = true }
+		db.apply(marked(0, 0, Marked{Deltas: []Delta{newDelta(metric, "a", epoch.Unix(), 1)}}))
+		if opened != want {
+			t.Errorf("a write of %s opens a view: %v, want %v", metric, opened, want)
+		}
+	}
+}
+
+// Apply reads the catalogue for each write of the name, so the two times must be about equal.
+func BenchmarkReadCatalogue_WithQueuedRemovals(b *testing.B) {
+	for _, labelSets := range []int{1, 20_000} {
+		b.Run(fmt.Sprint(labelSets), func(b *testing.B) {
+			db := newStepsDB(b, labelSets)
+			db.apply(deletion(0, 0, "m{*}", allTime))
+
+			for b.Loop() {
+				if err := db.readCatalogue(ctx, func(*view) error { return nil }); err != nil {
+					b.Fatal(err)
+				}
+			}
+		})
 	}
 }
 

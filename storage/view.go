@@ -344,6 +344,10 @@ func (db *DB) openView(ctx context.Context, c *metricSelection) (*view, error) {
 		if err != nil || !v.snapshotState.unfinishedRemovals.mayAffect(c) {
 			return v, err
 		}
+		// No step will follow in a backup, and a list of its whole content must not fail because of one name.
+		if db.readOnly && c == nil {
+			return v, nil
+		}
 		v.close()
 
 		if db.readOnly {

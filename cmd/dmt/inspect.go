@@ -100,6 +100,10 @@ func runInspect(ctx context.Context, s cli.Streams, a *inspectArgs) (err error) 
 		return err
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
+
+	if db.Stats().RemovalBacklog > 0 {
+		cli.Notef(s.Err, "warning: %s holds an unfinished delete, quarantine or release, which a restored cluster will complete", a.file)
+	}
 	if a.metric != "" {
 		return inspectMetric(ctx, s, a, db)
 	}
