@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/query/accpool"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
@@ -100,7 +101,7 @@ func (r *rebuilder) run(into *boltfile.File) error {
 	r.acc = accpool.Get(r.cluster.Precision)
 	defer accpool.Put(r.acc)
 	for _, step := range []func() error{
-		r.copyCatalogue, r.copyRows, r.copyArchivedSeries, r.finishRemovals, r.reconcileAllRows, r.recount,
+		r.copyCatalogue, r.copyRows, r.copyArchivedSeries, r.finishRemovals, r.reconcileAndRecount,
 		r.copyLivenessAndGaps, r.copyProducers, r.copyMarks, r.copyArchivedLayouts, r.writeState,
 	} {
 		if err := cmp.Or(step(), r.commit()); err != nil {
@@ -275,17 +276,59 @@ func (r *rebuilder) finishRemovals() error {
 	isPending := func(metric uint32) bool {
 		return anyRemovalAffects(r.fileState.pendingRemovals, func(n uint32) bool { return n == metric })
 	}
-	if err := (&reconciler{rebuilder: r, includes: isPending}).run(); err != nil {
+
+	cutoffs := retentionCutoffs{nodeRows: slices.Clone(r.fileState.cutoffs.nodeRows), fleetRows: r.fileState.cutoffs.fleetRows}
+	for _, pending := range r.fileState.pendingRemovals {
+		for tier, cutoff := range pending.cutoffs.nodeRows {
+			cutoffs.nodeRows[tier] = min(cutoffs.nodeRows[tier], cutoff)
+		}
+	}
+	if err := r.withCutoffs(cutoffs, (&reconciler{rebuilder: r, includes: isPending}).run); err != nil {
 		return err
 	}
+
 	r.newState.pendingRemovals = nil
 	err := cmp.Or((&remover{rowTx: r.rowTx}).executeRemovals(math.MaxInt), r.writeCounters())
 	r.seriesChanges = nil
 	return err
 }
 
-func (r *rebuilder) reconcileAllRows() error {
-	return (&reconciler{rebuilder: r, includes: func(uint32) bool { return true }, comparesTiers: true}).run()
+// reconcileAndRecount repairs the rows and counters of all metrics. The member continues an unfinished command,
+// so the metrics that it has yet to reach are repaired as of its entry.
+func (r *rebuilder) reconcileAndRecount() error {
+	repair := func(includes func(metric uint32) bool) error {
+		if err := (&reconciler{rebuilder: r, includes: includes, comparesTiers: true}).run(); err != nil {
+			return err
+		}
+		return r.recount(includes)
+	}
+
+	var repaired rows.NodeSet
+	for _, u := range r.fileState.unfinishedRemovals {
+		run := newRemovalRun(u.removalCommand, nil)
+		var awaited rows.NodeSet
+		for _, m := range r.metrics {
+			if u.awaits(m.number) && run.takesValuesOf(m) {
+				awaited.Add(m.number)
+				repaired.Add(m.number)
+			}
+		}
+
+		if err := r.withCutoffs(u.tierCutoffs, func() error { return repair(awaited.Has) }); err != nil {
+			return err
+		}
+	}
+	return repair(func(metric uint32) bool { return !repaired.Has(metric) })
+}
+
+// withCutoffs calls fn as if the file had earlier retention cutoffs. A delete, quarantine or release reads the
+// rows that were retained at its entry, and the file keeps them until it ends.
+func (r *rebuilder) withCutoffs(earlier retentionCutoffs, fn func() error) error {
+	current := r.fileState.cutoffs
+	defer func() { r.fileState.cutoffs = current }()
+
+	r.fileState.cutoffs = earlier
+	return fn()
 }
 
 func (r *rebuilder) copyLivenessAndGaps() error {

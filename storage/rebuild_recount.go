@@ -10,9 +10,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// recount makes the counters of all metrics and series agree with the rebuilt rows.
-func (r *rebuilder) recount() error {
+// recount makes the counters of some metrics and their series agree with the rebuilt rows.
+func (r *rebuilder) recount(includes func(metric uint32) bool) error {
 	for _, m := range r.metrics {
+		if !includes(m.number) {
+			continue
+		}
 		if err := cmp.Or(r.ctx.Err(), r.recountMetric(m)); err != nil {
 			return err
 		}

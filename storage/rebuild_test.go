@@ -10,9 +10,11 @@ import (
 	"reflect"
 	"slices"
 	"testing"
+	"time"
 
 	"pgregory.net/rapid"
 
+	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -188,6 +190,54 @@ func TestRebuild_ReportsTheLossOfASoleNodesRows(t *testing.T) {
 			t.Errorf("%s: %d values and the losses %v, want %d and %v", table, got, kinds, all, want)
 		}
 	}
+}
+
+// newDBWithOverdueDelete has an incomplete delete of all values but the last. Without steps, it has finished the
+// first of two buckets. The node rows have expired since the delete began.
+func newDBWithOverdueDelete(t *testing.T, inSteps bool) *stepsDB {
+	tiers, err := window.ParseTiers("10s node=1h fleet=forever")
+	if err != nil {
+		t.Fatal(err)
+	}
+	db := &stepsDB{DB: mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manualFlush(t)), t: t, clock: epoch}
+	db.maintenanceRowsPerTx = 0
+	db.apply(&Entry{Kind: KindInit, Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: tiers, Format: ClusterFormat9}})
+	db.apply(marked(0, 0, Marked{Deltas: []Delta{
+		newDelta("m", "a", epoch.Unix()-10, 1, 2, 3), newDelta("m", "b", epoch.Unix()-10, 4),
+		newDelta("m", "a", epoch.Unix(), 1, 2, 3), newDelta("m", "c", epoch.Unix(), 5),
+	}}))
+	mustFlush(t, db.DB)
+
+	e := deletion(0, 0, "m", allTime, "a", "b")
+	e.InSteps = inSteps
+	db.apply(e)
+
+	for range 24 {
+		db.clock = db.clock.Add(5 * time.Minute)
+		db.apply(&Entry{Kind: KindTick})
+	}
+	mustFlush(t, db.DB)
+	return db
+}
+
+func TestRebuild_RepairsTheExpiredRowsOfAnIncompleteDelete(t *testing.T) {
+	t.Parallel()
+	f := func(inSteps bool, table string, want uint64, wantLosses ...LossKind) {
+		t.Helper()
+		db := newDBWithOverdueDelete(t, inSteps)
+		var losses []LossKind
+		db.DB, losses = rebuiltWithout(t, db.DB, table)
+		db.finish(func(*removalstep.Step) {})
+
+		if got, err := db.count(ctx, "m"); got != want || err != nil || !slices.Equal(losses, wantLosses) {
+			t.Errorf("in steps: %v, without %s: count = %d, %v with the losses %v, want %d and %v", inSteps, table, got, err, losses, want, wantLosses)
+		}
+	}
+
+	f(true, "nodes/10s", 1, LossOfValues)
+	f(true, "fleet/10s/recent", 1)
+	f(true, rows.TableSeries, 1)
+	f(false, "nodes/10s", 0, LossOfValues)
 }
 
 func TestRebuild_AdmitsNoRetry(t *testing.T) {

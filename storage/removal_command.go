@@ -77,6 +77,15 @@ func newRemovalRun(c removalCommand, counts *removalCounts) *removalRun {
 	return &removalRun{c, parseSelector(window.Metric(c.Metric)), nodes, c.deletesWholeMetric(), counts}
 }
 
+// takesValuesOf reports whether the command selects a metric as one that loses values.
+func (run *removalRun) takesValuesOf(m *metric) bool {
+	prefix := ""
+	if m.holdsQuarantinedValues {
+		prefix = rows.ShadowMark
+	}
+	return slices.Contains(run.sourcePrefixes(), prefix) && run.selector.Match(m.nameWithLabels())
+}
+
 // maxUnfinishedRemovals limits the commands that proceed in steps at once. Every flush writes all of them.
 const maxUnfinishedRemovals = 64
 
