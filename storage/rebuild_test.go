@@ -100,6 +100,25 @@ func checkRebuild(t rapid.TB, path string, want map[logicalRow]string) []Loss {
 	return losses
 }
 
+// destroyRandomRecords overwrites some records of a file, and returns their number, which may be 0.
+func destroyRandomRecords(t *rapid.T, path string) int {
+	keys := slices.SortedFunc(maps.Keys(storedValues(t, path)), func(a, b storedKey) int {
+		return cmp.Or(cmp.Compare(a.table, b.table), cmp.Compare(a.key, b.key))
+	})
+	keys = slices.DeleteFunc(keys, func(k storedKey) bool { return k.table == rows.TableMeta })
+	random := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))
+	destroyed := rapid.SampledFrom([]int{1, 4, 12, 0}).Draw(t, "destroyed")
+	editFile(t, path, func(w *rows.Writer) (err error) {
+		for range destroyed {
+			k := keys[random.IntN(len(keys))]
+			t.Logf("destroy %s %x", k.table, k.key)
+			err = cmp.Or(err, w.Table(k.table).Put([]byte(k.key), []byte("garbage")))
+		}
+		return err
+	})
+	return destroyed
+}
+
 func TestRebuild_ListsEveryDifference(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
@@ -118,20 +137,7 @@ func TestRebuild_ListsEveryDifference(t *testing.T) {
 		path, intact := m.newPath(), m.newPath()
 		copyFile(rt, m.db.path, path)
 		copyFile(rt, m.db.path, intact)
-		keys := slices.SortedFunc(maps.Keys(storedValues(t, path)), func(a, b storedKey) int {
-			return cmp.Or(cmp.Compare(a.table, b.table), cmp.Compare(a.key, b.key))
-		})
-		keys = slices.DeleteFunc(keys, func(k storedKey) bool { return k.table == rows.TableMeta })
-		random := rand.New(rand.NewPCG(rapid.Uint64().Draw(rt, "seed"), 0))
-		destroyed := rapid.SampledFrom([]int{1, 4, 12, 0}).Draw(rt, "destroyed")
-		editFile(t, path, func(w *rows.Writer) (err error) {
-			for range destroyed {
-				k := keys[random.IntN(len(keys))]
-				rt.Logf("destroy %s %x", k.table, k.key)
-				err = cmp.Or(err, w.Table(k.table).Put([]byte(k.key), []byte("garbage")))
-			}
-			return err
-		})
+		destroyed := destroyRandomRecords(rt, path)
 		if losses := checkRebuild(rt, path, rowsOfFile(rt, intact)); destroyed == 0 && len(losses) > 0 {
 			rt.Fatalf("an intact file has the losses %v", losses)
 		}

@@ -1,6 +1,8 @@
 package storage
 
 import (
+	"cmp"
+
 	"pgregory.net/rapid"
 
 	"github.com/distributed-median-tracker/dmt/internal/removalstep"
@@ -19,7 +21,7 @@ func (m *tierMachine) runSteps(mayFlush bool) (isSameState bool) {
 				event()
 			}
 		}
-		events = append(events, m.flushAlone, m.flushAlone, m.archiveAlone, m.compareHashOfLog,
+		events = append(events, m.flushAlone, m.flushAlone, m.archiveAlone, m.compareHashOfLog, m.rebuildAlone,
 			replace(m.crash), replace(func() { m.install(m.entries) }))
 	}
 
@@ -57,6 +59,37 @@ func (m *tierMachine) flushAlone() {
 func (m *tierMachine) archiveAlone() {
 	m.flushAlone()
 	mustArchive(m.t, m.db, func() bool { return rapid.IntRange(0, 3).Draw(m.t, "archived") < 3 })
+}
+
+// rebuildAlone destroys some records in a copy of the file. A member must be able to end the command in the
+// rebuilt copy.
+func (m *tierMachine) rebuildAlone() {
+	m.flushAlone()
+	damaged, rebuilt := m.newPath(), m.newPath()
+	copyFile(m.t, m.db.path, damaged)
+	destroyed := destroyRandomRecords(m.t, damaged)
+
+	losses, err := Rebuild(ctx, damaged, rebuilt)
+	if err != nil || destroyed == 0 && len(losses) > 0 {
+		m.t.Fatalf("Rebuild without %d records = %v, %v", destroyed, losses, err)
+	}
+
+	db, err := Open(rebuilt, Options{FlushEvery: -1, OnFatal: func(error) {}})
+	if err != nil {
+		m.t.Fatalf("Open: %v", err)
+	}
+	defer db.Kill()
+	err = db.ContinueRemovals(ctx, func(step *removalstep.Step) error {
+		index, term := db.Applied()
+		_, err := db.Apply(&Entry{Index: index + 1, Term: term, Kind: KindRemovalStep, RemovalStep: step, ClockMs: db.ClockMs()})
+		return err
+	})
+	if err := cmp.Or(err, db.Flush(ctx)); err != nil {
+		m.t.Fatalf("end the command after a rebuild: %v", err)
+	}
+	if r, err := db.Check(ctx, nil); err != nil || len(r.Damaged) > 0 {
+		m.t.Fatalf("Check after a rebuild = %v, %v", r.Damaged, err)
+	}
 }
 
 // compareHashOfLog compares with a store that applied the same log and never flushed.

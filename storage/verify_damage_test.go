@@ -257,7 +257,7 @@ func TestDamage_TruncatedFileIsRejected(t *testing.T) {
 }
 
 // editFile modifies a closed file directly through bbolt.
-func editFile(t *testing.T, path string, change func(w *rows.Writer) error) {
+func editFile(t failer, path string, change func(w *rows.Writer) error) {
 	t.Helper()
 	b, err := bbolt.Open(path, 0o600, nil)
 	if err != nil {

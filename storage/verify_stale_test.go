@@ -53,7 +53,7 @@ func newUpgradedDB(t testing.TB, rounds int64) *DB {
 
 type storedKey struct{ table, key string }
 
-func storedValues(t testing.TB, path string) map[storedKey][]byte {
+func storedValues(t failer, path string) map[storedKey][]byte {
 	t.Helper()
 	values := make(map[storedKey][]byte)
 	err := boltfile.View(path, func(tx *bbolt.Tx, _ *os.File) error {
