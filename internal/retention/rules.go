@@ -186,7 +186,11 @@ func (r Rules) CutoffsAfter(now int64) map[string]int64 {
 
 	for _, c := range r.changes {
 		expire(c.clock)
-		inForce[c.Pattern] = c
+		if c.MaxAgeSeconds == 0 {
+			delete(inForce, c.Pattern)
+		} else {
+			inForce[c.Pattern] = c
+		}
 	}
 	expire(r.clock)
 	return cutoffs
