@@ -208,6 +208,24 @@ func TestStepPlan_EndsAStepAtItsLimitOfLivenessRows(t *testing.T) {
 	}
 }
 
+func TestRemovalRun_TakesValuesOnlyOfItsSources(t *testing.T) {
+	visible := &metric{name: "m"}
+	shadow := &metric{name: rows.ShadowMark + "m", holdsQuarantinedValues: true}
+	f := func(e *Entry, want ...*metric) {
+		t.Helper()
+		run := newRemovalRun(newRemovalCommand(e), nil)
+		for _, m := range []*metric{visible, shadow, {name: "n"}} {
+			if got := run.takesValuesOf(m); got != slices.Contains(want, m) {
+				t.Errorf("command of kind %d: takesValuesOf(%q) = %v, want %v", run.kind, m.name, got, !got)
+			}
+		}
+	}
+
+	f(deletion(0, 0, "m{*}", allTime), visible, shadow)
+	f(quarantine(0, 0, false, "m{*}", allTime), visible)
+	f(quarantine(0, 0, true, "m{*}", allTime), shadow)
+}
+
 func TestRemovalSteps_OnlyAffectedReadersWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := newStepsDB(t, 3)

@@ -137,6 +137,21 @@ func TestLoad_JudgeNewRowsIgnoresEarlierFaults(t *testing.T) {
 	f("1000000000,a,y\n", cli.ExitFailure, cli.ExitFailure)
 }
 
+func TestLoad_AgainJudgesAllInvalidRows(t *testing.T) {
+	t.Parallel()
+	addr, _ := startSkewedServer(t)
+	g := newGrowingLog(t, addr, "m")
+	load := []string{"load", g.name, "--metric", "m", "--judge-new-rows"}
+
+	const invalid = "1000000000,a,x\n"
+	g.write(invalid)
+	wantExit(t, addr, cli.ExitFailure, load)
+
+	g.write(fmt.Sprintf("%s%d,a,1\n", invalid, time.Now().Unix()))
+	wantExit(t, addr, cli.ExitOK, load)
+	wantExit(t, addr, cli.ExitFailure, append(load, "--again"))
+}
+
 // A rejection whose response was lost shows only as doubt, and --judge-new-rows must report it once.
 func TestSettlePart_DoubtIsNewUntilItIsRecorded(t *testing.T) {
 	record := loadRecord{isTracked: true}
