@@ -198,8 +198,8 @@ func (db *DB) compactAtOpen(g *boltfile.File) (*boltfile.File, error) {
 
 // OpenReadOnly opens a state file, such as a backup, for queries. No process may be writing it, and
 // it is never modified. Writes fail with ErrReadOnly, and so do queries of a metric with an
-// unfinished delete. Between the steps of a delete, quarantine or release, Metrics and Walk return what the
-// file holds, and Stats.RemovalBacklog is not 0. A file of an earlier release is read through a temporary
+// unfinished delete. Between the steps of a delete, quarantine or release, Metrics and Walk return its
+// partial result, and Stats.RemovalBacklog is not 0. A file of an earlier release is read through a temporary
 // converted copy.
 func OpenReadOnly(path string) (*DB, error) {
 	g, err := boltfile.OpenToRead(path)
