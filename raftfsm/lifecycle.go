@@ -305,6 +305,8 @@ func (n *Node) raftConfig() *raft.Config {
 // start launches the background loops.
 func (n *Node) start() {
 	n.truncator = &truncator{
+		snapshotSlot: make(chan struct{}, 1),
+
 		tasks: &n.tasks, o: n.o, dir: n.dir, log: n.log, db: n.db, logStore: n.logStore, raft: n.raft,
 		view: &n.clusterView, memberHealth: &n.memberHealth, isSuspended: n.fsm.suspended.Load,
 		diskReserve: n.diskReserve, canInstallOurSnapshots: n.canInstallOurSnapshots,

@@ -39,6 +39,9 @@ type truncator struct {
 
 	usesReserve atomic.Bool // the real free space was below Options.MinFreeDisk at the last check
 
+	// snapshotSlot admits one snapshot at a time, because the log store has only one index to keep.
+	snapshotSlot chan struct{}
+
 	// progress of each other member; only the goroutine of run uses it
 	progressByPeer map[raft.ServerID]*peerProgress
 
@@ -179,6 +182,13 @@ func (t *truncator) trailingEntryCount() uint64 {
 // snapshotKeepingLogFrom flushes the state and truncates the log. The argument keep is the first
 // log index that must remain. If it is 0, only the usual trailing entries remain.
 func (t *truncator) snapshotKeepingLogFrom(ctx context.Context, keep uint64) error {
+	select {
+	case t.snapshotSlot <- struct{}{}:
+		defer func() { <-t.snapshotSlot }()
+	case <-ctx.Done():
+		return fmt.Errorf("raftfsm: snapshot: %w", ctx.Err())
+	}
+
 	rc := t.raft.ReloadableConfig()
 	rc.TrailingLogs = t.trailingEntryCount()
 	if err := t.raft.ReloadConfig(rc); err != nil {

@@ -64,6 +64,27 @@ func TestHold_ReturningMemberNeedsNoSnapshot(t *testing.T) {
 	})
 }
 
+// The truncator's own snapshot keeps entries for other members. A concurrent Snapshot must not keep them.
+func TestSnapshot_IgnoresAConcurrentHold(t *testing.T) {
+	inBubble(t, 1, func(o *Options) { o.TrailingLogs = 1 }, func(t *testing.T, c *testCluster) {
+		n := c.leader().running()
+		for round := range uint64(30) {
+			c.ingestMany(1, 3*round+1, 3*round+3, "n", 1)
+			last := n.raft.LastIndex()
+
+			held := make(chan error)
+			go func() { held <- n.truncator.snapshotKeepingLogFrom(t.Context(), n.logStore.CachedFirstIndex()) }()
+			if err := errors.Join(n.Snapshot(t.Context()), <-held); err != nil {
+				t.Fatal(err)
+			}
+
+			if first := n.logStore.CachedFirstIndex(); first < last {
+				t.Fatalf("round %d: the log begins at entry %d after Snapshot, want %d", round, first, last)
+			}
+		}
+	})
+}
+
 func TestHold_Ends(t *testing.T) {
 	const hold = 20 * time.Second
 	for name, end := range map[string]func(*testing.T, *testCluster, *testDisks, *testMember){
