@@ -12,17 +12,17 @@ import (
 // before, in a file given relative to the module. storageTest, if set, must find the bug too.
 var plantedBugs = []struct{ name, file, before, bug, storageTest string }{
 	{
-		name: "batches are not deduplicated", file: "storage/machine.go",
+		name: "batches are not deduplicated", file: "storage/apply_machine.go",
 		before: "if status != dedup.Applied {",
 		bug:    "status, rejected = dedup.Applied, b.Refused",
 	},
 	{
-		name: "each member uses its own clock", file: "storage/clock.go",
+		name: "each member uses its own clock", file: "storage/apply_clock.go",
 		before: "before := s.clockMs",
 		bug:    "ms = time.Now().UnixMilli()",
 	},
 	{
-		name: "deltas come in the order of a map", file: "storage/machine.go",
+		name: "deltas come in the order of a map", file: "storage/apply_machine.go",
 		before: "var m *metric",
 		bug: `byNode := map[string]Delta{}
 			for _, d := range deltas { byNode[d.Node] = d }
@@ -30,7 +30,7 @@ var plantedBugs = []struct{ name, file, before, bug, storageTest string }{
 			for _, d := range byNode { deltas = append(deltas, d) }`,
 	},
 	{
-		name: "no producers in the file", file: "storage/flusher.go",
+		name: "no producers in the file", file: "storage/flush_flusher.go",
 		before:      "if !f.isMaintenance {\n\t\tf.flusher.producers",
 		bug:         "h.producerChanges = nil",
 		storageTest: "TestModel_AnyInterleaving",
@@ -44,20 +44,20 @@ var plantedBugs = []struct{ name, file, before, bug, storageTest string }{
 		storageTest: "TestCrash_WhileTheNextHeadIsFilled",
 	},
 	{
-		name: "an install merges into the head", file: "storage/storage.go",
+		name: "an install merges into the head", file: "storage/db.go",
 		before:      "db.restore(l)",
 		bug:         "if head := db.currentHead; head != nil { defer func() { db.currentHead = head }() }",
 		storageTest: "TestModel_AnyInterleaving",
 	},
 	{
-		name: "a delete removes later values", file: "storage/flusher.go",
+		name: "a delete removes later values", file: "storage/flush_flusher.go",
 		before: "if err := remover.planRemovals(c.run, c.removals); err != nil {",
 		bug: `if err := f.writeRows(f.frozenHead.bucketsByMetric, remover.applyRemovalsBeforeWrite); err != nil { return err }
 			h := *f.frozenHead; h.bucketsByMetric = nil; f.frozenHead = &h`,
 		storageTest: "TestTiers_AnyPathGivesTheSameResult",
 	},
 	{
-		name: "late values meet a delete", file: "storage/remover.go",
+		name: "late values meet a delete", file: "storage/flush_remover.go",
 		before:      "partsByRemoval := ",
 		bug:         "return nil",
 		storageTest: "TestTiers_AnyPathGivesTheSameResult",

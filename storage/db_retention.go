@@ -11,7 +11,7 @@ import (
 )
 
 // A retention rule raises the retention cutoffs of all tiers for some names, to the rule cutoff. Readers
-// ignore the earlier rows of such a name, writers add none, and no check expects them. retention_sweep.go
+// ignore the earlier rows of such a name, writers add none, and no check expects them. flush_retention.go
 // drops them. See "Retention rules" in DESIGN.md.
 
 // RetentionRules returns the retention rules as of the last applied entry.
