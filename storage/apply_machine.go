@@ -380,7 +380,7 @@ func (sm *stateMachine) applyDelta(d *Delta, m *metric, index uint64, origin fed
 	sm.catalogue.addSeries(m, node)
 	sm.catalogue.groupOf(node).bounds.AddValues(node, window.Span{From: start, To: start + 1})
 	sm.applyLivenessSignal(m, node, start, rows.SignalValue, origin)
-	hasExpired := start < sm.appliedState.cutoffs.fleetRows[0] || sm.appliedState.hasExpiredByRule(m, start)
+	hasExpired := sm.appliedState.hasBaseBucketExpired(m, start)
 	sm.currentHead.add(m.number, start, node, d, hasExpired)
 	sm.currentHead.addToTotals(m.containingTotals, start)
 	if d.GapSeconds > 0 && sm.cluster.Format >= ClusterFormat7 {

@@ -40,7 +40,7 @@ func (sm *stateMachine) applyRemoval(e *Entry) Outcome {
 
 	c.clockMs = sm.appliedState.clockMs
 	c.alignedSpan = result.Aligned
-	c.cutoffs = sm.appliedState.cutoffsOfName(c.Metric)
+	c.cutoffs = sm.appliedState.forName(c.Metric).cutoffs
 	c.tierCutoffs = sm.appliedState.cutoffs
 	sm.catalogue.recordMetricChange(c.Metric, e.Index)
 
@@ -76,7 +76,7 @@ func (sm *stateMachine) alignDeleteSpan(d *Deletion, whole bool) *Removal {
 // deletableSpan returns the smallest deletable span of a metric that contains s. An open end stays
 // open.
 func (sm *stateMachine) deletableSpan(metric string, s window.Span) window.Span {
-	cutoffs := sm.appliedState.cutoffsOfName(metric).nodeRows
+	cutoffs := sm.appliedState.forName(metric).cutoffs.nodeRows
 	resolution := finestTierFinder{tiers: sm.cluster.Tiers, cutoffs: cutoffs, coarseSpans: sm.appliedState.coarseSpans.forName(window.Metric(metric).Name())}
 	from, to := s.From, s.To
 	if s = resolution.alignOutward(s); s.Empty() {

@@ -1,6 +1,8 @@
 package storage
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"slices"
 	"strings"
@@ -10,9 +12,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A retention rule raises the retention cutoffs of all tiers for some names, to the rule cutoff. Readers
-// ignore the earlier rows of such a name, writers add none, and no check expects them. flush_retention.go
-// drops them. See "Retention rules" in DESIGN.md.
+// A retention rule raises the retention cutoffs of all tiers for some names, to the rule cutoff. Only this
+// file applies it: readers restrict their view to a name, and writers and checks ask for the cutoff of a name
+// or metric. The sweep drops the earlier rows. See "Retention rules" in DESIGN.md.
 
 // RetentionRules returns the retention rules as of the last applied entry.
 func (db *DB) RetentionRules() retention.Rules {
@@ -25,7 +27,45 @@ func (db *DB) RetentionRules() retention.Rules {
 func (db *DB) KeptFromOf(name string) int64 {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return max(db.appliedState.oldestRetainedTime(nodeRows), db.appliedState.ruleCutoff(name))
+	return db.appliedState.forName(name).oldestRetainedTime(nodeRows)
+}
+
+// Older reports whether any node selected by d ever had a value before t. It returns false if a retention
+// rule has expired all such values.
+func (db *DB) Older(ctx context.Context, d *Deletion, t int64) (bool, error) {
+	nodes, err := window.CompileNodes(d.Nodes)
+	if err != nil {
+		return false, err
+	}
+	db.mu.RLock()
+	ruleCutoff := db.appliedState.ruleCutoff(d.Metric)
+	db.mu.RUnlock()
+	if t <= ruleCutoff {
+		return false, nil
+	}
+
+	v, err := db.openSelectorView(ctx, parseSelector(window.Metric(d.Metric)), false)
+	if errors.Is(err, window.ErrUnknownMetric) {
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	defer v.close()
+
+	selected := v.selectNodes(nodes)
+	return wasFound(v.guard(func() error {
+		return v.selection.selected.eachIn(window.Span{From: window.MinTime, To: t}, nil, forEachMetric(func(m *metric) error {
+			isOlder := false
+			err := v.eachValueSpan(ctx, m, seriesChoice{scan: true}, func(node uint32, values window.Span) {
+				isOlder = isOlder || values.From < t && selected.has(node)
+			})
+			if isOlder && err == nil {
+				return errFound
+			}
+			return err
+		}))
+	}))
 }
 
 // PreviewRetentionRule returns the rules that a KindRetentionRule entry would leave now, or the
@@ -73,62 +113,62 @@ func (s *state) ruleCutoff(text string) int64 {
 	return s.retentionRules.Cutoff(window.Metric(strings.TrimPrefix(text, rows.ShadowMark)).Name())
 }
 
-// ruleCutoffOf returns the rule cutoff of a metric or total.
-func (s *state) ruleCutoffOf(m *metric) int64 {
-	if m.asTotal != nil {
-		return s.ruleCutoff(m.asTotal.totalSet.family.name)
-	}
-	return s.ruleCutoff(m.name)
-}
-
-// hasExpiredByRule reports whether a time precedes the rule cutoff of a metric or total. It is fast for
-// recent times.
-func (s *state) hasExpiredByRule(m *metric, at int64) bool {
-	return at < s.retentionRules.LatestCutoff() && at < s.ruleCutoffOf(m)
-}
-
-// cutoffsOfName returns the retention cutoffs of the tiers, raised to the rule cutoff of a name.
-func (s *state) cutoffsOfName(text string) retentionCutoffs {
+// forName returns the state as it applies to one name, whose rule cutoff raises the cutoffs of all tiers.
+// The result must not be modified.
+func (s *state) forName(text string) *state {
 	cutoff := s.ruleCutoff(text)
 	if cutoff == window.MinTime {
-		return s.cutoffs
+		return s
 	}
 
-	raised := retentionCutoffs{slices.Clone(s.cutoffs.nodeRows), slices.Clone(s.cutoffs.fleetRows)}
-	for tier := range raised.nodeRows {
-		raised.nodeRows[tier] = max(raised.nodeRows[tier], cutoff)
-		raised.fleetRows[tier] = max(raised.fleetRows[tier], cutoff)
-	}
-	return raised
+	ofRule := slices.Repeat([]int64{cutoff}, len(s.cutoffs.nodeRows))
+	raised := *s
+	raised.cutoffs = s.cutoffs.atLeast(retentionCutoffs{ofRule, ofRule})
+	return &raised
 }
 
-// restrictToName makes the view read as if all tiers had the retention of one name.
+// restrictToName makes the view read with the retention of one name, until the next call.
 func (v *view) restrictToName(name string) {
-	if v.snapshotState.retentionRules.Exist() {
-		restricted := *v.snapshotState
-		restricted.cutoffs = restricted.cutoffsOfName(name)
-		v.snapshotState = &restricted
-	}
+	v.stateOfAllNames = cmp.Or(v.stateOfAllNames, v.snapshotState)
+	v.snapshotState = v.stateOfAllNames.forName(name)
 }
 
-// metricsByRuleCutoff groups metric numbers by their rule cutoffs, of which there are few.
-type metricsByRuleCutoff map[int64]*rows.NodeSet
-
-func (c metricsByRuleCutoff) add(metric uint32, cutoff int64) {
-	if cutoff == window.MinTime {
-		return
-	}
-	if c[cutoff] == nil {
-		c[cutoff] = new(rows.NodeSet)
-	}
-	c[cutoff].Add(metric)
+// liftRestrictionToName undoes restrictToName.
+func (v *view) liftRestrictionToName() {
+	v.snapshotState = cmp.Or(v.stateOfAllNames, v.snapshotState)
 }
 
-func (c metricsByRuleCutoff) hasExpired(metric uint32, at int64) bool {
-	for cutoff, metrics := range c {
-		if at < cutoff && metrics.Has(metric) {
-			return true
-		}
+// rowDropCutoffOf is rowDropCutoff for one name. The sweep does not wait for the tier's cutoff.
+func (s *state) rowDropCutoffOf(name string, tier int, kind rowKind) int64 {
+	return max(s.rowDropCutoff(tier, kind), s.ruleCutoff(name))
+}
+
+// mayDropRow reports whether a bucket of a metric or total precedes its rowDropCutoffOf.
+func (s *state) mayDropRow(m *metric, tier int, kind rowKind, start int64) bool {
+	return start < s.rowDropCutoff(tier, kind) || s.maySweepRow(m, start)
+}
+
+// hasBaseBucketExpired reports whether a base bucket of a metric is no longer retained.
+func (s *state) hasBaseBucketExpired(m *metric, start int64) bool {
+	return start < s.cutoffs.fleetRows[0] || s.maySweepRow(m, start)
+}
+
+// maySweepRow reports whether a bucket precedes the rule cutoff of a metric or total. It is called for every
+// row that is written, so it matches no rules for a recent time.
+func (s *state) maySweepRow(m *metric, start int64) bool {
+	return start < s.retentionRules.LatestCutoff() && start < s.ruleCutoff(m.retainedName())
+}
+
+// mayLackBaseRows reports whether a metric whose values begin at a time may have lost base buckets to expiry.
+func (s *state) mayLackBaseRows(first int64) bool {
+	hasTierExpired := len(s.cutoffs.nodeRows) == 0 || max(s.cutoffs.nodeRows[0], s.cutoffs.fleetRows[0]) > window.MinTime
+	return hasTierExpired || first < s.retentionRules.LatestCutoff()
+}
+
+// retainedName returns the text that decides the retention of a metric or total.
+func (m *metric) retainedName() string {
+	if m.asTotal != nil {
+		return m.asTotal.totalSet.family.name
 	}
-	return false
+	return m.name
 }

@@ -243,7 +243,7 @@ func (r *rebuilder) copyRows() error {
 					start, ok = r.fleetTable(tier).BucketOf(table, k)
 				}
 				isRolledUp, _ := r.isRolledUp(tier, start, k.Metric)
-				ok = ok && isRolledUp && k.Metric < r.newState.metricCount && !r.fileState.hasExpiredByRule(r.metrics[k.Metric], start)
+				ok = ok && isRolledUp && k.Metric < r.newState.metricCount && !r.fileState.maySweepRow(r.metrics[k.Metric], start)
 				if ok && isFleet {
 					r.metricRows[r.metrics[k.Metric]].Ends[tier].Extend(start)
 				}

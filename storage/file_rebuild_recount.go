@@ -82,11 +82,10 @@ func (c *rowCounters) addBucket(b window.Bucket, isBaseTier bool) {
 // areCountersPlausible reports whether stored counters fit the rows. If so they are preferable, because
 // they also describe expired rows.
 func (r *rebuilder) areCountersPlausible(m *metric, stored rows.Counters, found rowCounters) bool {
-	hasExpiredByRule := r.fileState.hasExpiredByRule(m, stored.First)
-	if r.fileState.cutoffs.nodeRows[0] == window.MinTime && !hasExpiredByRule { // nothing has expired
+	hasExpiredValues := r.fileState.mayDropRow(m, len(r.tiers)-1, nodeRows, stored.First)
+	if r.fileState.cutoffs.nodeRows[0] == window.MinTime && !hasExpiredValues { // nothing has expired
 		return stored == found.Counters
 	}
-	hasExpiredValues := hasExpiredByRule || stored.First < r.storedSpan(len(r.tiers)-1, nodeRows).From
 	coversRows := found.Count == 0 || stored.First < found.firstBucket.End() && stored.Last >= found.Last
 	return coversRows && (stored.Count == found.Count || hasExpiredValues && stored.Count >= found.Count-found.estimatedCount)
 }

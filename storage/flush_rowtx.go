@@ -220,8 +220,8 @@ func (tx *rowTx) storeFleetRow(tier int, m *metric, start int64) error {
 	// be detected afterwards; see rows.Ends.CheckNoneSkipped. Ignore a read error, because later
 	// reads will report it.
 	ends := &record.Ends[tier]
-	if ends.Exists && ends.Last < start && ends.Last >= tx.fileState.rowDropCutoff(tier, fleetRows) {
-		if ok, err := tx.fleetTable(tier).Has(m.number, ends.Last); err == nil && !ok && !tx.fileState.hasExpiredByRule(m, ends.Last) {
+	if ends.Exists && ends.Last < start && !tx.fileState.mayDropRow(m, tier, fleetRows, ends.Last) {
+		if ok, err := tx.fleetTable(tier).Has(m.number, ends.Last); err == nil && !ok {
 			return tx.rowError(tier, m, fleetRowNodeNumber, ends.Last, rows.ErrMissing)
 		}
 	}

@@ -135,7 +135,6 @@ func (p *bucketWrite) concatenatePendingDeltas() {
 func (tx *rowTx) planBucketWrites(parts []bucketWrite, tier int, pending []pendingBucket) ([]bucketWrite, error) {
 	var row *rows.MetricRow
 	w := tx.tiers[tier].Width
-	from := tx.fileState.rowDropCutoffs(fleetRows)[tier]
 	for i := range pending {
 		c := &pending[i]
 		start := w.Floor(c.start)
@@ -146,7 +145,7 @@ func (tx *rowTx) planBucketWrites(parts []bucketWrite, tier int, pending []pendi
 			}
 		}
 		rolledUp, upTo := tx.isRolledUp(tier, start, c.metric.number)
-		hasExpired := c.start < from || tx.fileState.hasExpiredByRule(c.metric, c.start)
+		hasExpired := tx.fileState.mayDropRow(c.metric, tier, fleetRows, c.start)
 		if hasExpired || !rolledUp || finestTierAfterDeletes(row.LowResolutionSpans, start) > tier {
 			continue
 		}

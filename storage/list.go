@@ -3,7 +3,6 @@ package storage
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"math"
@@ -85,12 +84,12 @@ type metricInfoList struct {
 }
 
 func (l *metricInfoList) eachPart(visit visitSets) error {
-	visitName := func(r *familyReader) error { return r.eachIn(l.retainedSpan(), nil, visit) }
+	visitName := func(r *familyReader) error { return r.eachIn(l.snapshotState.retainedSpan(fleetRows), nil, visit) }
 	if l.closed == nil {
 		return l.eachReader(overlapping(l.snapshotState.retainedSpan(fleetRows)), visitName)
 	}
 
-	l.ruleCutoff = l.snapshotState.ruleCutoff(l.closed.Name())
+	l.restrictToName(l.closed.Name())
 	r, err := l.readSelector(l.ctx, "", *l.closed, l.metricVisibility)
 	if err != nil {
 		return err
@@ -126,7 +125,7 @@ func (l *metricInfoList) add(m *metric) error {
 	if err != nil {
 		return err
 	}
-	if !l.hasUnexpiredValues(m, &row) {
+	if !l.hasUnexpiredValues(&row) {
 		return nil
 	}
 
@@ -138,9 +137,8 @@ func (l *metricInfoList) add(m *metric) error {
 }
 
 // hasUnexpiredValues is false if a metric was deleted, has expired, or is newer than the snapshot.
-func (l *listingEvaluator) hasUnexpiredValues(m *metric, row *rows.MetricRow) bool {
-	state := l.snapshotState
-	return row.Count > 0 && row.Last >= state.oldestRetainedTime(fleetRows) && !state.hasExpiredByRule(m, row.Last)
+func (l *listingEvaluator) hasUnexpiredValues(row *rows.MetricRow) bool {
+	return row.Count > 0 && row.Last >= l.snapshotState.oldestRetainedTime(fleetRows)
 }
 
 // FirstMetrics returns the first metrics in alphabetical order; the argument most limits their
@@ -168,6 +166,7 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 
 		list := &metricInfoList{listingEvaluator: l}
 		for _, m := range chosen.metrics {
+			l.restrictToName(m.name)
 			if err := list.add(m); err != nil {
 				return err
 			}
@@ -181,7 +180,7 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 // deselectEmptyMetrics removes the metrics without unexpired values from the selection. It reads only
 // the counters of those that have lost values to a delete or quarantine.
 func (l *familyLister) deselectEmptyMetrics() error {
-	retained := l.retainedSpan()
+	retained := l.snapshotState.retainedSpan(fleetRows)
 	resident, _ := l.sets.(*residentSets)
 
 	var uncertain []uint32
@@ -210,7 +209,7 @@ func (l *familyLister) deselectEmptyMetrics() error {
 			return err
 		}
 
-		if !l.hasUnexpiredValues(m, &row) {
+		if !l.hasUnexpiredValues(&row) {
 			l.selected.Remove(position)
 		}
 	}
@@ -323,44 +322,6 @@ func (db *DB) Nodes(ctx context.Context, name window.Metric) ([]NodeInfo, uint64
 		return nil, 0, fmt.Errorf("%q: %w", name, window.ErrUnknownMetric)
 	}
 	return all.sorted(), v.index, nil
-}
-
-// Older reports whether any node selected by d ever had a value before t. It returns false if a retention
-// rule has expired all such values.
-func (db *DB) Older(ctx context.Context, d *Deletion, t int64) (bool, error) {
-	nodes, err := window.CompileNodes(d.Nodes)
-	if err != nil {
-		return false, err
-	}
-	db.mu.RLock()
-	ruleCutoff := db.appliedState.ruleCutoff(d.Metric)
-	db.mu.RUnlock()
-	if t <= ruleCutoff {
-		return false, nil
-	}
-
-	v, err := db.openSelectorView(ctx, parseSelector(window.Metric(d.Metric)), false)
-	if errors.Is(err, window.ErrUnknownMetric) {
-		return false, nil
-	}
-	if err != nil {
-		return false, err
-	}
-	defer v.close()
-
-	selected := v.selectNodes(nodes)
-	return wasFound(v.guard(func() error {
-		return v.selection.selected.eachIn(window.Span{From: window.MinTime, To: t}, nil, forEachMetric(func(m *metric) error {
-			isOlder := false
-			err := v.eachValueSpan(ctx, m, seriesChoice{scan: true}, func(node uint32, values window.Span) {
-				isOlder = isOlder || values.From < t && selected.has(node)
-			})
-			if isOlder && err == nil {
-				return errFound
-			}
-			return err
-		}))
-	}))
 }
 
 // nodeInfoList merges the counters of series by node.
@@ -629,7 +590,7 @@ func (db *DB) FirstValue(ctx context.Context, f Filter) (int64, error) {
 	first := window.MaxTime
 	f.Span = allTime
 	err := db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error {
-		retainedFrom := func(s window.Span) int64 { return max(s.From, l.oldestRetainedTime(fleetRows)) }
+		retainedFrom := func(s window.Span) int64 { return max(s.From, l.snapshotState.oldestRetainedTime(fleetRows)) }
 		mayBeEarlier := func(e archive.Extent) bool { return !e.Span.Empty() && retainedFrom(e.Span) < first }
 		visit := func(sets labelSets, positions *rows.NodeSet) error {
 			l.catalogue.mu.RLock()
@@ -743,7 +704,6 @@ func (db *DB) withListingEvaluator(ctx context.Context, f Filter, fn func(*listi
 		f.Node = onNode.match
 	}
 	l := &listingEvaluator{scanner: newScanner(ctx, v, db.queryLimits.withoutRowLimit()), filter: f, metricVisibility: metricVisibilityOf(ctx)}
-	l.ruleCutoff = window.MinTime
 	return v.guard(func() error { return fn(l) })
 }
 

@@ -97,18 +97,6 @@ type listingEvaluator struct {
 	nodeBuf              []uint32     // reusable buffer of node numbers
 
 	quarantineRuleIndex *quarantineRuleIndex // nil until first use
-	ruleCutoff          int64                // of the name that is being read, or window.MinTime
-}
-
-// oldestRetainedTime returns the time before which all rows of a kind have expired, for the name that is
-// being read.
-func (l *listingEvaluator) oldestRetainedTime(kind rowKind) int64 {
-	return max(l.snapshotState.oldestRetainedTime(kind), l.ruleCutoff)
-}
-
-// retainedSpan returns the span for which the name that is being read has fleet rows.
-func (l *listingEvaluator) retainedSpan() window.Span {
-	return window.Span{From: l.oldestRetainedTime(fleetRows), To: window.MaxTime}
 }
 
 // needEntries declares the memory for a listing of n entries.
@@ -119,8 +107,12 @@ func (l *listingEvaluator) needEntries(n int) error {
 // timeFilter accepts the ranges of buckets that overlap the filter's span and have not all expired.
 // fleet chooses the retention of fleet rows instead of node rows.
 func (l *listingEvaluator) timeFilter(kind rowKind) timeFilter {
+	return l.timeFilterIn(l.snapshotState, kind)
+}
+
+func (l *listingEvaluator) timeFilterIn(s *state, kind rowKind) timeFilter {
 	from := max(l.filter.Span.From, window.MinTime) - int64(l.cluster.Tiers.Base()) + 1
-	return timeFilter{firstBefore: l.filter.Span.To, lastFrom: max(from, l.oldestRetainedTime(kind))}
+	return timeFilter{firstBefore: l.filter.Span.To, lastFrom: max(from, s.oldestRetainedTime(kind))}
 }
 
 // hasValuesMatchingFilter reports whether the counters of a metric show values in the filter's
@@ -152,11 +144,9 @@ func (l *listingEvaluator) findCandidateNodes() (err error) {
 	}
 
 	// The candidates serve all names.
-	defer func(cutoff int64) { l.ruleCutoff = cutoff }(l.ruleCutoff)
-	l.ruleCutoff = window.MinTime
-
-	l.candidateNodes, err = l.activeNodes(l.timeFilter(nodeRows))
-	l.livenessScan = l.newLivenessScan(l.ctx, l.candidateNodes, l.retainedLivenessSpan())
+	all := cmp.Or(l.stateOfAllNames, l.snapshotState)
+	l.candidateNodes, err = l.activeNodes(l.timeFilterIn(all, nodeRows))
+	l.livenessScan = l.newLivenessScan(l.ctx, l.candidateNodes, l.filter.Span.Intersect(all.retainedSpan(nodeRows)))
 	if l.filter.Node != nil {
 		l.livenessScan.acceptsNode = l.acceptsNode
 	}
@@ -248,15 +238,17 @@ func (l *listingEvaluator) familyNames(times timeFilter) (names []string, err er
 	return slices.DeleteFunc(names, isShadow), err
 }
 
-// eachReader calls fn with a reader for each metric name that the filter selects.
+// eachReader calls fn with a reader for each metric name that the filter selects. Meanwhile the view has the
+// retention of that name.
 func (l *listingEvaluator) eachReader(times timeFilter, fn func(*familyReader) error) error {
 	names, err := l.familyNames(times)
 	if err != nil {
 		return err
 	}
 
+	defer l.liftRestrictionToName()
 	for _, name := range names {
-		l.ruleCutoff = l.snapshotState.ruleCutoff(name)
+		l.restrictToName(name)
 		r, err := l.readFamily(l.ctx, name, l.metricVisibility, l.filter.Labels...)
 		if err = cmp.Or(err, l.countRow()); err == nil {
 			err = fn(r)
@@ -275,11 +267,12 @@ func (l *listingEvaluator) eachFamily(needsArchive func(*archive.Family) bool, f
 	times := timeFilter{firstBefore: l.filter.Span.To, lastFrom: max(l.filter.Span.From, window.MinTime) - base}
 
 	// Nothing that has expired is listed, and the archive may hold much of it.
-	unexpired := times
-	oldest := min(l.snapshotState.oldestRetainedTime(fleetRows), l.snapshotState.oldestRetainedTime(nodeRows))
-	unexpired.lastFrom = max(times.lastFrom, oldest-base)
+	unexpired := func() timeFilter {
+		oldest := l.snapshotState.oldestRetainedTime(fleetRows)
+		return timeFilter{firstBefore: times.firstBefore, lastFrom: max(times.lastFrom, oldest-base)}
+	}
 
-	return l.eachReader(unexpired, func(r *familyReader) error {
+	return l.eachReader(unexpired(), func(r *familyReader) error {
 		visit := func(sets labelSets, positions *rows.NodeSet) error {
 			return fn(&familyLister{listingEvaluator: l, name: r.name, sets: sets, selected: positions})
 		}
@@ -291,9 +284,7 @@ func (l *listingEvaluator) eachFamily(needsArchive func(*archive.Family) bool, f
 		if r.archived == nil || !isNeeded(archive.Extent{}) {
 			return nil
 		}
-		ofName := unexpired
-		ofName.lastFrom = max(unexpired.lastFrom, l.ruleCutoff-base)
-		return r.eachChunk(ofName, isNeeded, visit)
+		return r.eachChunk(unexpired(), isNeeded, visit)
 	})
 }
 

@@ -68,7 +68,7 @@ func (l *listingEvaluator) appendLiveNodes(nodes []uint32, m *metric) ([]uint32,
 
 // retainedLivenessSpan returns the part of the filter's span for which liveness rows are retained.
 func (l *listingEvaluator) retainedLivenessSpan() window.Span {
-	return window.Span{From: max(l.filter.Span.From, l.oldestRetainedTime(nodeRows)), To: l.filter.Span.To}
+	return window.Span{From: max(l.filter.Span.From, l.snapshotState.oldestRetainedTime(nodeRows)), To: l.filter.Span.To}
 }
 
 // visitLiveSeries receives a series and its live spans, ascending and clipped to the filter's span. They

@@ -286,13 +286,24 @@ type rowWalker struct {
 	nodeSet   rows.NodeSet
 	encodeBuf []byte
 
-	ruleCutoffs metricsByRuleCutoff // complete once the fleet rows are done
+	// metricsByCutoff groups the metrics by their oldest retained time, of which there are few. It is complete
+	// once the fleet rows are done.
+	metricsByCutoff map[int64]*rows.NodeSet
+}
+
+func (w *rowWalker) hasExpired(metric uint32, at int64) bool {
+	for cutoff, metrics := range w.metricsByCutoff {
+		if at < cutoff && metrics.Has(metric) {
+			return true
+		}
+	}
+	return false
 }
 
 func (v *view) walk(ctx context.Context, fn func(Row) error) error {
 	w := &rowWalker{rowMerger: newRowMerger(newScanner(ctx, v, defaultQueryLimits.withoutRowLimit())), onRow: fn}
 	defer accpool.Put(w.acc)
-	w.ruleCutoffs = make(metricsByRuleCutoff)
+	w.metricsByCutoff = make(map[int64]*rows.NodeSet)
 
 	return v.guard(func() error {
 		var head []nodeRowOrDelta
@@ -301,8 +312,11 @@ func (v *view) walk(ctx context.Context, fn func(Row) error) error {
 			if err != nil {
 				return err
 			}
-			retained := window.Span{From: v.snapshotState.ruleCutoffOf(m), To: window.MaxTime}
-			w.ruleCutoffs.add(n, retained.From)
+			retained := v.snapshotState.forName(m.retainedName()).retainedSpan(fleetRows)
+			if w.metricsByCutoff[retained.From] == nil {
+				w.metricsByCutoff[retained.From] = new(rows.NodeSet)
+			}
+			w.metricsByCutoff[retained.From].Add(n)
 
 			t, err := w.readMetric(m)
 			if err == nil {
@@ -421,7 +435,7 @@ func (w *rowWalker) eachStoredNodeRow(run window.Run, fn func(nodeRowOrDelta) er
 		if err != nil {
 			return fleetScanError(run.Width, row.Start, err)
 		}
-		if w.ruleCutoffs.hasExpired(row.Metric, row.Start) {
+		if w.hasExpired(row.Metric, row.Start) {
 			continue
 		}
 

@@ -40,6 +40,8 @@ type view struct {
 	archive       *archive.Archive // nil if the file has none
 	nodes         nodeReader
 
+	stateOfAllNames *state // snapshotState before restrictToName; nil until that is called
+
 	heads [2]headView // the frozen head, then the current head
 
 	rowReader       *rows.Reader // reads the row tables of tx

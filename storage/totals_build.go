@@ -239,14 +239,14 @@ func (b *totalsBuilder) sourceAt(sets labelSets, position uint32) (source, error
 // none. The oldest argument is the start of all unbuilt time. A span that begins there also gets
 // the bucket that contains its start.
 func (b *totalsBuilder) bucketsStartingIn(span window.Span, oldest int64) []window.Run {
-	runs, dropped := make([]window.Run, len(b.tiers)), b.fileState.rowDropCutoffs(fleetRows)
-	ruleCutoff := b.fileState.ruleCutoff(b.currentTotalSet.family.name)
+	runs := make([]window.Run, len(b.tiers))
 	for tier, t := range b.tiers {
 		from := t.Width.Ceil(span.From)
 		if span.From == oldest {
 			from = t.Width.Floor(span.From)
 		}
-		runs[tier] = window.Run{Width: t.Width, Span: window.Span{From: max(from, dropped[tier], ruleCutoff), To: t.Width.Ceil(span.To)}}
+		from = max(from, b.fileState.rowDropCutoffOf(b.currentTotalSet.family.name, tier, fleetRows))
+		runs[tier] = window.Run{Width: t.Width, Span: window.Span{From: from, To: t.Width.Ceil(span.To)}}
 	}
 	return runs
 }

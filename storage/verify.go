@@ -440,7 +440,7 @@ func (v *verifier) checkFleetRow(k rows.Key, row rows.FleetRow) error {
 	}
 
 	m, err := v.metricInTier(k.Metric)
-	if err != nil || k.Start < m.ruleCutoff {
+	if err != nil || k.Start < m.fleetCutoff {
 		return err
 	}
 	if m.ends.Clip(window.Span{From: k.Start, To: k.Start + 1}).Empty() {
@@ -514,12 +514,12 @@ func (v *verifier) checkNodeRow(r rows.Record) error {
 }
 
 func (v *verifier) hasNodeRowExpired(k rows.Key) (bool, error) {
-	if k.Start < v.nodeCutoff || k.Start >= v.state.retentionRules.LatestCutoff() {
-		return k.Start < v.nodeCutoff, nil
+	if k.Start < v.nodeCutoff {
+		return true, nil
 	}
 
 	m, err := v.metricInTier(k.Metric)
-	return k.Start < m.ruleCutoff, err
+	return k.Start < m.nodeCutoff, err
 }
 
 // omittedNode returns the node for which a fleet row also serves as the node row.
@@ -577,17 +577,11 @@ func (v *verifier) finishBucketCheck() error {
 	return nil
 }
 
-// baseTierHasAllValues reports whether the retention of the base tier has kept all values ever ingested.
-func (v *verifier) baseTierHasAllValues() bool {
-	return len(v.cluster.Tiers) > 0 && v.state.cutoffs.nodeRows[0] == window.MinTime && v.state.cutoffs.fleetRows[0] == window.MinTime
-}
-
 // checkCounters compares stored counters with the counters recomputed from the retained rows. They
 // are zero if there are no rows.
 func (v *verifier) checkCounters(c, found rows.Counters) error {
 	within := found.Count == 0 || found.Count <= c.Count && c.First <= found.First && found.Last <= c.Last
-	mayHaveExpired := !v.baseTierHasAllValues() || c.First < v.state.retentionRules.LatestCutoff()
-	if found == c || within && mayHaveExpired {
+	if found == c || within && v.state.mayLackBaseRows(c.First) {
 		return nil
 	}
 	return errors.New("the catalogue's value count or time range does not match the stored sketch rows")

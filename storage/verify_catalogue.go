@@ -153,7 +153,8 @@ type metricInTier struct {
 	ends        rows.Ends
 	totals      []*total // those that include the metric, or the total itself
 	hasNodeRows bool
-	ruleCutoff  int64
+
+	fleetCutoff, nodeCutoff int64 // times from which its fleet rows and node rows must exist
 
 	lowResolutionSpans []rows.LowResolutionSpan
 }
@@ -173,7 +174,9 @@ func (v *verifier) metricInTier(number uint32) (metricInTier, error) {
 	if err != nil {
 		return metricInTier{}, err
 	}
-	m := metricInTier{ends: row.EndsOf(v.tier), hasNodeRows: true, ruleCutoff: v.ruleCutoffOfRecord(number, &row)}
+	m := metricInTier{ends: row.EndsOf(v.tier), hasNodeRows: true}
+	m.fleetCutoff = v.rowDropCutoffOf(number, &row, v.tier, fleetRows)
+	m.nodeCutoff = v.rowDropCutoffOf(number, &row, v.tier, nodeRows)
 	m.lowResolutionSpans = row.LowResolutionSpans
 	if t := v.catalogue.metricOrTotalByNumber(number); t != nil {
 		m.totals = []*total{t.asTotal}
@@ -189,11 +192,13 @@ func (v *verifier) metricInTier(number uint32) (metricInTier, error) {
 	return m, nil
 }
 
-func (v *verifier) ruleCutoffOfRecord(number uint32, row *rows.MetricRow) int64 {
+// rowDropCutoffOf returns the time from which the rows of a metric or total must exist in a tier.
+func (v *verifier) rowDropCutoffOf(number uint32, row *rows.MetricRow, tier int, kind rowKind) int64 {
+	name := row.Name
 	if t := v.catalogue.metricOrTotalByNumber(number); t != nil {
-		return v.state.ruleCutoffOf(t)
+		name = t.retainedName()
 	}
-	return v.state.ruleCutoff(row.Name)
+	return v.state.rowDropCutoffOf(name, tier, kind)
 }
 
 func (v *verifier) readMetricRecord(number uint32) (rows.MetricRow, error) {
@@ -235,8 +240,9 @@ var errFirstOrLastRowMissing = errors.New("the metric's first or last rows are m
 
 // requiredEnds returns the starts of the fleet rows that a record promises in a tier. Rows that have expired
 // may be absent.
-func (v *verifier) requiredEnds(row *rows.MetricRow, tier int, ruleCutoff int64) (starts []int64) {
-	ends, from := row.EndsOf(tier), max(v.fleetDropCutoffs[tier], ruleCutoff)
+func (v *verifier) requiredEnds(number uint32, row *rows.MetricRow, tier int) (starts []int64) {
+	ends := row.EndsOf(tier)
+	from := v.rowDropCutoffOf(number, row, tier, fleetRows)
 	if ends.Exists && ends.Last >= from {
 		starts = append(starts, ends.Last)
 	}
@@ -249,9 +255,8 @@ func (v *verifier) requiredEnds(row *rows.MetricRow, tier int, ruleCutoff int64)
 func (v *verifier) countExpectedEnds() error {
 	v.expectedEnds = make([]uint64, len(v.cluster.Tiers))
 	return v.eachMetricRecord(func(n uint32, row *rows.MetricRow, _ *archive.Metric) error {
-		ruleCutoff := v.ruleCutoffOfRecord(n, row)
 		for tier := range v.expectedEnds {
-			v.expectedEnds[tier] += uint64(len(v.requiredEnds(row, tier, ruleCutoff)))
+			v.expectedEnds[tier] += uint64(len(v.requiredEnds(n, row, tier)))
 		}
 		return nil
 	})
@@ -260,7 +265,7 @@ func (v *verifier) countExpectedEnds() error {
 func (v *verifier) findMetricWithoutEnds() error {
 	table := rows.FleetTable(v.width)
 	err := v.eachMetricRecord(func(n uint32, row *rows.MetricRow, _ *archive.Metric) error {
-		for _, start := range v.requiredEnds(row, v.tier, v.ruleCutoffOfRecord(n, row)) {
+		for _, start := range v.requiredEnds(n, row, v.tier) {
 			if ok, err := v.rowReader.Fleet(v.width).Has(n, start); !ok {
 				return newDamagedError(table, fmt.Sprintf("metric %q", v.view.describeMetric(n)), cmp.Or(err, errFirstOrLastRowMissing))
 			}
@@ -299,7 +304,7 @@ func (v *verifier) findMetricWithWrongRollup() error {
 
 // countComparableValues counts the values of a metric in the current tier or the next finer one.
 func (v *verifier) countComparableValues(metric uint32, record *rows.MetricRow, tier int) (count uint64, _ error) {
-	from := max(v.fleetDropCutoffs[tier], v.ruleCutoffOfRecord(metric, record))
+	from := v.rowDropCutoffOf(metric, record, tier, fleetRows)
 	retained := record.EndsOf(tier).Clip(window.Span{From: from, To: window.MaxTime})
 	for row, err := range v.rowReader.Fleet(v.cluster.Tiers[tier].Width).Rows(metric, retained) {
 		if err != nil {
