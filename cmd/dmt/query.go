@@ -15,6 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/internal/server/hint"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -163,7 +164,7 @@ func (a *queryArgs) show(s cli.Streams, answer window.Answer, unit func() plot.U
 func (a *queryArgs) parseQuery(now time.Time) (window.Query, error) {
 	a.request.Quantiles = a.request.Quantiles[:0]
 	for _, text := range a.quantiles {
-		q, err := cli.ParseQuantile(text)
+		q, err := display.ParseQuantile(text)
 		if err != nil {
 			return window.Query{}, cli.Usagef("--quantile: %v", err)
 		}

@@ -8,14 +8,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// QuantileName returns "median", or a name such as "p99.9".
-func QuantileName(q float64) string {
-	if q == 0.5 {
-		return "median"
-	}
-	return "p" + strconv.FormatFloat(100*q, 'g', 12, 64)
-}
-
 // Conditions formats the conditions of a cause, such as: route="/pay", node web-1.
 func Conditions(c window.Cause) string {
 	var parts []string

@@ -8,7 +8,6 @@ import (
 	"html/template"
 	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
@@ -76,17 +75,14 @@ func parseStatistic(form url.Values) (statistic, error) {
 	switch {
 	case text == "" && len(groupLabels(form)) > 0:
 		return p99Statistic, nil
-	case text == "" || text == "median":
+	case text == "":
 		return medianStatistic, nil
 	case text == "rate":
 		return rateStatistic, nil
 	}
 
-	if percent, ok := strings.CutPrefix(text, "p"); ok {
-		text = percent + "e-2" // a division would make p99.9 differ from 0.999
-	}
-	q, err := strconv.ParseFloat(text, 64)
-	if isQuantile := q >= 0 && q <= 1; err != nil || !isQuantile {
+	q, ok := display.ParseQuantileName(text)
+	if !ok {
 		message := `must be a quantile such as p95 or 0.999, "median" or "rate"`
 		return statistic{}, &window.InputError{Field: graphParam, Reason: window.ReasonRange, Message: message}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -140,26 +141,5 @@ func formatSizeExactly(n int64) string {
 // is the default.
 func QuantileVar(f *pflag.FlagSet, p *float64, name, short, usage string) {
 	text := func(q float64) string { return strconv.FormatFloat(q, 'g', -1, 64) }
-	f.VarP(&flagValue[float64]{p, ParseQuantile, text, "quantile"}, name, short, usage)
-}
-
-// ParseQuantile parses 0.99, 99% or p99. The caller must reject plain numbers outside 0 to 1.
-func ParseQuantile(s string) (float64, error) {
-	percent, ok := strings.CutSuffix(s, "%")
-	if !ok && s != "" {
-		percent, ok = strings.CutPrefix(strings.ToLower(s), "p")
-	}
-	number := s
-	if ok {
-		// shift the exponent instead of dividing, so that 99.9% parses exactly like 0.999
-		number = strings.TrimSpace(percent) + "e-2"
-	}
-	q, err := strconv.ParseFloat(number, 64)
-	switch {
-	case err != nil:
-		return 0, fmt.Errorf("%q is not a quantile such as 0.99, 99%% or p99", s)
-	case ok && q > 1:
-		return 0, fmt.Errorf("%q is more than 100 %%; p99.9 is the quantile 0.999", s)
-	}
-	return q, nil
+	f.VarP(&flagValue[float64]{p, display.ParseQuantile, text, "quantile"}, name, short, usage)
 }

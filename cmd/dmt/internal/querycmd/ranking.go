@@ -52,8 +52,6 @@ func (r *Ranking) Apply(q *window.Query) error {
 	switch r.key {
 	case "":
 		r.sortByQuantile(q, q.Quantiles[0])
-	case "median":
-		r.sortByQuantile(q, 0.5)
 	case "count":
 		r.compare = func(a, b window.Result) int { return cmp.Compare(a.Count, b.Count) }
 	case "min":
@@ -67,8 +65,8 @@ func (r *Ranking) Apply(q *window.Query) error {
 			return nil
 		}
 
-		quantile, err := cli.ParseQuantile(r.key)
-		if isValid := err == nil && quantile >= 0 && quantile <= 1; !isValid {
+		quantile, ok := display.ParseQuantileName(r.key)
+		if !ok {
 			return cli.Usagef("--sort: %q is not a quantile such as p99, nor count, min, max, mean or sum", r.key)
 		}
 		r.sortByQuantile(q, quantile)

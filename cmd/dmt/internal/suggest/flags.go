@@ -10,6 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -28,7 +29,7 @@ var synonyms = map[string]string{
 // correctFlags corrects the names and values of flags, and turns a quantile among the arguments into a flag.
 func (l *commandLine) correctFlags() {
 	if last := len(l.args) - 1; last > 0 && l.cmd.ValidateArgs(l.args) != nil {
-		if _, err := cli.ParseQuantile(correctQuantile(l.args[last])); err == nil {
+		if _, err := display.ParseQuantile(correctQuantile(l.args[last])); err == nil {
 			l.add("quantile", l.args[last])
 			l.args = l.args[:last]
 			l.isCorrected = true
@@ -168,7 +169,7 @@ var (
 
 // correctQuantile returns the quantile that an invalid text resembles, or else the text.
 func correctQuantile(text string) string {
-	if q, err := cli.ParseQuantile(text); err == nil && q <= 1 {
+	if q, err := display.ParseQuantile(text); err == nil && q <= 1 {
 		return text
 	}
 
