@@ -29,11 +29,13 @@ func (db *DB) Query(ctx context.Context, q window.Query) (window.Answer, error) 
 // It holds one encoded sketch per node, up to 128 MiB in all.
 func (db *DB) Outliers(ctx context.Context, q window.OutliersQuery) (window.Outliers, error) {
 	var collected *evaluate.Outliers
+	var units []string
 	byNode := q.Query
 	byNode.ByNode = true
 	a, err := db.runQuery(ctx, queryRequest{query: byNode}, func(r *queryRun) error {
 		collected = r.evaluator.NewOutliers()
 		for _, g := range r.plan.groups {
+			units = g.units // there is only one group
 			for nodes := range slices.Chunk(g.nodes, maxNodesPerScan(r.plan.passes)) {
 				collected.SetNodes(r.scanner.idsOf(nodes))
 				if err := runPasses(r.scanner.newSketchScan(g.metrics, nodeRows, nodes), collected, r.plan.passes...); err != nil {
@@ -49,6 +51,10 @@ func (db *DB) Outliers(ctx context.Context, q window.OutliersQuery) (window.Outl
 	o, err := collected.Rank(q)
 	o.Metric, o.Asked, o.Span, o.Read = a.Metric, a.Asked, a.Span, a.Read
 	o.AppliedIndex, o.BucketsMerged, o.Units = a.AppliedIndex, a.BucketsMerged, a.Units
+	o.ExpiredBefore = a.ExpiredBefore
+	if o.Nodes > 0 {
+		o.AllUnits = units
+	}
 	return o, err
 }
 
@@ -149,6 +155,7 @@ func (r *queryRun) seriesNodes(nodes []uint32) []string {
 }
 
 func (r *queryRun) evaluateBatch(g metricGroup, nodes []uint32, done func() error) error {
+	first := len(r.evaluator.Results)
 	scan, evaluation := r.scanner.newSketchScan(g.metrics, r.plan.rowKind, nodes), r.evaluator.Start(g.labels, r.seriesNodes(nodes))
 	if err := runPasses(scan, evaluation, r.plan.passes...); err != nil {
 		return err
@@ -163,6 +170,7 @@ func (r *queryRun) evaluateBatch(g metricGroup, nodes []uint32, done func() erro
 	if err := evaluation.Finish(toBound); err != nil {
 		return err
 	}
+	r.evaluator.SetUnits(first, g.units)
 	return done()
 }
 
@@ -201,6 +209,6 @@ func (r *queryRun) answer() window.Answer {
 		Metric: q.Metric, Asked: q.Span, Span: p.resultSpan, Read: q.Read, Method: q.Method, Vote: q.Vote, MaxShare: q.MaxShare,
 		AppliedIndex: r.scanner.index, BucketsMerged: r.scanner.rowsYielded, Results: r.evaluator.Results, Completeness: r.completeness,
 		Quarantines: p.quarantineCount, Units: p.conflictingUnits, Zone: steps.Zone.Name, UTCUntil: steps.UTCUntil(p.span),
-		Warnings: r.warnings,
+		Warnings: r.warnings, ExpiredBefore: p.expiredBefore,
 	}
 }

@@ -244,7 +244,10 @@ func (r *numbersRun) finish(g metricGroup, scan *sketchScan) error {
 	if err := r.findMissingNodes(g, scan); err != nil {
 		return err
 	}
-	return r.table.Finish(func(s evaluate.Series) error { return callUnguarded(r.plan.numbers.OnSeries, s) })
+	return r.table.Finish(func(s evaluate.Series) error {
+		s.Units = g.units
+		return callUnguarded(r.plan.numbers.OnSeries, s)
+	})
 }
 
 // request validates q, which has windows, and converts it.

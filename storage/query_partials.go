@@ -26,6 +26,14 @@ func (db *DB) QueryPartials(ctx context.Context, q WindowsQuery, o federation.Op
 		}
 	}
 	req.partial, req.countsOnly, req.inParts = &o, o.CountsOnly, true
+	if o.OnlyExpiry {
+		before, err := db.queryExpiry(ctx, req)
+		if err != nil {
+			return err
+		}
+		return onPart(federation.Part{Head: &federation.Head{ExpiredBefore: before}, End: &federation.End{}})
+	}
+
 	if o.Numbers && len(q.Windows) > 0 && !q.Query.Weighs() {
 		req.numbers = &evaluate.Numbers{InnerWindows: o.InnerWindows, OnSeries: func(evaluate.Series) error { return nil }}
 	}
@@ -118,8 +126,13 @@ func (r *queryRun) describePlan() *federation.Head {
 	p, a := r.plan, r.answer()
 	h := &federation.Head{
 		Unknown: p.unknownMetric, Index: a.AppliedIndex, Span: p.span, ResultSpan: p.resultSpan, Values: p.valuesSpan,
-		Grid:  federation.Grid{NodeCutoffs: p.grid.cutoffs, FleetCutoffs: p.grid.cutoffs, Wide: p.grid.coarseSpans.runs()},
-		Units: p.groupUnits, Quarantines: a.Quarantines, Zone: a.Zone, UTCUntil: a.UTCUntil,
+		Grid:        federation.Grid{NodeCutoffs: p.grid.cutoffs, FleetCutoffs: p.grid.cutoffs, Wide: p.grid.coarseSpans.runs()},
+		Quarantines: a.Quarantines, Zone: a.Zone, UTCUntil: a.UTCUntil, ExpiredBefore: a.ExpiredBefore,
+	}
+	for _, g := range p.groups {
+		if len(g.units) > 0 {
+			h.Units = append(h.Units, federation.GroupUnits{Labels: g.labels, Units: g.units})
+		}
 	}
 	for _, l := range p.grid.lowResolutionSpans {
 		width := p.grid.tiers[l.Tier].Width

@@ -8,9 +8,9 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unique"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
@@ -58,12 +58,12 @@ type queryPlan struct {
 	groups []metricGroup
 
 	conflictingUnits []string // units that differ among metrics that are merged together
+	expiredBefore    int64    // see window.Answer.ExpiredBefore
 	quarantineCount  int      // see window.Answer.Quarantines
 
 	// These fields serve QueryPartials; see federation.Head.
 	unknownMetric error
 	valuesSpan    window.Span
-	groupUnits    []federation.GroupUnits
 }
 
 // scanPass is a pass over time, with the stored buckets that make up its spans.
@@ -78,6 +78,7 @@ type metricGroup struct {
 	labels  []window.Label // empty if the query has no GroupBy
 	metrics []source       // metrics or totals, sorted by metric number
 	nodes   []uint32       // numbers of the selected nodes, ascending; empty if fleet rows are read
+	units   []string       // see window.Result.Units
 	// firstNumber is the metric or total that has supplied labels. The choice must not depend on the archive.
 	firstNumber uint32
 	// hasOneNode means that the metrics have no other node, as with a pod label. Fleet rows can then serve as node rows.
@@ -125,9 +126,10 @@ func (p *planner) plan(maxSubwindows int) (_ *queryPlan, err error) {
 	if err := p.resolveSpan(plan); err != nil {
 		return nil, err
 	}
-	if plan.storedWindows, err = p.resolveWindows(plan.grid, plan.rowKind); err != nil {
+	if plan.expiredBefore, err = p.findExpiry(plan); err != nil {
 		return nil, err
 	}
+	plan.storedWindows = p.resolveWindows(plan)
 	if plan.passes, err = p.planPasses(plan, maxSubwindows); err != nil {
 		return nil, err
 	}
@@ -149,29 +151,20 @@ func (p *planner) plan(maxSubwindows int) (_ *queryPlan, err error) {
 	if plan.groups, err = p.chooseGroups(read, plan.rowKind); err != nil {
 		return nil, err
 	}
-	for i := range plan.groups {
-		g := &plan.groups[i]
-		if plan.rowKind == nodeRows {
-			if err := p.selectGroupNodes(g, plan.grid, merged); err != nil {
+	if plan.rowKind == nodeRows {
+		for i := range plan.groups {
+			if err := p.selectGroupNodes(&plan.groups[i], plan.grid, merged); err != nil {
 				return nil, err
 			}
 		}
-		if p.groupsByMetric() {
-			continue // the text of a metric has its unit
-		}
-		units, err := p.findUnits(plan, g)
-		if err != nil {
+	}
+
+	if !p.groupsByMetric() { // the text of a metric has its unit
+		if err := p.findUnits(plan); err != nil {
 			return nil, err
 		}
-		if len(units) > 1 {
-			plan.conflictingUnits = append(plan.conflictingUnits, units...)
-		}
-		if len(units) > 0 && p.partial != nil {
-			plan.groupUnits = append(plan.groupUnits, federation.GroupUnits{Labels: g.labels, Units: units})
-		}
 	}
-	slices.Sort(plan.conflictingUnits)
-	plan.conflictingUnits = slices.Compact(plan.conflictingUnits)
+	plan.conflictingUnits = evaluate.ConflictingUnits(slices.Values(lists.Map(plan.groups, func(g metricGroup) []string { return g.units })))
 
 	plan.quarantineCount, err = p.countQuarantines(plan.resultSpan)
 	return plan, err
@@ -321,8 +314,7 @@ func (p *planner) findSpanOfValues(kind rowKind) (span window.Span, _ error) {
 	filter := p.nodeFilter
 	retained := p.snapshotState.retainedSpan(kind)
 	base := p.cluster.Tiers.Base()
-	series := seriesChoice{listed: filter.listed, within: filter.listedSet}
-	series.scan = kind == nodeRows && (filter.listedSet == nil || len(filter.listed) > maxPointLookups)
+	series := filter.chooseSeries(kind == nodeRows)
 
 	addMetrics := forEachMetric(func(m *metric) error {
 		// Skip a metric whose values have all expired. Some members may still list it as a candidate,
@@ -358,27 +350,15 @@ func (p *planner) findSpanOfValues(kind rowKind) (span window.Span, _ error) {
 }
 
 // resolveWindows maps the listed windows to buckets.
-func (p *planner) resolveWindows(grid *rowGrid, kind rowKind) (_ []StoredWindow, err error) {
-	if len(p.windows) == 0 {
-		return nil, nil
-	}
-
-	expired := window.Span{From: p.query.Span.From, To: p.snapshotState.oldestRetainedTime(kind)}
-	lostValues := false
-	if !expired.Empty() {
-		if lostValues, err = p.selection.selected.anyIn(expired, p.nodeFilter.listedSet); err != nil {
-			return nil, err
+func (p *planner) resolveWindows(plan *queryPlan) (stored []StoredWindow) {
+	for _, w := range p.windows {
+		s := StoredWindow{Expired: plan.expiredBefore != 0 && w.From < plan.expiredBefore}
+		if outer := plan.grid.alignOutward(w); !outer.Empty() {
+			s.Outer, s.Inner = outer, plan.grid.alignInward(w, outer)
 		}
+		stored = append(stored, s)
 	}
-
-	stored := make([]StoredWindow, len(p.windows))
-	for i, w := range p.windows {
-		stored[i].Expired = lostValues && w.From < expired.To
-		if outer := grid.alignOutward(w); !outer.Empty() {
-			stored[i].Outer, stored[i].Inner = outer, grid.alignInward(w, outer)
-		}
-	}
-	return stored, nil
+	return stored
 }
 
 // maxExaminedWindows limits the sliding windows of a query before duplicates are removed. It
@@ -439,17 +419,12 @@ func (p *planner) chooseGroups(span window.Span, kind rowKind) (groups []metricG
 		return []metricGroup{{metrics: sources}}, err
 	}
 
-	keyOf := labelValuesKey
 	indexByKey := make(map[string]int)
-	if p.groupKey != nil {
-		keyOf = p.groupKey
-	}
-
 	var previous []window.Label
 	at := 0
 	err = p.chooseSources(req, func(src source, labels []window.Label) error {
 		if !slices.Equal(labels, previous) {
-			key := keyOf(labels)
+			key := p.keyOfGroup(labels)
 			var ok bool
 			if at, ok = indexByKey[key]; !ok {
 				at = len(groups)
@@ -493,6 +468,14 @@ func (p *planner) groupByMetric(req sourceRequest) (groups []metricGroup, _ erro
 
 	slices.SortFunc(groups, func(a, b metricGroup) int { return strings.Compare(a.labels[0].Value, b.labels[0].Value) })
 	return groups, err
+}
+
+// keyOfGroup returns a map key for the values of the GroupBy labels.
+func (r *queryRequest) keyOfGroup(labels []window.Label) string {
+	if r.groupKey != nil && len(labels) > 0 {
+		return r.groupKey(labels)
+	}
+	return labelValuesKey(labels)
 }
 
 // labelValuesKey joins label values into a map key. It separates them with NUL, which no value
@@ -544,34 +527,6 @@ func (p *planner) selectNodes(metrics []source, grid *rowGrid, span window.Span)
 		return p.fallbackNodes, err
 	}
 	return p.nodeFilter.filter(nodes.AppendTo(nil)), err
-}
-
-// findUnits returns the units of a group, unless they cannot conflict. A metric counts only if the
-// selected nodes have values of it in the query's windows. So an old unit is no longer reported once its
-// values have left them.
-func (p *planner) findUnits(plan *queryPlan, g *metricGroup) (units []string, _ error) {
-	byUnit := make(map[unique.Handle[string]][]source)
-	for _, src := range g.metrics {
-		if src.unit != noUnit {
-			byUnit[src.unit] = append(byUnit[src.unit], src)
-		}
-	}
-	if len(byUnit) == 0 || len(byUnit) == 1 && p.partial == nil { // another cluster may have a second unit
-		return nil, nil
-	}
-	visit := func(bucketRows) error { return errFound }
-	if plan.rowKind == nodeRows {
-		reader := p.probe.newNodeRowReader(g.nodes, nodeRowKeys)
-		visit = func(b bucketRows) error { return reader.read(b, func(int, evaluate.Row) error { return errFound }) }
-	}
-	for unit, metrics := range byUnit {
-		if err := p.eachBucket(metrics, plan.grid.cover(plan.resultSpan), visit); errors.Is(err, errFound) || p.probe.reachedRowLimit(err) {
-			units = append(units, unit.Value())
-		} else if err != nil {
-			return nil, err
-		}
-	}
-	return units, nil
 }
 
 // countQuarantines returns how many active quarantines may exclude values from a result over span.
@@ -669,8 +624,17 @@ func newNodeFilter(v *view, matcher window.NodeMatcher, conditions nodeCondition
 	return f, err
 }
 
+func (f *nodeFilter) selectsAll() bool { return f.matcher.All() && len(f.conditions) == 0 }
+
+// chooseSeries returns the stored series to read for the selected nodes. Without needsNodes, these are at most the
+// listed ones.
+func (f *nodeFilter) chooseSeries(needsNodes bool) seriesChoice {
+	isScan := needsNodes && (f.listedSet == nil || len(f.listed) > maxPointLookups)
+	return seriesChoice{listed: f.listed, scan: isScan, within: f.listedSet}
+}
+
 func (f *nodeFilter) selects(node uint32) bool {
-	if f.matcher.All() && len(f.conditions) == 0 {
+	if f.selectsAll() {
 		return true
 	}
 	if f.tested.Add(node) {

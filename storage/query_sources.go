@@ -31,8 +31,6 @@ const sourceBytes = 48
 
 func compareSources(a, b source) int { return cmp.Compare(a.number, b.number) }
 
-var noUnit = unique.Make("")
-
 func newSource(t *metricSnapshot, unit string) source {
 	s := source{snapshot: t, unit: noUnit, number: t.metric.number}
 	if unit != "" {
@@ -124,7 +122,11 @@ func (s *scanner) chooseSources(req sourceRequest, add addSource) error {
 		for i, name := range req.groupBy {
 			labels[i] = window.Label{Name: name, Value: valueOrEmpty(t.labels, name)}
 		}
-		if err := add(newSource(snapshot, valueOrEmpty(t.labels, window.UnitLabel)), labels); err != nil {
+		src := newSource(snapshot, valueOrEmpty(t.labels, window.UnitLabel))
+		if t.variesInUnit {
+			src.unit = unitOrNone
+		}
+		if err := add(src, labels); err != nil {
 			return err
 		}
 	}

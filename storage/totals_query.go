@@ -17,6 +17,8 @@ type totalsPlan []plannedTotal
 type plannedTotal struct {
 	metric *metric
 	labels []window.Label
+
+	variesInUnit bool // only some of its metrics state a unit
 }
 
 func (p totalsPlan) mayExceedMaxGroups(groupBy []string) bool {
@@ -66,7 +68,6 @@ type totalsChooser struct {
 	metrics *familyReader
 
 	isMetByAll map[int]bool // caches the results of allMeet, by the index of the condition
-	unitCount  int          // caches the result of countUnits; 0 before
 }
 
 // usableTotals is the state of a set of totals at one moment.
@@ -124,11 +125,11 @@ func (c *totalsChooser) planSet(g *totalSet) (_ totalsPlan, ok bool, _ error) {
 
 	distinct := slices.Concat(c.groupBy, lists.Map(conditions, LabelCondition.Label))
 	if slices.Contains(usable.varying, window.UnitLabel) {
-		units, err := c.countUnits()
+		units, err := c.metrics.listStatedUnits()
 		if err != nil {
 			return nil, false, err
 		}
-		if units > 1 {
+		if len(units) > 1 {
 			distinct = append(distinct, window.UnitLabel)
 		}
 	}
@@ -154,6 +155,8 @@ func (c *totalsChooser) selectTotals(g *totalSet, usable *usableTotals, filters 
 	isSeparated := lists.Map(filters, func(f labelFilter) bool { return g.separatesLabelValues(f.Label()) })
 	mayVary := slices.DeleteFunc(distinct, g.separatesLabelValues)
 
+	mayVaryInUnit := slices.Contains(usable.varying, window.UnitLabel)
+
 	var p totalsPlan
 totals:
 	for at, t := range usable.totals[:usable.count] { // later totals are newer than the view
@@ -169,7 +172,7 @@ totals:
 		if slices.ContainsFunc(mayVary, t.varies) {
 			return nil, false
 		}
-		p = append(p, plannedTotal{&t.metric, t.labels})
+		p = append(p, plannedTotal{&t.metric, t.labels, mayVaryInUnit && t.varies(window.UnitLabel)})
 	}
 	return p, true
 }
@@ -190,23 +193,4 @@ func (c *totalsChooser) allMeet(index int) (bool, error) {
 	found, err := c.metrics.withConditions(negatedCondition{c.metrics.conditions[index]}).anyIn(c.span, nil)
 	c.isMetByAll[index] = !found
 	return !found, err
-}
-
-// countUnits returns how many units the metrics of the name declare.
-func (c *totalsChooser) countUnits() (int, error) {
-	if c.unitCount > 0 {
-		return c.unitCount, nil
-	}
-
-	var units []string
-	if c.metrics.archived != nil {
-		units = slices.Clone(c.metrics.archived.Units)
-	}
-	postings, err := c.metrics.resident.valuePostings(window.UnitLabel, 0)
-	for _, p := range postings {
-		units = appendMissing(units, p.key)
-	}
-
-	c.unitCount = len(slices.DeleteFunc(units, func(unit string) bool { return unit == "" }))
-	return c.unitCount, err
 }

@@ -1,6 +1,10 @@
 package window
 
-import "github.com/distributed-median-tracker/dmt/window/sketch"
+import (
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
 
 // Answer is the response to a Query.
 type Answer struct {
@@ -16,6 +20,10 @@ type Answer struct {
 	// For a query of all time, Span reaches from the first ingested bucket to the end of the last.
 	// With Query.Range, it starts where the first sliding window starts.
 	Span Span
+	// ExpiredBefore is 0, unless the results lack values that have expired. It is then the Unix time
+	// before which they have, and a cluster adds a sentence to Warnings. It is 0 for a query without a
+	// start, unless its whole span has expired, and if the selected series had no values that early.
+	ExpiredBefore int64
 	// Read is the consistency level of the query.
 	Read Read
 	// Method is the query's interpolation method for quantiles.
@@ -45,13 +53,13 @@ type Answer struct {
 	// It is 0 for a query of quarantined values.
 	Quarantines int
 	// Units warns that a result merges metrics with different units. It lists those units in sorted
-	// order, and is nil if there is no such conflict.
+	// order, and is nil if there is no such conflict. Only stated units count; see also Result.Units.
 	Units []string
 	// Unmatched lists the names and patterns in Query.Nodes and Query.Exclude that match no node of
 	// the metric. A cluster sets it; storage.DB.Query does not.
 	Unmatched []NodeMatch
 	// Warnings describe recent conflicts or losses among the points that were sent for the metric
-	// name, checks that were too costly to make, and selectors or groups that probably miss their
+	// name, expired values, checks that were too costly to make, and selectors or groups that probably miss their
 	// aim. They are for people.
 	Warnings []string
 	// MissingClusters names the unavailable clusters that a gateway has left out on request. The
@@ -66,6 +74,10 @@ type Result struct {
 	// Node is AllNodes unless the query was by node.
 	Node string
 	Span Span
+	// Units lists the units that the senders of the group's values state, in sorted order. The empty
+	// string stands for values without one. It describes the group over the whole query, so its
+	// results may share the slice. It is nil if the cluster runs version 0.5.0 or older.
+	Units []string
 	// Count is the number of values that the result summarises. It is never 0.
 	Count    uint64
 	Min, Max sketch.Number
@@ -115,6 +127,18 @@ func (a Answer) Median() (sketch.Estimate, bool) {
 
 // Weighed reports whether the query weighted nodes, in which case each Result.Votes is set.
 func (a Answer) Weighed() bool { return a.Vote != PerValue || a.MaxShare != 0 }
+
+// AllUnits returns the distinct Units of all results, in sorted order.
+func (a Answer) AllUnits() []string {
+	var all []string
+	for i, r := range a.Results {
+		if i == 0 || !slices.Equal(r.Units, a.Results[i-1].Units) {
+			all = append(all, r.Units...)
+		}
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
 
 // Count returns the total number of values in all results.
 func (a Answer) Count() uint64 {

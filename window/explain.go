@@ -144,6 +144,8 @@ type Explanation struct {
 	Warnings, Units, MissingClusters []string
 	// Unit is the unit that the senders state. It is empty if they state none, or several.
 	Unit string
+	// AllUnits is as in Answer, for both windows together.
+	AllUnits []string
 }
 
 // ComparedWindow describes one of the two windows of an Explanation. Its fields are as in Answer.
@@ -151,6 +153,8 @@ type ComparedWindow struct {
 	Metric      Metric
 	Asked, Span Span
 	Unmatched   []NodeMatch
+	// ExpiredBefore is as in Answer.
+	ExpiredBefore int64
 }
 
 // Cause is a selector that accounts for a change.

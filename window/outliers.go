@@ -90,6 +90,9 @@ type Outliers struct {
 	Unmatched []NodeMatch
 	// Warnings, Units and MissingClusters are as in Answer.
 	Warnings, Units, MissingClusters []string
+	// AllUnits and ExpiredBefore are as in Answer.
+	AllUnits      []string
+	ExpiredBefore int64
 }
 
 // Outlier describes one node and its effect on the overall median.

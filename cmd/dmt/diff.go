@@ -141,7 +141,7 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 			querycmd.WarnSenders(s.Err, d.base.result.Warnings)
 		}
 		querycmd.WarnUnits(s.Err, d.current.result)
-		if !slices.Equal(d.base.result.Units, d.current.result.Units) {
+		if !slices.Equal(querycmd.MixedUnits(d.base.result), querycmd.MixedUnits(d.current.result)) {
 			querycmd.WarnUnits(s.Err, d.base.result)
 		}
 		querycmd.ExplainQuantiles(s.Err, &a.Output, d.current.result, d.base.result)

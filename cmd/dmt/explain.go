@@ -94,7 +94,7 @@ func runExplain(ctx context.Context, s cli.Streams, a *cli.RequestFlags, r *dmtv
 			querycmd.NoteMatches(s.Err, "--base-node", e.Base.Unmatched)
 		}
 		querycmd.WarnSenders(s.Err, e.Warnings)
-		querycmd.WarnUnits(s.Err, window.Answer{Units: e.Units})
+		querycmd.WarnAllUnits(s.Err, e.Current.Metric, e.AllUnits, e.Units)
 		switch {
 		case werr != nil:
 			return werr
@@ -143,9 +143,13 @@ func noteMovers(to io.Writer, e window.Explanation) {
 
 // explanationUnit returns the unit of both windows. It is zero if they could have different ones.
 func explanationUnit(e window.Explanation) plot.Unit {
-	unit := plot.UnitOf(e.Current.Metric.Name(), e.Unit)
-	baseUnit := plot.UnitOf(e.Base.Metric.Name(), e.Unit)
-	if len(e.Units) > 0 || unit.String() != baseUnit.String() {
+	stated := e.AllUnits
+	if len(stated) == 0 && len(e.Units) == 0 { // version 0.5.0
+		stated = []string{e.Unit}
+	}
+
+	unit := plot.CommonUnit(e.Current.Metric.Name(), stated)
+	if unit.String() != plot.CommonUnit(e.Base.Metric.Name(), stated).String() {
 		return plot.Unit{}
 	}
 	return unit

@@ -15,6 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
+	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -78,7 +79,7 @@ func runOutliers(ctx context.Context, s cli.Streams, a *outliersArgs) error {
 			return werr
 		}
 		if a.Format == "table" && len(o.List) > 0 {
-			unit := querycmd.UnitFinder(c.Query).Unit(ctx, o.Metric, o.Span)
+			unit := plot.CommonUnit(o.Metric.Name(), o.AllUnits)
 			if err := querycmd.WriteUnit(s.Out, "Medians and shifts", unit); err != nil {
 				return err
 			}
@@ -86,7 +87,7 @@ func runOutliers(ctx context.Context, s cli.Streams, a *outliersArgs) error {
 
 		querycmd.WarnUnmatched(s.Err, o.Unmatched)
 		querycmd.WarnSenders(s.Err, o.Warnings)
-		querycmd.WarnUnits(s.Err, window.Answer{Units: o.Units})
+		querycmd.WarnAllUnits(s.Err, o.Metric, o.AllUnits, o.Units)
 		var widths display.Widths
 		widths.Add(o.Resolutions)
 		querycmd.ExplainWideIntervals(s.Err, &a.Output, &widths)

@@ -16,7 +16,6 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
-	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/internal/server/hint"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -104,7 +103,7 @@ func runQuery(ctx context.Context, s cli.Streams, a *queryArgs) error {
 			}
 			return onePart(c.Query(ctx, q))
 		}
-		return a.queryAndShow(ctx, s, q, source, c.Query)
+		return a.queryAndShow(s, q, source)
 	})
 }
 
@@ -122,9 +121,7 @@ func onePart(answer window.Answer, err error) iter.Seq2[window.Answer, error] {
 }
 
 // queryAndShow runs q and prints its result. Without a ranking, the source must yield one part.
-func (a *queryArgs) queryAndShow(
-	ctx context.Context, s cli.Streams, q window.Query, source querycmd.Source, units querycmd.UnitFinder,
-) (err error) {
+func (a *queryArgs) queryAndShow(s cli.Streams, q window.Query, source querycmd.Source) (err error) {
 	var answer window.Answer
 	groups := 0
 	if a.ranking.IsSet() {
@@ -138,7 +135,7 @@ func (a *queryArgs) queryAndShow(
 		return err
 	}
 
-	err = a.show(s, answer, func() plot.Unit { return units.Unit(ctx, answer.Metric, answer.Span) })
+	err = a.show(s, answer)
 	if note := a.ranking.Note(q, groups); note != "" {
 		cli.Notef(s.Err, "%s", note)
 	}
@@ -146,11 +143,11 @@ func (a *queryArgs) queryAndShow(
 }
 
 // show prints a query result to stdout and its notes to stderr.
-func (a *queryArgs) show(s cli.Streams, answer window.Answer, unit func() plot.Unit) error {
+func (a *queryArgs) show(s cli.Streams, answer window.Answer) error {
 	if err := a.Write(s.Out, querycmd.Table(&a.Output, answer), api.AnswerToProto(answer)); err != nil {
 		return err
 	}
-	querycmd.PrintNotes(s.Err, &a.Output, answer, unit)
+	querycmd.PrintNotes(s.Err, &a.Output, answer)
 	var coarse querycmd.CoarseNotes
 	coarse.Add(answer.Results)
 	coarse.Write(s.Err, &a.Output)
@@ -184,7 +181,7 @@ func (a *queryArgs) streamByNode(ctx context.Context, s cli.Streams, q window.Qu
 		if werr := out.Close(); werr != nil {
 			return werr
 		}
-		querycmd.PrintNotes(s.Err, &a.Output, head, func() plot.Unit { return plot.Unit{} })
+		querycmd.PrintNotes(s.Err, &a.Output, head)
 		w.Coarse.Write(s.Err, &a.Output)
 		if errors.Is(err, client.ErrNoData) {
 			return querycmd.NoData(head)
@@ -245,7 +242,7 @@ func queryFile(ctx context.Context, s cli.Streams, a *queryArgs) (err error) {
 	}
 
 	source := func(q window.Query) iter.Seq2[window.Answer, error] { return onePart(queryBackup(ctx, db, q, now)) }
-	err = a.queryAndShow(ctx, s, q, source, units)
+	err = a.queryAndShow(s, q, source)
 	if q.Quarantined {
 		return backupError(a.backupFile, err)
 	}
@@ -267,6 +264,7 @@ func queryBackup(ctx context.Context, db *storage.DB, q window.Query, now time.T
 	}
 
 	answer.Warnings = append(answer.Warnings, hints.Warnings(ctx, q, now, answer.Results)...)
+	answer.Warnings = append(answer.Warnings, display.ExpiryWarnings(answer.Metric, answer.ExpiredBefore)...)
 	answer.Unmatched, err = db.UnmatchedNodes(ctx, q)
 	return answer, err
 }

@@ -17,7 +17,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -49,7 +48,8 @@ if the sender or the name gives the metric's unit. A plain number is in the metr
 The verdict is "met" or "missed" if the certified bounds prove it, and "undecided"
 otherwise. The exit code is 0 if met, 1 if missed, 6 if undecided and 3 without data.
 With --by node or --step, each result has its own verdict; the exit code is 1 if any is
-missed, or else 6 if any is undecided.
+missed, or else 6 if any is undecided. If a part of the window has expired, the verdict
+covers only the rest, and a warning says so.
 
 For classic histograms, --at-most is exact at their bucket edges. docs/querying.md
 describes the JSON output.`,
@@ -105,8 +105,7 @@ func runSLO(ctx context.Context, s cli.Streams, a *sloArgs) error {
 			return serr
 		}
 		if a.Format == "table" && err == nil {
-			unit := querycmd.UnitFinder(c.Query).Unit(ctx, answer.Metric, answer.Span)
-			if err := writeObjective(s.Out, q.Counts[0], objective, unit, v); err != nil {
+			if err := a.writeObjective(s.Out, q.Counts[0], objective, v, answer); err != nil {
 				return err
 			}
 		}
@@ -115,19 +114,30 @@ func runSLO(ctx context.Context, s cli.Streams, a *sloArgs) error {
 		if err != nil {
 			return querycmd.NoData(answer)
 		}
-		return v.exitError(answer)
+		return v.exitError(answer.Metric, a.describeSpan(answer))
 	})
 }
 
-// writeObjective restates the objective if the unit is known, which exposes a threshold in the wrong unit.
-func writeObjective(w io.Writer, good window.Range, objective sketch.Billionths, unit plot.Unit, v sloVerdicts) error {
-	if unit.String() == "" {
+// writeObjective restates the objective if the unit is known, which exposes a threshold in the wrong unit. It also
+// does so if the verdict covers only a part of the window.
+func (a *sloArgs) writeObjective(w io.Writer, good window.Range, objective sketch.Billionths, v sloVerdicts, answer window.Answer) error {
+	unit := querycmd.UnitOf(answer)
+	if unit.String() == "" && answer.ExpiredBefore == 0 {
 		return nil
 	}
 
-	_, err := fmt.Fprintf(w, "\nThe objective that %s of the values are %s is %s.\n",
-		sloPercent(objective), querycmd.DescribeRange(good, unit), v.overall())
+	_, err := fmt.Fprintf(w, "\nThe objective that %s of the values are %s is %s %s.\n",
+		sloPercent(objective), querycmd.DescribeRange(good, unit), v.overall(), a.describeSpan(answer))
 	return err
+}
+
+// describeSpan names the time that a verdict covers.
+func (a *sloArgs) describeSpan(answer window.Answer) string {
+	text := "from " + a.Time(answer.Span.From) + " to " + a.Time(answer.Span.To)
+	if answer.ExpiredBefore != 0 {
+		text += " (earlier values have expired)"
+	}
+	return text
 }
 
 // parseObjective parses --objective.
@@ -198,16 +208,16 @@ func (v sloVerdicts) overall() string {
 
 // exitError returns an error with the exit code for the overall verdict, or nil if the objective is
 // met.
-func (v sloVerdicts) exitError(answer window.Answer) error {
+func (v sloVerdicts) exitError(metric window.Metric, span string) error {
 	of := ""
 	if n := len(v.verdictByResult); n > 1 {
 		of = fmt.Sprintf(": %d of %d results missed, %d undecided", v.missedCount, n, v.undecidedCount)
 	}
 	switch v.overall() {
 	case sloMissed:
-		return cli.Failuref("the objective for %s is missed%s", answer.Metric, of)
+		return cli.Failuref("the objective for %s is missed %s%s", metric, span, of)
 	case sloUndecided:
-		return cli.ExitError{Code: cli.ExitUndecided, Err: fmt.Errorf("the objective for %s is undecided%s", answer.Metric, of)}
+		return cli.ExitError{Code: cli.ExitUndecided, Err: fmt.Errorf("the objective for %s is undecided %s%s", metric, span, of)}
 	}
 	return nil
 }

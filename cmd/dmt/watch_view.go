@@ -78,8 +78,8 @@ func (v *watchView) show(u client.Update) error {
 		v.lastEndOfUTCSteps = u.UTCUntil
 		v.output.NoteZone(v.notesOut, u.Answer)
 	}
-	if !slices.Equal(u.Units, v.unitsOfPreviousResult) {
-		v.unitsOfPreviousResult = u.Units
+	if units := querycmd.MixedUnits(u.Answer); !slices.Equal(units, v.unitsOfPreviousResult) {
+		v.unitsOfPreviousResult = units
 		querycmd.WarnUnits(v.notesOut, u.Answer)
 	}
 	if !slices.Equal(u.Warnings, v.previousWarnings) {
@@ -131,7 +131,7 @@ func (v *watchView) draw(u client.Update) error {
 	querycmd.WarnSenders(&b, u.Warnings)
 	rows -= len(u.Unmatched) + 2*len(u.Warnings)
 	querycmd.WarnUnits(&b, u.Answer)
-	if len(u.Units) > 1 {
+	if querycmd.MixedUnits(u.Answer) != nil {
 		rows -= 2 // the warning about mixed units takes two lines on most terminals
 	}
 	if notes := v.wideIntervalNotes(u); notes != "" {

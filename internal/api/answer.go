@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/structpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
@@ -27,6 +28,7 @@ func AnswerToProto(a window.Answer) *dmtv1.QueryResponse {
 		Unmatched:     NodeMatchesToProto(a.Unmatched),
 
 		MissingClusters: StringsToProto(a.MissingClusters),
+		ExpiredBefore:   timeOrNil(a.ExpiredBefore),
 	}
 	if a.Method != window.Linear {
 		r.Method = proto.String(a.Method.String())
@@ -40,6 +42,14 @@ func AnswerToProto(a window.Answer) *dmtv1.QueryResponse {
 	voteToResponse(a, r)
 	zoneToResponse(a, r)
 	return r
+}
+
+// timeOrNil returns nil for the time 0, so that the field is absent in JSON.
+func timeOrNil(unix int64) *timestamppb.Timestamp {
+	if unix == 0 {
+		return nil
+	}
+	return TimeToProto(unix)
 }
 
 // StringsToProto converts a list of texts. It returns nil for an empty list, so that JSON omits the
@@ -80,6 +90,7 @@ func resultToProto(r window.Result) *dmtv1.Result {
 	m := &dmtv1.Result{
 		Node:      r.Node,
 		Count:     r.Count,
+		Units:     StringsToProto(r.Units),
 		Min:       numberToProto(r.Min),
 		Max:       numberToProto(r.Max),
 		Nodes:     int32(min(r.Nodes, math.MaxInt32)),
@@ -126,6 +137,7 @@ func AnswerFromProto(r *dmtv1.QueryResponse) (window.Answer, error) {
 		UTCUntil:      r.GetUtcDaysUntil().GetSeconds(),
 
 		MissingClusters: StringsFromProto(r.GetMissingClusters()),
+		ExpiredBefore:   r.GetExpiredBefore().GetSeconds(),
 	}
 	var errs [7]error
 	a.Read, errs[0] = window.ParseRead(r.GetRead())
@@ -144,6 +156,7 @@ func AnswerFromProto(r *dmtv1.QueryResponse) (window.Answer, error) {
 
 func resultFromProto(m *dmtv1.Result) (window.Result, error) {
 	r := window.Result{Node: m.GetNode(), Count: m.GetCount(), Nodes: int(m.GetNodes()), NodesUpperBound: m.GetNodesUpperBound()}
+	r.Units = StringsFromProto(m.GetUnits())
 	var errs [9]error
 	r.Labels, errs[0] = labelsFromProto(m.GetLabels())
 	r.Span, errs[1] = SpanFromProto(m.GetFrom(), m.GetTo())

@@ -82,7 +82,7 @@ func ExplanationToProto(e window.Explanation) *dmtv1.ExplainResponse {
 		OtherQuantiles: lists.Map(e.OtherQuantiles, func(c window.QuantileChange) *dmtv1.QuantileChange {
 			return &dmtv1.QuantileChange{Q: c.Q, All: comparisonToProto(c.Q, c.All)}
 		}),
-		Unit: textOrNil(e.Unit),
+		Unit: textOrNil(e.Unit), AllUnits: StringsToProto(e.AllUnits),
 	}
 }
 
@@ -138,6 +138,7 @@ func textOrNil(text string) *string {
 
 func comparedWindowToProto(w window.ComparedWindow) *dmtv1.ComparedWindow {
 	m := &dmtv1.ComparedWindow{Metric: string(w.Metric), Unmatched: NodeMatchesToProto(w.Unmatched)}
+	m.ExpiredBefore = timeOrNil(w.ExpiredBefore)
 	m.From, m.To = SpanToProto(w.Span)
 	m.AskedFrom, m.AskedTo = SpanToProto(w.Asked)
 	return m
@@ -166,6 +167,7 @@ func ExplanationFromProto(r *dmtv1.ExplainResponse) (window.Explanation, error) 
 		Warnings: StringsFromProto(r.GetWarnings()), Units: StringsFromProto(r.GetUnits()),
 		MissingClusters: StringsFromProto(r.GetMissingClusters()),
 		Unit:            r.GetUnit(),
+		AllUnits:        StringsFromProto(r.GetAllUnits()),
 	}
 	var errs [7]error
 	e.Base, errs[0] = comparedWindowFromProto("base.", r.GetBase())
@@ -183,6 +185,7 @@ func comparedWindowFromProto(prefix string, m *dmtv1.ComparedWindow) (window.Com
 	asked, askedErr := SpanFromProto(m.GetAskedFrom(), m.GetAskedTo())
 	return window.ComparedWindow{
 		Metric: window.Metric(m.GetMetric()), Asked: asked, Span: span, Unmatched: NodeMatchesFromProto(m.GetUnmatched()),
+		ExpiredBefore: m.GetExpiredBefore().GetSeconds(),
 	}, prefixField(prefix, cmp.Or(err, prefixField("asked_", askedErr)))
 }
 

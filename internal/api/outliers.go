@@ -65,7 +65,7 @@ func OutliersAnswerToProto(o window.Outliers) *dmtv1.OutliersResponse {
 		Nodes:         int32(min(o.Nodes, math.MaxInt32)), Ranked: int32(min(o.Ranked, math.MaxInt32)), Count: o.Count,
 		Outliers: make([]*dmtv1.Outlier, len(o.List)), Resolutions: resolutionsToProto(o.Resolutions),
 		Unmatched: NodeMatchesToProto(o.Unmatched), Warnings: StringsToProto(o.Warnings), Units: StringsToProto(o.Units),
-		MissingClusters: StringsToProto(o.MissingClusters),
+		MissingClusters: StringsToProto(o.MissingClusters), AllUnits: StringsToProto(o.AllUnits), ExpiredBefore: timeOrNil(o.ExpiredBefore),
 	}
 	coarse := o.Resolutions != nil
 	r.From, r.To = SpanToProto(o.Span)
@@ -117,6 +117,7 @@ func OutliersAnswerFromProto(r *dmtv1.OutliersResponse) (window.Outliers, error)
 		Nodes: int(r.GetNodes()), Ranked: int(r.GetRanked()), Count: r.GetCount(), Unmatched: NodeMatchesFromProto(r.GetUnmatched()),
 		Warnings: StringsFromProto(r.GetWarnings()), Units: StringsFromProto(r.GetUnits()),
 		MissingClusters: StringsFromProto(r.GetMissingClusters()),
+		AllUnits:        StringsFromProto(r.GetAllUnits()), ExpiredBefore: r.GetExpiredBefore().GetSeconds(),
 	}
 	var errs [8]error
 	o.Read, errs[0] = window.ParseRead(r.GetRead())

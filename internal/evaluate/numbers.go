@@ -60,6 +60,7 @@ type Numbers struct {
 type Series struct {
 	Labels  []window.Label
 	Node    string
+	Units   []string      // as in window.Result
 	Spans   []window.Span // the distinct windows of the query; the same for all series
 	Windows []int32       // indexes of the Spans that have values
 	Values  []float64     // the columns of each of these windows

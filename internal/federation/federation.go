@@ -18,6 +18,8 @@ type Options struct {
 	// ByMetric makes each metric a group, without a limit on their number. The only label of a group then
 	// has the text of the metric as its value.
 	ByMetric bool
+	// OnlyExpiry gives one part, whose head has only ExpiredBefore.
+	OnlyExpiry bool
 
 	// AllTime, unless empty, replaces the span of the cluster's own values in a query of all time.
 	AllTime window.Span
@@ -46,11 +48,12 @@ type Head struct {
 	Values     window.Span // from the first to the last value, in a query of all time
 	Windows    []Window    // one for each listed window
 
-	Units       []GroupUnits
-	Quarantines int
-	Zone        string // as in window.Answer
-	UTCUntil    int64
-	RowsMerged  int // adds to End.RowsMerged; a query by node knows the number in advance
+	Units         []GroupUnits
+	Quarantines   int
+	Zone          string // as in window.Answer
+	UTCUntil      int64
+	ExpiredBefore int64
+	RowsMerged    int // adds to End.RowsMerged; a query by node knows the number in advance
 }
 
 // Window is storage.StoredWindow.
@@ -59,7 +62,7 @@ type Window struct {
 	Expired      bool
 }
 
-// GroupUnits lists the units of the values in one group.
+// GroupUnits lists the units of the values in one group, as window.Result.Units does.
 type GroupUnits struct {
 	Labels []window.Label
 	Units  []string

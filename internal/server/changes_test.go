@@ -285,6 +285,29 @@ func TestChanges_KeepsUnitsApart(t *testing.T) {
 	})
 }
 
+func TestChanges_ExaminesValuesWithoutAUnit(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+		addPast(t, cluster,
+			pastSeries{metric: `wait{__res_unit="ms"}`, sigma: 0.3, median: steadyAt(20)},
+			pastSeries{metric: "wait", sigma: 0.3, median: slowerSince(5, 20, 10)},
+
+			// The name gives both the same unit.
+			pastSeries{metric: `work_ms{__res_unit="ms"}`, sigma: 0.3, median: slowerSince(9, 20, 3)},
+			pastSeries{metric: "work_ms", sigma: 0.3, median: slowerSince(9, 20, 3)},
+		)
+
+		for _, c := range []*client.Client{cluster.Client(), connectTo(t, startGateway(t, nil, cluster).Addr(), "")} {
+			got := wantChanges(t, c, window.ChangesQuery{Names: []string{"wait"}}, `wait{__res_unit="",*} median slower 5`)
+			if got.Changes[0].Unit != "" {
+				t.Errorf("the change of values without a unit has the unit %q", got.Changes[0].Unit)
+			}
+			wantChanges(t, c, window.ChangesQuery{Names: []string{"work_ms"}}, "work_ms{*} median slower 9")
+		}
+	})
+}
+
 func TestChanges_ThroughGatewayWithLimitedToken(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {

@@ -28,18 +28,18 @@ func TestJSON_AddValuesThenQuery(t *testing.T) {
 		f("Query", `{"metric":"latency_us","from":"2020-01-02T03:00:00Z","to":"2020-01-02T04:00:00Z"}`,
 			`{"metric":"latency_us","from":"2020-01-02T03:00:00Z","to":"2020-01-02T04:00:00Z","asked_from":"2020-01-02T03:00:00Z","asked_to":"2020-01-02T04:00:00Z",`+
 				`"read":"linearizable","applied_index":"N","buckets_merged":2,"results":[{"node":"*","from":"2020-01-02T03:00:00Z","to":"2020-01-02T04:00:00Z",`+
-				`"count":"5","min":12,"max":"9223372036854775807","nodes":2,"estimates":[{"q":0.5,"value":16,"lower":16,"upper":16,"max_relative_error":0,"exact":true}]}],`+
+				`"count":"5","min":12,"max":"9223372036854775807","nodes":2,"estimates":[{"q":0.5,"value":16,"lower":16,"upper":16,"max_relative_error":0,"exact":true}],"units":[""]}],`+
 				`"completeness":{"expected_from":"2020-01-02T02:00:00Z","expected_to":"2020-01-02T03:00:00Z","reported":2,"expected":0,"missing":0,"missing_nodes":[],`+
 				`"missing_values_estimated":"0","median_lower":16,"median_upper":16}}`)
 		f("Query", `{"metric":"latency_us","from":"2020-01-02T03:00Z","to":"2020-01-02T04:00Z","by":"node","nodes":["web-1"],"quantiles":[0,1],"step":"1h","read":"leader"}`,
 			`{"metric":"latency_us","from":"2020-01-02T03:00:00Z","to":"2020-01-02T04:00:00Z","asked_from":"2020-01-02T03:00:00Z","asked_to":"2020-01-02T04:00:00Z",`+
 				`"read":"leader","applied_index":"N","buckets_merged":1,"results":[{"node":"web-1","from":"2020-01-02T03:00:00Z","to":"2020-01-02T04:00:00Z",`+
 				`"count":"3","min":12,"max":900,"nodes":1,"estimates":[{"q":0,"value":12,"lower":12,"upper":12,"max_relative_error":0,"exact":true},`+
-				`{"q":1,"value":900,"lower":900,"upper":900,"max_relative_error":0,"exact":true}]}]}`)
+				`{"q":1,"value":900,"lower":900,"upper":900,"max_relative_error":0,"exact":true}],"units":[""]}]}`)
 		f("Query", `{"metric":"ratio","from":"2020-01-02T03:04Z","to":"2020-01-02T03:05Z","quantiles":[0.5]}`,
 			`{"metric":"ratio","from":"2020-01-02T03:04:00Z","to":"2020-01-02T03:05:00Z","asked_from":"2020-01-02T03:04:00Z","asked_to":"2020-01-02T03:05:00Z",`+
 				`"read":"linearizable","applied_index":"N","buckets_merged":1,"results":[{"node":"*","from":"2020-01-02T03:04:00Z","to":"2020-01-02T03:05:00Z",`+
-				`"count":"3","min":-1,"max":0.25,"nodes":1,"estimates":[{"q":0.5,"value":0,"lower":0,"upper":0,"max_relative_error":0,"exact":true}]}],`+
+				`"count":"3","min":-1,"max":0.25,"nodes":1,"estimates":[{"q":0.5,"value":0,"lower":0,"upper":0,"max_relative_error":0,"exact":true}],"units":[""]}],`+
 				`"completeness":{"expected_from":"2020-01-02T03:03:00Z","expected_to":"2020-01-02T03:04:00Z","reported":1,"expected":0,"missing":0,"missing_nodes":[],`+
 				`"missing_values_estimated":"0","median_lower":0,"median_upper":0}}`)
 		f("Metrics", `{}`, `{"metrics":[{"metric":"latency_us","count":"5","nodes":2,"first":"2020-01-02T03:04:00Z","last":"2020-01-02T03:05:10Z","buckets":"2"},`+

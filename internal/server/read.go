@@ -15,6 +15,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/server/hint"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
@@ -75,9 +76,14 @@ func (s *readService) Query(ctx context.Context, req *connect.Request[dmtv1.Quer
 		}
 
 		res.Warnings = append(res.Warnings, hints.Warnings(ctx, q, now, res.Results)...)
-		res.Warnings = append(res.Warnings, source.Notices().Settings...)
+		res.Warnings = append(res.Warnings, retentionWarnings(source, res.Metric, res.ExpiredBefore)...)
 		return api.AnswerToProto(res), nil
 	})
+}
+
+// retentionWarnings returns the sentences on expired values, and on the unequal settings of a gateway's clusters.
+func retentionWarnings(source query.Source, metric window.Metric, expiredBefore int64) []string {
+	return append(display.ExpiryWarnings(metric, expiredBefore), source.Notices().Settings...)
 }
 
 // Outliers ranks the nodes that move the fleet's median the most.
@@ -95,7 +101,7 @@ func (s *readService) Outliers(ctx context.Context, req *connect.Request[dmtv1.O
 		}
 
 		res.Warnings = append(res.Warnings, hints.SelectorWarnings(ctx, q.Query, now, res.Nodes > 0)...)
-		res.Warnings = append(res.Warnings, source.Notices().Settings...)
+		res.Warnings = append(res.Warnings, retentionWarnings(source, res.Metric, res.ExpiredBefore)...)
 		return api.OutliersAnswerToProto(res), nil
 	})
 }
@@ -188,7 +194,7 @@ func streamQuery(
 
 		part := *header
 		header = nil
-		part.Warnings = slices.Concat(part.Warnings, hinted, source.Notices().Settings)
+		part.Warnings = slices.Concat(part.Warnings, hinted, retentionWarnings(source, part.Metric, part.ExpiredBefore))
 		return api.PartToProto(part, q.Estimates(), send)
 	}
 
@@ -271,7 +277,7 @@ func (s *readService) Sketches(ctx context.Context, req *connect.Request[dmtv1.S
 		source := s.sources.Open(ctx, query.Request{})
 		hints := hint.CatalogueOf(source)
 		hasData := false
-		index, err := source.Sketches(ctx, q, now, func(rows []storage.Row) error {
+		end, err := source.Sketches(ctx, q, now, func(rows []storage.Row) error {
 			hasData = hasData || len(rows) > 0
 			sketches := sketchesToProto(rows)
 			if req.Msg.GetMaxEncoding() < api.LayeredEncoding {
@@ -290,9 +296,9 @@ func (s *readService) Sketches(ctx context.Context, req *connect.Request[dmtv1.S
 		}
 
 		warnings := query.SpellingWarnings(ctx, source, q)
-		warnings = slices.Concat(warnings, hints.SelectorWarnings(ctx, q, now, hasData), source.Notices().Settings)
+		warnings = slices.Concat(warnings, hints.SelectorWarnings(ctx, q, now, hasData), retentionWarnings(source, q.Metric, end.ExpiredBefore))
 		return send(&dmtv1.SketchesResponse{
-			AppliedIndex: index, Unmatched: api.NodeMatchesToProto(unmatched), Warnings: api.StringsToProto(warnings),
+			AppliedIndex: end.AppliedIndex, Unmatched: api.NodeMatchesToProto(unmatched), Warnings: api.StringsToProto(warnings),
 		})
 	})
 }

@@ -1,6 +1,7 @@
 package server_test
 
 import (
+	"net/http"
 	"strings"
 	"testing"
 	"time"
@@ -8,7 +9,41 @@ import (
 	"connectrpc.com/connect"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
 )
+
+// The rule of one cluster also hides the old values of the other. Only the other has any.
+func TestRetentionRules_GatewayTellsOfTheRuleOfOneCluster(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		a, b := startTwoClusters(t)
+		addAt(t, b, "lat", "web-2", time.Now().Add(-5*24*time.Hour).Unix(), 900)
+		set := &dmtv1.SetRetentionRuleRequest{Rule: &dmtv1.RetentionRule{Pattern: "lat", MaxAge: "1d"}}
+		if _, err := dial(t, a.Addr(0)).tracker().SetRetentionRule(t.Context(), connect.NewRequest(set)); err != nil {
+			t.Fatal(err)
+		}
+		gateway := dial(t, startGateway(t, nil, a, b).Addr())
+
+		const expired, note = "have expired", "results of lat have the shorter retention of c0"
+		f := func(last string, wantExpired, wantNote bool) {
+			t.Helper()
+			res := messageOf(gateway.tracker().Query(t.Context(), connect.NewRequest(&dmtv1.QueryRequest{Metric: "lat", Last: last})))
+			warnings := strings.Join(api.StringsFromProto(res.GetWarnings()), "\n")
+			hasExpired := res.GetExpiredBefore() != nil
+			if hasExpired != wantExpired || strings.Contains(warnings, expired) != wantExpired || strings.Contains(warnings, note) != wantNote {
+				t.Errorf("last %q: expired_before = %v, warnings %q; want expiry: %v, a note on c0: %v",
+					last, res.GetExpiredBefore(), warnings, wantExpired, wantNote)
+			}
+		}
+		f("7d", true, true)
+		f("", false, true)
+		f("1h", false, false)
+
+		wantPage(t, gateway, "/metric?metric=lat&last=7d", http.StatusOK, expired, note)
+		wantPage(t, gateway, instantQuery("sum(increase(lat_count[7d]))"), http.StatusOK, "have expired", note)
+	})
+}
 
 func TestRetentionRules_LimitedTokenSeesOnlyItsNames(t *testing.T) {
 	t.Parallel()

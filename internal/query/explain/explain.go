@@ -8,6 +8,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -72,10 +73,11 @@ func Explain(ctx context.Context, q window.Query, before, after Window) (window.
 		Current: after.ComparedWindow,
 		Series:  len(t.series),
 	}
-	if len(t.units) == 1 {
-		e.Unit = t.units[0]
-	} else {
-		e.Units = t.units
+	e.AllUnits = t.units
+	if stated := evaluate.StatedUnits(t.units); len(stated) == 1 {
+		e.Unit = stated[0]
+	} else if len(stated) > 1 {
+		e.Units = stated
 	}
 
 	whole, err := t.mergeByCauses(nil)

@@ -19,7 +19,7 @@ type table struct {
 	q           float64
 	columns     []column // in the order of preference: the node, the labels by name, the cluster
 	series      []*series
-	units       []string // that the metrics state, sorted
+	units       []string // as in window.Result
 	lacksLabels bool     // see maxLabels
 
 	counts [2]float64 // of all values
@@ -99,7 +99,6 @@ func newTable(q window.Query, before, after []Series) *table {
 		}
 	}
 
-	delete(units, "")
 	t.units = slices.Sorted(maps.Keys(units))
 
 	delete(uses, clusterLabel) // it has a column of its own

@@ -60,9 +60,46 @@ func UnitOf(name, stated string) Unit {
 	return Unit{symbol: truncateRunes(escapeUnprintable(stated), maxUnitLength)}
 }
 
-// Normalise converts v to the smallest multiple of its unit, so that values in seconds and in milliseconds
+// DistinctUnits returns the different units of a result of a metric name, given its window.Result.Units.
+func DistinctUnits(name string, stated []string) (units []Unit) {
+	for _, text := range stated {
+		unit := UnitOf(name, text)
+		if !slices.ContainsFunc(units, func(u Unit) bool { return u.symbol == unit.symbol }) {
+			units = append(units, unit)
+		}
+	}
+	return units
+}
+
+// CommonUnit returns the only one of DistinctUnits, or else the unknown unit.
+func CommonUnit(name string, stated []string) Unit {
+	if units := DistinctUnits(name, stated); len(units) == 1 {
+		return units[0]
+	}
+	return Unit{}
+}
+
+// MixedUnits returns the units of a result for a warning, with "none" for values that state no unit. It returns nil
+// if all values have the same unit.
+func MixedUnits(name string, stated []string) []string {
+	// Stated units may differ although neither has a symbol, such as {request} and {byte}.
+	others, hasNone := slices.Clone(stated), len(stated) > 0 && stated[0] == ""
+	if hasNone {
+		others = others[1:]
+	}
+
+	switch {
+	case len(others) < 2 && len(DistinctUnits(name, stated)) < 2:
+		return nil
+	case hasNone:
+		return append(others, "none")
+	}
+	return others
+}
+
+// normalise converts v to the smallest multiple of its unit, so that values in seconds and in milliseconds
 // can be compared. isTime reports whether that is nanoseconds.
-func (u Unit) Normalise(v float64) (converted float64, isTime bool) {
+func (u Unit) normalise(v float64) (converted float64, isTime bool) {
 	return v * math.Pow10(3*u.symbolIndex), u.IsTime()
 }
 

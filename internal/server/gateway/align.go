@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"slices"
+	"strings"
 
 	"connectrpc.com/connect"
 
@@ -21,7 +22,7 @@ const maxRounds = 5
 // readAligned reads partials, and repeats the request until all clusters have chosen the same windows. It
 // leaves the grid and the span that achieved this in req.
 func (s *session) readAligned(ctx context.Context, clusters []*participant, req *dmtv1.ReadRequest) (*fanOut, error) {
-	for range maxRounds {
+	for round := range maxRounds {
 		f, err := s.read(ctx, clusters, req)
 		if err != nil {
 			return nil, err
@@ -50,6 +51,9 @@ func (s *session) readAligned(ctx context.Context, clusters []*participant, req 
 		}
 		if examined.Empty() || !slices.ContainsFunc(f.streams, deviates) {
 			return f, nil
+		}
+		if round == 0 {
+			s.noteShorterRule(f, window.Metric(req.GetQuery().GetMetric()).Name(), examined)
 		}
 		f.close()
 
@@ -80,4 +84,52 @@ func (f *fanOut) plan() *dmtv1.ReadHead {
 		}
 	}
 	return nil
+}
+
+// noteShorterRule tells the caller if the retention rule of some clusters will shorten the results of the others.
+// It needs the first response, in which the cutoffs of the tiers already agree.
+func (s *session) noteShorterRule(f *fanOut, name string, examined window.Span) {
+	latest := examined.From
+	for _, st := range f.streams {
+		latest = max(latest, st.oldestRetainedTime())
+	}
+
+	var short []string
+	for _, st := range f.streams {
+		if st.oldestRetainedTime() == latest {
+			short = append(short, st.name)
+		}
+	}
+	if latest == examined.From || len(short) == len(f.streams) {
+		return
+	}
+
+	note := "the clusters differ in their retention rules, so results of " + name + " have the shorter retention of " + strings.Join(short, ", ")
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.notesOnRules = sortedSet(append(s.notesOnRules, note))
+}
+
+// oldestRetainedTime returns the time before which the rows that the cluster has read have expired.
+func (st *stream) oldestRetainedTime() int64 {
+	cutoffs := st.head.GetGrid().GetFleetCutoffs()
+	if len(cutoffs) == 0 {
+		return window.MinTime
+	}
+	return cutoffs[len(cutoffs)-1]
+}
+
+// expiredBefore returns window.Answer.ExpiredBefore for a read of partials in a span.
+func (f *fanOut) expiredBefore(asked window.Span) (before int64) {
+	for _, st := range f.streams {
+		own := st.head.GetExpiredBefore()
+
+		// Version 0.5.0 does not tell whether it had values that early, so assume it.
+		isOld := st.head.ExpiredBefore == nil && st.head.GetUnknown() == ""
+		if cutoff := st.oldestRetainedTime(); isOld && !asked.IsAll() && window.MinTime < asked.From && asked.From < cutoff {
+			own = cutoff
+		}
+		before = max(before, own)
+	}
+	return before
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/query/explain"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/server/parts"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -27,21 +28,21 @@ func (s *session) Sketches(
 	q window.Query,
 	now time.Time,
 	send func([]storage.Row) error,
-) (uint64, error) {
+) (end query.ExportEnd, _ error) {
 	t, err := s.resolve(ctx, q, now)
 	if err != nil {
-		return 0, err
+		return end, err
 	}
 	f, err := s.read(ctx, t.clusters, t.request(dmtv1.ReadRequest_SKETCHES))
 	if err != nil {
-		return 0, err
+		return end, err
 	}
 	defer f.close()
 
 	unknownErr := s.unknownMetricError(f, t.sent.Metric)
 	memoryErr := f.memory.Need(querymem.Results, 2, exportPartBytes)
 	if err := cmp.Or(unknownErr, memoryErr); err != nil {
-		return 0, err
+		return end, err
 	}
 
 	var pending []storage.Row
@@ -67,7 +68,7 @@ func (s *session) Sketches(
 	}
 	rows, err := newMerger(compare, sources...)
 	if err != nil {
-		return 0, err
+		return end, err
 	}
 
 	for first := rows.peek(); first != nil; first = rows.peek() {
@@ -80,23 +81,23 @@ func (s *session) Sketches(
 			return nil
 		})
 		if err != nil {
-			return 0, err
+			return end, err
 		}
 
 		row, err := mergeRows(equal, s.precision)
 		if err != nil {
-			return 0, err
+			return end, err
 		}
 
 		pending = append(pending, row)
 		sizeBytes += decodedRowBytes + len(row.Sketch)
 		if sizeBytes >= exportPartBytes {
 			if err := flush(); err != nil {
-				return 0, err
+				return end, err
 			}
 		}
 	}
-	return f.appliedIndex(), flush()
+	return query.ExportEnd{AppliedIndex: f.appliedIndex(), ExpiredBefore: f.expiredBefore(t.query.Span)}, flush()
 }
 
 // mergeRows merges the rows of one series and start, at a precision.
@@ -193,6 +194,7 @@ func (s *session) EachSeries(
 		Metric:          t.query.Metric,
 		Asked:           t.query.Span,
 		Span:            parts.SpanFromProto(f.plan().GetResultSpan()),
+		ExpiredBefore:   f.expiredBefore(t.query.Span),
 		Unmatched:       f.unmatched(),
 		Warnings:        append(t.warnings, notes.GetWarnings()...),
 		MissingClusters: s.notices.MissingClusters,

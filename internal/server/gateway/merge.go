@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
@@ -36,7 +37,9 @@ type mergeRun struct {
 	evaluator *evaluate.Evaluator
 	partials  *merger[partial]
 
+	unitsByGroup map[string][]string // by keyOfGroup
 	groupCount   int
+	lastUnits    []string // of the group of lastLabels
 	lastLabels   []window.Label
 	completeness *window.Completeness
 	hasFinished  bool // the missing nodes were looked for
@@ -68,6 +71,7 @@ func (s *session) startMerge(
 	o.Precision = s.precision
 	o.Memory = f.memory
 	r.evaluator = evaluate.New(r, o)
+	r.collectUnits()
 
 	metric := window.Metric(req.GetQuery().GetMetric())
 	if err := s.unknownMetricError(f, metric); err != nil {
@@ -181,11 +185,13 @@ func (r *mergeRun) evaluate(afterSeries func(labels []window.Label, node string)
 		if isNewGroup {
 			r.groupCount++
 			r.lastLabels = first.Labels
+			r.lastUnits = r.unitsOf(first.Labels)
 			if r.groupCount > window.MaxGroups {
 				return evaluate.LimitError("group_by", window.MaxGroups, "groups")
 			}
 		}
 
+		firstResult := len(r.evaluator.Results)
 		var err error
 		if r.options.Query.Weighs() {
 			err = r.weighWindow(first)
@@ -195,6 +201,7 @@ func (r *mergeRun) evaluate(afterSeries func(labels []window.Label, node string)
 		if err != nil {
 			return err
 		}
+		r.evaluator.SetUnits(firstResult, r.lastUnits)
 
 		if err := afterSeries(first.Labels, first.Node); err != nil {
 			return err
@@ -347,29 +354,34 @@ func (r *mergeRun) finish() (_ *window.Completeness, err error) {
 	return r.completeness, err
 }
 
-// conflictingUnits returns the sorted units that differ within a group.
-func (r *mergeRun) conflictingUnits() []string {
-	keyOf := r.groupKey
-	if keyOf == nil {
-		keyOf = groupKey
-	}
-
-	byGroup := make(map[string][]string)
+// collectUnits merges the units that the clusters report for each group.
+func (r *mergeRun) collectUnits() {
+	r.unitsByGroup = make(map[string][]string)
 	for _, st := range r.streams {
 		for _, row := range st.head.GetUnits() {
-			labels := st.labelsOf(row, r.options.Query.GroupBy)
-			key := keyOf(labels)
-			byGroup[key] = sortedSet(append(byGroup[key], row.GetUnits()...))
+			key := r.keyOfGroup(st.labelsOf(row, r.options.Query.GroupBy))
+			units := append(r.unitsByGroup[key], row.GetUnits()...)
+			if row.GetLacksUnit() {
+				units = append(units, "")
+			}
+			r.unitsByGroup[key] = sortedSet(units)
 		}
 	}
+}
 
-	var conflicts []string
-	for _, units := range byGroup {
-		if len(units) > 1 {
-			conflicts = append(conflicts, units...)
-		}
+// unitsOf returns the units of a group that has values. Version 0.5.0 reports only stated ones.
+func (r *mergeRun) unitsOf(labels []window.Label) []string {
+	if units, ok := r.unitsByGroup[r.keyOfGroup(labels)]; ok {
+		return units
 	}
-	return sortedSet(conflicts)
+	return []string{""}
+}
+
+func (r *mergeRun) keyOfGroup(labels []window.Label) string {
+	if r.groupKey != nil {
+		return r.groupKey(labels)
+	}
+	return groupKey(labels)
 }
 
 // answer returns the results so far, with the metadata of the query.
@@ -389,7 +401,8 @@ func (r *mergeRun) answer() window.Answer {
 		Completeness:    r.completeness,
 		Zone:            cmp.Or(plan.GetTz(), q.Steps(nil).Zone.Name),
 		UTCUntil:        plan.GetUtcDaysUntil(),
-		Units:           r.conflictingUnits(),
+		Units:           evaluate.ConflictingUnits(maps.Values(r.unitsByGroup)),
+		ExpiredBefore:   r.expiredBefore(q.Span),
 		Warnings:        slices.Clone(r.warnings),
 		MissingClusters: r.session.notices.MissingClusters,
 	}

@@ -183,6 +183,10 @@ func (s *session) rankNodes(
 	o.AppliedIndex = a.AppliedIndex
 	o.BucketsMerged = a.BucketsMerged
 	o.Units = a.Units
+	if o.Nodes > 0 {
+		o.AllUnits = r.unitsOf(nil)
+	}
+	o.ExpiredBefore = a.ExpiredBefore
 	o.Warnings = a.Warnings
 	o.Unmatched = a.Unmatched
 	o.MissingClusters = a.MissingClusters
@@ -316,7 +320,10 @@ func (s *session) QueryNumbers(
 			return err
 		}
 		table.TakeResults()
-		return table.Finish(n.OnSeries)
+		return table.Finish(func(s evaluate.Series) error {
+			s.Units = r.lastUnits
+			return n.OnSeries(s)
+		})
 	})
 	if err == nil {
 		err = r.evaluateGaps(q.OnGap)

@@ -40,6 +40,8 @@ type session struct {
 	names     map[string]namesResult
 	notes     map[string]*dmtv1.NameNotes // by metric name
 	liveUntil map[string]map[string]int64 // by request
+
+	notesOnRules []string // sorted; see noteShorterRule
 }
 
 // participant is a cluster that has begun a read.
@@ -407,7 +409,14 @@ func (s *session) MayReadAll(context.Context) bool {
 }
 
 // Notices implements query.Source.
-func (s *session) Notices() query.Notices { return s.notices }
+func (s *session) Notices() query.Notices {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	all := s.notices
+	all.Settings = slices.Concat(all.Settings, s.notesOnRules)
+	return all
+}
 
 // EscapedNames implements query.Source.
 func (s *session) EscapedNames(old string) (names []string) {

@@ -280,6 +280,10 @@ func (s *Service) readQuery(ctx context.Context, req *dmtv1.ReadRequest, w *resp
 		err = s.readPartials(ctx, req, q, w)
 
 	case dmtv1.ReadRequest_SKETCHES:
+		w.head.ExpiredBefore = new(int64)
+		if *w.head.ExpiredBefore, err = query.ExpiryOfExport(ctx, store, q); err != nil {
+			break
+		}
 		w.end.AppliedIndex, err = store.Sketches(ctx, q, func(rows []storage.Row) error {
 			for _, r := range rows {
 				w.add(&dmtv1.Row{

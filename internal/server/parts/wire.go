@@ -174,6 +174,8 @@ func headToProto(h *federation.Head) *dmtv1.ReadHead {
 		Examined:     SpanToProto(h.Examined),
 		Values:       SpanToProto(h.Values),
 		RowsMerged:   uint64(h.RowsMerged),
+
+		ExpiredBefore: &h.ExpiredBefore,
 	}
 
 	for _, w := range h.Windows {
@@ -184,9 +186,12 @@ func headToProto(h *federation.Head) *dmtv1.ReadHead {
 		})
 	}
 	for _, u := range h.Units {
+		// An older gateway would report the empty unit as a conflict.
+		stated := evaluate.StatedUnits(u.Units)
 		m.Units = append(m.Units, &dmtv1.Row{
-			Labels: labelValues(u.Labels),
-			Units:  u.Units,
+			Labels:    labelValues(u.Labels),
+			Units:     stated,
+			LacksUnit: len(stated) < len(u.Units),
 		})
 	}
 	return m

@@ -222,7 +222,7 @@ func (h *handler) callEndpoint(r *http.Request, e endpointFunc) (dataWriter, pro
 	if p.isUpstreamOnly {
 		return write, p.Notes, err
 	}
-	p.Merge(promql.Notes{Infos: notices.Settings})
+	p.Merge(promql.Notes{Infos: p.reader.Notices().Settings}) // the reads may have added some
 	if notice != "" {
 		p.Warn("%s", notice)
 	}

@@ -9,8 +9,10 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/changes"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -46,17 +48,24 @@ func Changes(ctx context.Context, source Source, q window.ChangesQuery, now time
 	step := plot.Step(searched, tiers.Base(), maxChangeSteps)
 	searched.From = step.Floor(searched.From)
 
-	list, err := listExaminations(ctx, source, q)
+	e := examiner{source: source, searched: searched, step: step, tiers: tiers}
+	e.nodeCutoffs, _ = tiers.Horizons(now.Unix())
+
+	names, err := listNames(ctx, source, q, q.Span)
 	if err != nil {
 		return window.Changes{}, err
 	}
-	e := examiner{source: source, searched: searched, step: step, tiers: tiers}
-	e.nodeCutoffs, _ = tiers.Horizons(now.Unix())
-	if err := e.examineAll(ctx, list); err != nil {
+	list, err := e.examineAll(ctx, names)
+	if err != nil {
+		return window.Changes{}, err
+	}
+	expired, err := e.findExpiredNames(ctx, q, list, now)
+	if err != nil {
 		return window.Changes{}, err
 	}
 
 	result := rankChanges(list, q.Top)
+	result.Warnings = append(result.Warnings, display.ExpiredNamesWarnings(expired)...)
 	result.Span = searched
 	result.Step = step.Duration()
 
@@ -84,61 +93,106 @@ func isAboutOneMetric(err error) bool {
 // examination is the search for a change in one name, or in one unit of a name that has several.
 type examination struct {
 	selector window.Selector
-	unit     string
+	units    []string // of the values that were read, as in window.Result
 
-	isJudged bool
-	skipped  error
-	shift    changes.Shift
-	change   *window.MetricChange // nil if there is none
+	hasExpired bool // values of the searched window have expired
+	isJudged   bool
+	skipped    error
+	shift      changes.Shift
+	change     *window.MetricChange // nil if there is none
 }
 
-// listExaminations returns the examinations of the names that q selects, sorted by name.
-func listExaminations(ctx context.Context, source Source, q window.ChangesQuery) ([]examination, error) {
+// listNames returns the sorted names that q selects, and that have data in a span.
+func listNames(ctx context.Context, source Source, q window.ChangesQuery, span window.Span) ([]string, error) {
 	matcher, err := q.Matcher()
 	if err != nil {
 		return nil, err
 	}
-	unitsByName, err := source.Names(ctx, storage.Filter{Span: q.Span})
+	all, err := source.Names(ctx, storage.Filter{Span: span})
 	if err != nil {
 		return nil, err
 	}
 
-	var list []examination
-	for _, name := range slices.Sorted(maps.Keys(unitsByName)) {
-		if !matcher.Match(name) {
-			continue
-		}
-
-		units := unitsByName[name]
-		if len(units) == 0 {
-			units = []string{""}
-		}
-		for _, unit := range units {
-			text := name + "{*}"
-			if len(units) > 1 { // together, a shift of traffic between the units would look like a change
-				text = name + "{" + window.UnitLabel + "=" + strconv.Quote(unit) + ",*}"
-			}
-
-			selector, err := window.ParseSelector(text)
-			if err != nil {
-				return nil, fmt.Errorf("select %s: %w", name, err)
-			}
-			list = append(list, examination{selector: selector, unit: unit})
-		}
-	}
-	return list, querymem.From(ctx).Need(querymem.List, len(list), examinationBytes)
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(all)), func(name string) bool { return !matcher.Match(name) })
+	return names, querymem.From(ctx).Need(querymem.List, len(names), examinationBytes)
 }
 
-// examineAll completes the examinations. It stops at the first error that is not about one metric.
-func (e examiner) examineAll(ctx context.Context, list []examination) error {
-	return ReadEach(ctx, e.source, len(list), func(ctx context.Context, i int) error {
-		err := e.examine(ctx, &list[i])
-		if isAboutOneMetric(err) {
-			list[i].skipped = err
+// examineAll returns the examinations of some names, in their order. It stops at the first error that is not about
+// one metric.
+func (e examiner) examineAll(ctx context.Context, names []string) ([]examination, error) {
+	byName := make([][]examination, len(names))
+	err := ReadEach(ctx, e.source, len(names), func(ctx context.Context, i int) error {
+		whole, err := e.examineSelector(ctx, names[i]+"{*}")
+		if !errors.Is(err, errMixedUnits) {
+			byName[i] = []examination{whole}
+			return err
+		}
+
+		// Together, a shift of traffic between the units would look like a change.
+		byName[i] = nil
+		for _, unit := range whole.units {
+			x, err := e.examineSelector(ctx, names[i]+"{"+window.UnitLabel+"="+strconv.Quote(unit)+",*}")
+			if err != nil {
+				return err
+			}
+			byName[i] = append(byName[i], x)
+		}
+		return nil
+	})
+	return slices.Concat(byName...), err
+}
+
+func (e examiner) examineSelector(ctx context.Context, text string) (x examination, err error) {
+	if x.selector, err = window.ParseSelector(text); err != nil {
+		return x, fmt.Errorf("select %s: %w", text, err)
+	}
+
+	err = e.examine(ctx, &x)
+	if isAboutOneMetric(err) {
+		x.skipped = err
+		return x, nil
+	}
+	return x, err
+}
+
+// findExpiredNames returns the sorted names that have lost values of the searched window.
+func (e examiner) findExpiredNames(ctx context.Context, q window.ChangesQuery, list []examination, now time.Time) ([]string, error) {
+	hasExpired := make(map[string]bool)
+	for _, x := range list {
+		name := x.selector.Name()
+		hasExpired[name] = hasExpired[name] || x.hasExpired
+	}
+
+	// A name was not examined if all its values of the window have expired. No retention is shorter than a
+	// bucket of the widest tier, which saves the listing for a recent window.
+	var idle []string
+	if widest := e.tiers[len(e.tiers)-1].Width; q.Span.From < widest.Floor(now.Unix()-int64(widest)) {
+		all, err := listNames(ctx, e.source, q, window.All())
+		if err != nil {
+			return nil, err
+		}
+		idle = slices.DeleteFunc(all, func(name string) bool {
+			_, isExamined := hasExpired[name]
+			return isExamined
+		})
+	}
+
+	idleHasExpired := make([]bool, len(idle))
+	err := ReadEach(ctx, e.source, len(idle), func(ctx context.Context, i int) error {
+		windows := storage.WindowsQuery{Name: idle[i], Windows: []window.Span{e.searched}}
+		part, err := e.source.QueryNumbers(ctx, windows, evaluate.Numbers{OnSeries: func(evaluate.Series) error { return nil }})
+		idleHasExpired[i] = part.ExpiredBefore != 0
+		if errors.Is(err, window.ErrUnknownMetric) { // it has never had a value
 			return nil
 		}
 		return err
 	})
+	for i, name := range idle {
+		hasExpired[name] = idleHasExpired[i]
+	}
+
+	maps.DeleteFunc(hasExpired, func(_ string, isExpired bool) bool { return !isExpired })
+	return slices.Sorted(maps.Keys(hasExpired)), err
 }
 
 // rankChanges collects the results of examinations that are sorted by name.

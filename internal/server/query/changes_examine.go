@@ -1,12 +1,15 @@
 package query
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/changes"
+	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -31,11 +34,14 @@ type examiner struct {
 	nodeCutoffs []int64 // the retention cutoff of node rows in each tier
 }
 
+// errMixedUnits ends the examination of values with different units.
+var errMixedUnits = errors.New("the values have different units")
+
 // examine sets the results of x.
 func (e examiner) examine(ctx context.Context, x *examination) error {
 	from := e.searched.From
 	lead := from - leadSteps*int64(e.step)
-	steps, err := e.readSteps(ctx, x.selector, window.Span{From: lead, To: e.searched.To})
+	steps, err := e.readSteps(ctx, x, window.Span{From: lead, To: e.searched.To})
 	if err != nil {
 		return err
 	}
@@ -47,7 +53,7 @@ func (e examiner) examine(ctx context.Context, x *examination) error {
 			history.To = steps[0].Span.From
 		}
 
-		earlier, err := e.readSteps(ctx, x.selector, history)
+		earlier, err := e.readSteps(ctx, x, history)
 		if err != nil {
 			return err
 		}
@@ -71,8 +77,8 @@ func windowsQuery(selector window.Selector, windows []window.Span) storage.Windo
 	}
 }
 
-// readSteps returns the steps of a span that have values.
-func (e examiner) readSteps(ctx context.Context, selector window.Selector, span window.Span) (steps []changes.Step, _ error) {
+// readSteps returns the steps of a span that have values, and records their units and their expiry in x.
+func (e examiner) readSteps(ctx context.Context, x *examination, span window.Span) (steps []changes.Step, _ error) {
 	var windows []window.Span
 	for start := max(span.From, window.MinTime); start < span.To; start += int64(e.step) {
 		windows = append(windows, window.Span{From: start, To: min(start+int64(e.step), span.To)})
@@ -81,11 +87,12 @@ func (e examiner) readSteps(ctx context.Context, selector window.Selector, span 
 		return nil, nil
 	}
 
-	q := windowsQuery(selector, windows)
+	q := windowsQuery(x.selector, windows)
 	q.Query.Stats = []window.Stat{{Kind: window.Sum}}
 
 	collect := func(s evaluate.Series) error {
 		const columns = 1 + len(changes.Quantiles) + 1 // with the count and the sum
+		x.units = slices.Compact(slices.Sorted(slices.Values(slices.Concat(x.units, s.Units))))
 		steps = slices.Grow(steps, len(s.Windows))
 		for i, w := range s.Windows {
 			row := s.Values[i*columns : (i+1)*columns]
@@ -95,8 +102,16 @@ func (e examiner) readSteps(ctx context.Context, selector window.Selector, span 
 		}
 		return nil
 	}
-	_, err := e.source.QueryNumbers(ctx, q, evaluate.Numbers{SumIfWide: true, OnSeries: collect})
-	return steps, err
+	part, err := e.source.QueryNumbers(ctx, q, evaluate.Numbers{SumIfWide: true, OnSeries: collect})
+	if err != nil {
+		return nil, err
+	}
+
+	x.hasExpired = x.hasExpired || span.To == e.searched.To && part.ExpiredBefore > e.searched.From
+	if plot.MixedUnits(x.selector.Name(), x.units) != nil {
+		return nil, errMixedUnits
+	}
+	return steps, nil
 }
 
 // chooseChange describes the first of the shifts that the merged values confirm.
@@ -122,7 +137,7 @@ func (e examiner) chooseChange(ctx context.Context, x *examination, shifts []cha
 		x.change = &window.MetricChange{
 			Name:      x.selector.Name(),
 			Metric:    window.Metric(x.selector.String()),
-			Unit:      x.unit,
+			Unit:      cmp.Or(x.units...), // the stated one, if there is also the empty one
 			Change:    shift.Kind.Change(),
 			Statistic: shift.Statistic,
 			Factor:    shift.Factor,

@@ -10,6 +10,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/query/explain"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -73,7 +74,8 @@ func readComparedWindows(
 		})
 
 		w.ComparedWindow = window.ComparedWindow{Metric: a.Metric, Asked: a.Asked, Span: a.Span, Unmatched: a.Unmatched}
-		for _, text := range a.Warnings {
+		w.ExpiredBefore = a.ExpiredBefore
+		for _, text := range slices.Concat(display.ExpiryWarnings(a.Metric, a.ExpiredBefore), a.Warnings) {
 			if !slices.Contains(warnings, text) {
 				warnings = append(warnings, text)
 			}
@@ -117,6 +119,7 @@ func (r *Reader) EachSeries(ctx context.Context, q window.Query, now time.Time, 
 			a.Metric = q.Metric
 			a.Asked = q.Span
 			a.Span = h.ResultSpan
+			a.ExpiredBefore = h.ExpiredBefore
 			a.BucketsMerged = h.RowsMerged
 			if h.Unknown != nil {
 				return h.Unknown

@@ -262,16 +262,18 @@ func (r *Reader) Arrivals(ctx context.Context, f storage.Filter) (federation.Arr
 	})
 }
 
-// Sketches streams the stored rows that q selects to a callback. It returns the log index of the
-// state that it read.
-func (r *Reader) Sketches(ctx context.Context, q window.Query, now time.Time, send func([]storage.Row) error) (index uint64, err error) {
+// Sketches streams the stored rows that q selects to a callback.
+func (r *Reader) Sketches(ctx context.Context, q window.Query, now time.Time, send func([]storage.Row) error) (end ExportEnd, err error) {
 	r.resolveOldSpellings(ctx, &q, now)
 	read := func(ctx context.Context, q window.Query, send func([]storage.Row) error) (err error) {
-		index, err = r.raftNode.Sketches(ctx, q, send)
+		if end.AppliedIndex, err = r.raftNode.Sketches(ctx, q, send); err != nil {
+			return err
+		}
+		end.ExpiredBefore, err = ExpiryOfExport(ctx, r.raftNode.Store(), q)
 		return err
 	}
 	err = runStreamingQuery(ctx, r, q, now, read, func(_ window.Query, rows []storage.Row) error { return send(rows) })
-	return index, err
+	return end, err
 }
 
 // Outliers returns the nodes that shift the median of all nodes the most. q.Top limits their

@@ -75,7 +75,7 @@ type Source interface {
 	QueryStream(context.Context, window.Query, time.Time, func(window.Query, window.Answer) error) error
 	Outliers(context.Context, window.OutliersQuery, time.Time) (window.Outliers, error)
 	RankNodes(context.Context, window.OutliersQuery, time.Time) (window.Outliers, error)
-	Sketches(context.Context, window.Query, time.Time, func([]storage.Row) error) (uint64, error)
+	Sketches(context.Context, window.Query, time.Time, func([]storage.Row) error) (ExportEnd, error)
 	EachSeries(context.Context, window.Query, time.Time, func(explain.Series) error) (window.Answer, error)
 	Unmatched(ctx context.Context, q window.Query, hasData bool) ([]window.NodeMatch, error)
 

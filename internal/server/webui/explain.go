@@ -150,9 +150,9 @@ func (ui *UI) fillExplanation(ctx context.Context, v *metricView, form url.Value
 		return err
 	}
 	v.Warnings, v.Unmatched = e.Warnings, e.Current.Unmatched
-	v.Unit = ui.unitOf(ctx, window.Answer{Metric: q.Metric, Span: e.Current.Span, Units: e.Units}).Unit
-	if len(e.Units) > 0 {
-		v.Units = &pageLink{Text: strings.Join(e.Units, ", "), Link: metricLink(withoutBase(form), "quantile", "", "by", unitLabel)}
+	v.Unit = plot.CommonUnit(q.Metric.Name(), e.AllUnits)
+	if units := plot.MixedUnits(q.Metric.Name(), e.AllUnits); units != nil {
+		v.Units = &pageLink{Text: strings.Join(units, ", "), Link: metricLink(withoutBase(form), "quantile", "", "by", unitLabel)}
 	}
 	x, name := v.Explanation, display.QuantileName(e.Q)
 	x.Verdict = display.WithUnit(display.Verdict(e), e.All, v.Unit.Format)

@@ -13,7 +13,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
-	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -70,11 +69,10 @@ func formatRate(perSecond float64) string {
 
 // figureReader computes the figures of rows for one request.
 type figureReader struct {
-	ui    *UI
-	now   time.Time
-	span  window.Span
-	step  window.Width
-	units map[string][]string // by metric name
+	ui   *UI
+	now  time.Time
+	span window.Span
+	step window.Width
 }
 
 // addFigures computes the figures of rows in order, until the time is up. It returns the number of rows
@@ -90,7 +88,7 @@ func (ui *UI) addFigures(ctx context.Context, rows []metricSummary, limit time.D
 	timer := time.AfterFunc(limit, cancel)
 	defer timer.Stop()
 
-	reader, err := ui.newFigureReader(limited)
+	reader, err := ui.newFigureReader()
 	if err == nil {
 		err = reader.readAll(limited, rows)
 	}
@@ -113,7 +111,7 @@ func (ui *UI) addFigures(ctx context.Context, rows []metricSummary, limit time.D
 	return missing, nil
 }
 
-func (ui *UI) newFigureReader(ctx context.Context) (*figureReader, error) {
+func (ui *UI) newFigureReader() (*figureReader, error) {
 	tiers, err := ui.Reader.Tiers()
 	if err != nil {
 		return nil, err
@@ -125,9 +123,7 @@ func (ui *UI) newFigureReader(ctx context.Context) (*figureReader, error) {
 		return nil, err
 	}
 	r.step = plot.Step(r.span, tiers.Base(), sparklineSteps)
-
-	r.units, err = ui.Reader.Names(ctx, storage.Filter{Span: r.span})
-	return r, err
+	return r, nil
 }
 
 // readAll sets the figures of rows. It fails only when ctx ends, or if the caller has lost access.
@@ -168,7 +164,7 @@ func (r *figureReader) read(ctx context.Context, row metricSummary) (*figures, e
 		return nil, err
 	case len(whole.Results) == 0:
 		return &figures{problem: idleText}, nil
-	case len(whole.Units) > 0:
+	case plot.MixedUnits(q.Metric.Name(), whole.AllUnits()) != nil:
 		return &figures{problem: "mixed units"}, nil
 	}
 
@@ -178,7 +174,8 @@ func (r *figureReader) read(ctx context.Context, row metricSummary) (*figures, e
 		return nil, err
 	}
 
-	f := &figures{unit: r.unitOf(row), trend: plot.Sparkline{Span: steps.Span, Points: plot.QuantilePoints(steps, 0.5)}}
+	f := &figures{trend: plot.Sparkline{Span: steps.Span, Points: plot.QuantilePoints(steps, 0.5)}}
+	f.unit = plot.CommonUnit(q.Metric.Name(), whole.AllUnits())
 	f.median, _ = whole.Results[0].Quantile(0.5)
 	f.p99, _ = whole.Results[0].Quantile(0.99)
 
@@ -191,17 +188,6 @@ func (r *figureReader) read(ctx context.Context, row metricSummary) (*figures, e
 	return f, nil
 }
 
-func (r *figureReader) unitOf(row metricSummary) plot.Unit {
-	name := row.Metric.Name()
-	if !row.isWholeName() {
-		return plot.UnitOf(name, row.Metric.Unit())
-	}
-	if units := r.units[name]; len(units) > 0 {
-		return plot.UnitOf(name, units[0])
-	}
-	return plot.UnitOf(name, "")
-}
-
 // figureColumns sort the largest figure first.
 var figureColumns = []columnSpec[metricSummary]{
 	{"median", "Median", true, compareQuantiles(func(f *figures) sketch.Estimate { return f.median })},
@@ -209,12 +195,10 @@ var figureColumns = []columnSpec[metricSummary]{
 	{"rate", "Rate", true, compareFigures(func(a, b *figures) int { return cmp.Compare(b.rate, a.rate) })},
 }
 
-// compareQuantiles orders by a quantile. Durations come first, and are compared across their units.
+// compareQuantiles orders by a quantile.
 func compareQuantiles(quantile func(*figures) sketch.Estimate) func(a, b metricSummary) int {
 	return compareFigures(func(a, b *figures) int {
-		x, aIsTime := a.unit.Normalise(quantile(a).Float64())
-		y, bIsTime := b.unit.Normalise(quantile(b).Float64())
-		return cmp.Or(trueFirst(aIsTime, bIsTime), cmp.Compare(y, x))
+		return plot.RankEstimate(quantile(b), b.unit).Compare(plot.RankEstimate(quantile(a), a.unit))
 	})
 }
 

@@ -15,7 +15,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
-	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -167,18 +166,18 @@ func TestOverview_SurvivesTheErrorOfOneRow(t *testing.T) {
 	})
 }
 
-// unlistedSource cannot list the names.
-type unlistedSource struct{ query.Source }
+// tierlessSource cannot tell its tiers, which all figures need.
+type tierlessSource struct{ query.Source }
 
-func (s unlistedSource) Open(context.Context, query.Request) query.Source { return s }
+func (s tierlessSource) Open(context.Context, query.Request) query.Source { return s }
 
-func (unlistedSource) Names(context.Context, storage.Filter) (map[string][]string, error) {
+func (tierlessSource) Tiers() (window.Tiers, error) {
 	return nil, connect.NewError(connect.CodeResourceExhausted, errors.New("too many queries"))
 }
 
 func TestOverview_TellsAnErrorFromALackOfTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		node, get := serveUI(t, func(ui *UI) { ui.Sources = unlistedSource{ui.Sources.(query.Source)} })
+		node, get := serveUI(t, func(ui *UI) { ui.Sources = tierlessSource{ui.Sources.(query.Source)} })
 		nodetest.Add(t, node, "a", "n", 1)
 
 		wantPage(t, get, "/", "too many queries", "!no time", "!data-incomplete")

@@ -230,7 +230,7 @@ func (ui *UI) queryChosenLines(ctx context.Context, form url.Values, g metricGra
 
 	q := queryFromForm(form)
 	q.Step = ""
-	groups, err := ui.queryGroups(ctx, form, q, s, g.unit)
+	groups, err := ui.queryGroups(ctx, form, q, s)
 	if err != nil {
 		return nil, err
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net/url"
-	"slices"
 	"time"
 
 	"connectrpc.com/connect"
@@ -19,7 +18,8 @@ import (
 type metricGraphs struct {
 	series  plot.Series
 	heatmap *plot.Heatmap // nil if no heat map was requested, or the result has no histogram
-	unit    selectedUnit
+	// expiredBefore is that of the result. It is also set with an error.
+	expiredBefore int64
 	// before this Unix time, the chart's days begin at midnight UTC, not at local midnight
 	utcDaysUntil int64
 }
@@ -39,6 +39,7 @@ func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeatmap bool
 		if err != nil {
 			return g, err
 		}
+		g.expiredBefore = survey.ExpiredBefore
 		if len(survey.Results) == 0 {
 			return g, connect.NewError(connect.CodeNotFound, errors.New("no data in this window"))
 		}
@@ -60,11 +61,11 @@ func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeatmap bool
 	if err != nil {
 		return g, err
 	}
+	g.expiredBefore = res.ExpiredBefore
 	if g.series, err = plot.SeriesOf(res, window.Width(q.Step/time.Second)); err != nil {
 		return g, err
 	}
-	g.unit = ui.unitOf(ctx, res)
-	g.series.Unit = g.unit.Unit
+	g.series.Unit = plot.CommonUnit(res.Metric.Name(), res.AllUnits())
 	g.series.Zone = q.Zone
 	g.utcDaysUntil = res.UTCUntil
 	if withHeatmap {
@@ -87,50 +88,6 @@ func (ui *UI) parseGraphQuery(ctx context.Context, form url.Values, now time.Tim
 		q.Span.From = first
 	}
 	return q, nil
-}
-
-// selectedUnit is the unit of the selected metrics.
-type selectedUnit struct {
-	plot.Unit
-	isMixed bool // the unit is unknown because the metrics have different ones
-}
-
-// unitOf returns the unit of the values in a.
-func (ui *UI) unitOf(ctx context.Context, a window.Answer) selectedUnit {
-	if len(a.Units) > 0 {
-		return selectedUnit{isMixed: true}
-	}
-
-	switch units, err := ui.statedUnits(ctx, a); {
-	case err != nil:
-		return selectedUnit{}
-	case len(units) > 1:
-		return selectedUnit{isMixed: true}
-	case len(units) == 1:
-		return selectedUnit{Unit: plot.UnitOf(a.Metric.Name(), units[0])}
-	}
-	return selectedUnit{Unit: plot.UnitOf(a.Metric.Name(), "")}
-}
-
-// statedUnits returns the distinct units that the senders of a.Metric have stated in a.Span.
-func (ui *UI) statedUnits(ctx context.Context, a window.Answer) (units []string, _ error) {
-	sel, err := window.ParseSelector(string(a.Metric))
-	if err != nil {
-		return nil, err
-	}
-
-	variants, isSingleMetric, err := ui.listVariants(ctx, sel)
-	if !isSingleMetric {
-		units, err = ui.Reader.LabelValues(ctx, storageFilter(sel.Name(), conditionsOf(sel), a.Span), window.UnitLabel)
-	}
-	for _, m := range variants {
-		if m.Span.Overlaps(a.Span) {
-			units = append(units, m.Metric.Unit())
-		}
-	}
-
-	slices.Sort(units)
-	return slices.DeleteFunc(slices.Compact(units), func(u string) bool { return u == "" }), err
 }
 
 // listVariants returns the stored metrics of a selector that names a single metric. They differ in their resource

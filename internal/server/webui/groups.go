@@ -126,7 +126,6 @@ func (ui *UI) queryGroups(
 	form url.Values,
 	q *dmtv1.QueryRequest,
 	s statistic,
-	unit selectedUnit,
 ) (*groupsView, error) {
 	by := groupLabels(form)
 	if len(by) == 0 {
@@ -149,26 +148,20 @@ func (ui *UI) queryGroups(
 	}
 
 	// Values in different units can be ranked only if each group has one.
-	splitBy := ""
-	if unit.isMixed {
-		if splitBy, err = ui.findMixedUnitLabel(ctx, res, by); err != nil {
+	name := res.Metric.Name()
+	if slices.ContainsFunc(res.Results, func(r window.Result) bool { return plot.MixedUnits(name, r.Units) != nil }) {
+		stored, err := ui.Reader.LabelNames(ctx, storage.Filter{Names: []string{name}})
+		if err != nil {
 			return nil, err
 		}
-	}
-	if splitBy != "" && !slices.Contains(by, splitBy) {
-		if res, err = ui.runGroupedQuery(ctx, q, append(by, splitBy), shown); err != nil {
+
+		// The short name of the label serves, unless the metrics have an ordinary label "unit".
+		if res, err = ui.runGroupedQuery(ctx, q, append(by, trimResourcePrefix(window.UnitLabel, stored)), shown); err != nil {
 			return nil, err
 		}
 	}
 
-	groups := lists.Map(res.Results, func(r window.Result) group {
-		for _, l := range r.Labels {
-			if l.Name == splitBy {
-				return group{r, plot.UnitOf(res.Metric.Name(), l.Value)}
-			}
-		}
-		return group{r, unit.Unit}
-	})
+	groups := lists.Map(res.Results, func(r window.Result) group { return group{r, plot.CommonUnit(name, r.Units)} })
 	v.Total = len(groups)
 
 	slices.SortStableFunc(groups, s.compareGroups)
@@ -195,22 +188,6 @@ func (ui *UI) queryGroups(
 		v.Lines = append(v.Lines, line)
 	}
 	return v, nil
-}
-
-// findMixedUnitLabel returns the name of the label that tells the units of a apart, or "" if there are not several.
-// That is the short name, unless by has the full one or the metrics have an ordinary label "unit".
-func (ui *UI) findMixedUnitLabel(ctx context.Context, a window.Answer, by []string) (string, error) {
-	// A marked part of the graph may have fewer units than the whole. After an error, the page still warns of the mix.
-	units, _ := ui.statedUnits(ctx, a)
-	if len(units) < 2 {
-		return "", nil
-	}
-	if slices.Contains(by, window.UnitLabel) {
-		return window.UnitLabel, nil
-	}
-
-	stored, err := ui.Reader.LabelNames(ctx, storage.Filter{Names: []string{a.Metric.Name()}})
-	return trimResourcePrefix(window.UnitLabel, stored), err
 }
 
 // runGroupedQuery evaluates some quantiles for each group. In by, nodeLabel stands for the node, unless
@@ -293,7 +270,7 @@ func unknownLabels(groups []window.Result) (names []string) {
 	return names
 }
 
-// compareGroups orders groups by s, the highest first. Durations come first, and are compared across their units.
+// compareGroups orders groups by s, the highest first.
 func (s statistic) compareGroups(a, b group) int {
 	if s.isRate {
 		return cmp.Compare(b.Count, a.Count)
@@ -301,9 +278,7 @@ func (s statistic) compareGroups(a, b group) int {
 
 	x, _ := a.Quantile(s.q)
 	y, _ := b.Quantile(s.q)
-	first, aIsTime := a.unit.Normalise(x.Float64())
-	second, bIsTime := b.unit.Normalise(y.Float64())
-	return cmp.Or(trueFirst(aIsTime, bIsTime), cmp.Compare(second, first), y.Value.Cmp(x.Value), trueFirst(x.OpenAbove, y.OpenAbove))
+	return plot.RankEstimate(y, b.unit).Compare(plot.RankEstimate(x, a.unit))
 }
 
 // groupColumns returns the name of a group, and the columns of groupCells.

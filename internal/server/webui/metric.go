@@ -37,6 +37,7 @@ type metricView struct {
 	filterMenuSearch formField
 
 	Name        string   // metric name without labels
+	Expiry      []string // the sentence on expired values, if any
 	Warnings    []string // problems of the name's senders
 	StaleNotice string   // notice that the data may be stale
 	Partial     string   // the URL parameter of that name
@@ -232,6 +233,7 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	}
 	v.Filters = ui.buildFilterMenus(ctx, form, span, v.filterMenuSearch)
 	g, err := ui.queryGraphs(ctx, form, true)
+	v.Expiry = display.ExpiryWarnings(parsed.Metric, g.expiredBefore)
 	if err != nil {
 		return err
 	}
@@ -252,7 +254,7 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 		v.Marked = &pageLink{Text: "Back to the whole window", Link: metricLink(form, "at", "")}
 		tableQuery.Last, tableQuery.From, tableQuery.To = "", formatURLTime(marked.From), formatURLTime(marked.To)
 	}
-	if err := ui.fillSummary(ctx, v, form, tableQuery, g.unit, compare); err != nil {
+	if err := ui.fillSummary(ctx, v, form, tableQuery, compare); err != nil {
 		return err
 	}
 
@@ -300,7 +302,6 @@ func (ui *UI) fillSummary(
 	v *metricView,
 	form url.Values,
 	tableQuery *dmtv1.QueryRequest,
-	unit selectedUnit,
 	compare bool,
 ) error {
 	tableQuery.Quantiles = []float64{0.5, 0.25, 0.75, 0.9, 0.99}
@@ -329,11 +330,11 @@ func (ui *UI) fillSummary(
 	}
 
 	v.Missing, v.Warnings = newMissingNodesView(res.Completeness, v.zone), res.Warnings
-	if len(res.Units) > 0 {
-		v.Units = &pageLink{Text: strings.Join(res.Units, ", "), Link: metricLink(form, "by", unitLabel)}
+	if units := plot.MixedUnits(v.Name, r.Units); units != nil {
+		v.Units = &pageLink{Text: strings.Join(units, ", "), Link: metricLink(form, "by", unitLabel)}
 	}
 	v.Labels = ui.groupByLinks(ctx, form)
-	if v.Groups, err = ui.queryGroups(ctx, form, tableQuery, v.statistic, unit); err != nil {
+	if v.Groups, err = ui.queryGroups(ctx, form, tableQuery, v.statistic); err != nil {
 		return err
 	}
 	var widths display.Widths

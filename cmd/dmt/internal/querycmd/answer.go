@@ -17,10 +17,10 @@ import (
 )
 
 // PrintNotes prints the notes and warnings for a result: time zone, missing nodes, quarantines, unmatched
-// nodes, mixed units and problems of senders. The function unit is called only for a note with values.
-func PrintNotes(to io.Writer, o *cli.Output, answer window.Answer, unit func() plot.Unit) {
+// nodes, mixed units and problems of senders.
+func PrintNotes(to io.Writer, o *cli.Output, answer window.Answer) {
 	o.NoteZone(to, answer)
-	for _, note := range []string{missingNodesNote(o, answer, unit), quarantineNote(o, answer.Quarantines)} {
+	for _, note := range []string{missingNodesNote(o, answer), quarantineNote(o, answer.Quarantines)} {
 		if note != "" {
 			cli.Notef(to, "%s", note)
 		}
@@ -101,8 +101,33 @@ func quarantineNote(o *cli.Output, quarantines int) string {
 }
 
 // WarnUnits prints a warning if a result merges values of different units.
-func WarnUnits(to io.Writer, answer window.Answer) {
-	if units := answer.Units; len(units) > 1 {
+func WarnUnits(to io.Writer, answer window.Answer) { warnOfMixedUnits(to, MixedUnits(answer)) }
+
+// WarnAllUnits is WarnUnits for a result of one group. An older cluster sets only conflicting.
+func WarnAllUnits(to io.Writer, metric window.Metric, all, conflicting []string) {
+	WarnUnits(to, window.Answer{Metric: metric, Units: conflicting, Results: []window.Result{{Units: all}}})
+}
+
+// MixedUnits returns the units for the warning of WarnUnits, or nil.
+func MixedUnits(answer window.Answer) []string {
+	if len(answer.Units) > 0 {
+		return answer.Units
+	}
+
+	// Values without a unit are no conflict to the cluster, although their name may imply another unit.
+	for _, r := range answer.Results {
+		if len(r.Units) < 2 {
+			continue
+		}
+		if units := plot.MixedUnits(answer.Metric.Name(), r.Units); units != nil {
+			return units
+		}
+	}
+	return nil
+}
+
+func warnOfMixedUnits(to io.Writer, units []string) {
+	if len(units) > 1 {
 		cli.Notef(to, `warning: values of different units are merged (%s); select one with unit=%q, or use "dmt query --group-by unit"`,
 			cli.Printable(strings.Join(units, ", ")), units[0])
 	}
@@ -122,7 +147,7 @@ const maxMissingNames = 3
 
 // missingNodesNote returns a one-line note about nodes that stopped reporting, and their possible effect
 // on the median. It is empty if no node is missing, and for JSON output, which has fields for this.
-func missingNodesNote(o *cli.Output, answer window.Answer, unit func() plot.Unit) string {
+func missingNodesNote(o *cli.Output, answer window.Answer) string {
 	c := answer.Completeness
 	if c == nil || c.Missing == 0 || o.Format == "json" {
 		return ""
@@ -149,7 +174,7 @@ func missingNodesNote(o *cli.Output, answer window.Answer, unit func() plot.Unit
 	}
 	switch {
 	case c.Bounded:
-		fmt.Fprintf(&b, "; whatever their values, %s the overall median lies %s", with, unit().Format(display.MedianBounds(c, o.Number)))
+		fmt.Fprintf(&b, "; whatever their values, %s the overall median lies %s", with, UnitOf(answer).Format(display.MedianBounds(c, o.Number)))
 	case c.Unknown && answer.Vote == window.PerValue:
 		b.WriteString("; their earlier value counts are no longer retained")
 	default:

@@ -132,7 +132,11 @@ func coveredSpan(ctx context.Context, c *client.Client, q window.Query) (window.
 		return answer, err
 	}
 	if answer.Span = answer.Span.Intersect(requested); answer.Span.Empty() {
-		answer.Asked = requested
+		// Only a query of the window itself tells whether its values have expired.
+		q.Span = requested
+		if answer, err = c.Query(ctx, q); err != nil && !errors.Is(err, client.ErrNoData) {
+			return answer, err
+		}
 		return answer, NoData(answer)
 	}
 	return answer, nil

@@ -12,7 +12,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
+	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // Ranking holds --sort and --top, which order the groups of a query from the largest to the smallest. A
@@ -55,13 +57,13 @@ func (r *Ranking) Apply(q *window.Query) error {
 	case "count":
 		r.compare = func(a, b window.Result) int { return cmp.Compare(a.Count, b.Count) }
 	case "min":
-		r.compare = func(a, b window.Result) int { return a.Min.Cmp(b.Min) }
+		r.sortByNumber(q, func(r window.Result) sketch.Real { return r.Min.Real() })
 	case "max":
-		r.compare = func(a, b window.Result) int { return a.Max.Cmp(b.Max) }
+		r.sortByNumber(q, func(r window.Result) sketch.Real { return r.Max.Real() })
 	default:
 		if stat, err := window.ParseStat(r.key); err == nil {
 			i := indexOrAppend(&q.Stats, stat)
-			r.compare = func(a, b window.Result) int { return a.Stats[i].Value.Cmp(b.Stats[i].Value) }
+			r.sortByNumber(q, func(r window.Result) sketch.Real { return r.Stats[i].Value })
 			return nil
 		}
 
@@ -79,18 +81,12 @@ func (r *Ranking) sortByQuantile(q *window.Query, quantile float64) {
 	if !r.cmd.Flags().Changed("quantile") {
 		q.Quantiles = nil
 	}
-	i := indexOrAppend(&q.Quantiles, quantile)
+	indexOrAppend(&q.Quantiles, quantile)
+	r.compare = plot.OrderByQuantile(q.Metric.Name(), quantile)
+}
 
-	r.compare = func(a, b window.Result) int {
-		x, y := a.Estimates[i], b.Estimates[i]
-		switch order := x.Value.Cmp(y.Value); {
-		case order != 0 || x.OpenAbove == y.OpenAbove:
-			return order
-		case x.OpenAbove: // "above 10" has the value 10
-			return 1
-		}
-		return -1
-	}
+func (r *Ranking) sortByNumber(q *window.Query, number func(window.Result) sketch.Real) {
+	r.compare = plot.OrderResults(q.Metric.Name(), func(r window.Result) plot.Ranked { return plot.Ranked{Value: number(r)} })
 }
 
 func indexOrAppend[T comparable](list *[]T, v T) int {

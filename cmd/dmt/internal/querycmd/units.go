@@ -13,66 +13,55 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// UnitFinder runs the queries that find the units of metrics, in a cluster or a backup. A query is bounded by its
-// window, whereas a list of the metrics grows with every label set that they ever had.
+// UnitFinder runs a query in a cluster or a backup. A threshold must be converted before its own query, so it takes
+// the units from an earlier result.
 type UnitFinder func(context.Context, window.Query) (window.Answer, error)
 
 // unitsOf returns the distinct units of the values in the selector and span of q. If the span has no values, it
 // tries the last hour, and only then all time, which is slow for a long history. It fails with a cli.NoMatchError if
 // neither a metric nor the name gives a unit.
 func (find UnitFinder) unitsOf(ctx context.Context, q window.Query) ([]plot.Unit, error) {
-	q.GroupBy = []string{window.UnitLabel}
-
-	var answer window.Answer
-	for _, span := range []window.Span{q.Span, window.Last(time.Hour), window.All()} {
-		q.Span = span
-
-		var err error
-		answer, err = find(ctx, q)
-		if len(answer.Results) > 0 || errors.Is(err, window.ErrUnknownMetric) {
+	name := q.Metric.Name()
+	for _, q.Span = range []window.Span{q.Span, window.Last(time.Hour), window.All()} {
+		answer, err := find(ctx, q)
+		if errors.Is(err, window.ErrUnknownMetric) {
 			break
 		}
 		if err != nil && !errors.Is(err, client.ErrNoData) {
 			return nil, err
 		}
+		if len(answer.Results) == 0 {
+			continue
+		}
+
+		stated := answer.AllUnits()
+		if len(stated) == 0 {
+			stated, err = find.unitsInOlderRelease(ctx, q)
+		}
+		return plot.DistinctUnits(name, stated), err
 	}
 
-	name := q.Metric.Name()
-	if len(answer.Results) == 0 {
-		if unit := plot.UnitOf(name, ""); unit.String() != "" {
-			return []plot.Unit{unit}, nil
-		}
-		return nil, cli.NoMatchError(q.Metric)
+	if unit := plot.UnitOf(name, ""); unit.String() != "" {
+		return []plot.Unit{unit}, nil
 	}
-
-	var units []plot.Unit
-	for _, r := range answer.Results {
-		unit := plot.UnitOf(name, r.Labels[0].Value)
-		if !slices.ContainsFunc(units, func(u plot.Unit) bool { return u.String() == unit.String() }) {
-			units = append(units, unit)
-		}
-	}
-	return units, nil
+	return nil, cli.NoMatchError(q.Metric)
 }
 
-// unitTimeout limits the delay that Unit adds to a command. With a smaller value, the sentences about
-// slow queries lack the unit.
-const unitTimeout = 2 * time.Second
+// unitsInOlderRelease asks a cluster of version 0.5.0 or older, whose results have no units.
+func (find UnitFinder) unitsInOlderRelease(ctx context.Context, q window.Query) ([]string, error) {
+	q.GroupBy = []string{window.UnitLabel}
+	answer, err := find(ctx, q)
+	return lists.Map(answer.Results, func(r window.Result) string { return r.Labels[0].Value }), err
+}
 
-// Unit returns the unit for sentences about a result. It is unknown if the metrics differ, or after an error.
-func (find UnitFinder) Unit(ctx context.Context, selector window.Metric, span window.Span) plot.Unit {
-	ctx, cancel := context.WithTimeout(ctx, unitTimeout)
-	defer cancel()
-
-	units, err := find.unitsOf(ctx, window.Query{Metric: selector, Span: span, Read: window.Stale})
-	if err != nil || len(units) != 1 {
-		return plot.Unit{}
-	}
-	return units[0]
+// UnitOf returns the unit for sentences about a result. It is unknown if the metrics differ.
+func UnitOf(answer window.Answer) plot.Unit {
+	return plot.CommonUnit(answer.Metric.Name(), answer.AllUnits())
 }
 
 // WriteUnit writes a sentence below a table, which gives the unit of its subject if that is known.

@@ -1222,7 +1222,9 @@ type ReadHead struct {
 	RowsMerged   uint64                 `protobuf:"varint,13,opt,name=rows_merged,json=rowsMerged,proto3" json:"rows_merged,omitempty"`
 	Unmatched    *NodeMatches           `protobuf:"bytes,14,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
 	// On the metric name of query, or on each name of a NAMES filter.
-	Notes         map[string]*NameNotes `protobuf:"bytes,15,rep,name=notes,proto3" json:"notes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Notes map[string]*NameNotes `protobuf:"bytes,15,rep,name=notes,proto3" json:"notes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// As in window.Answer. Absent only in a response of version 0.5.0.
+	ExpiredBefore *int64 `protobuf:"zigzag64,16,opt,name=expired_before,json=expiredBefore,proto3,oneof" json:"expired_before,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1362,6 +1364,13 @@ func (x *ReadHead) GetNotes() map[string]*NameNotes {
 	return nil
 }
 
+func (x *ReadHead) GetExpiredBefore() int64 {
+	if x != nil && x.ExpiredBefore != nil {
+		return *x.ExpiredBefore
+	}
+	return 0
+}
+
 type AlignedWindow struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Outer         *TimeSpan              `protobuf:"bytes,1,opt,name=outer,proto3" json:"outer,omitempty"`
@@ -1431,17 +1440,19 @@ type Row struct {
 	Labels []string `protobuf:"bytes,2,rep,name=labels,proto3" json:"labels,omitempty"`
 	Node   string   `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
 	// The labels and the node are omitted, because they are those of the previous row in the message.
-	SameSeries    bool        `protobuf:"varint,4,opt,name=same_series,json=sameSeries,proto3" json:"same_series,omitempty"`
-	From          int64       `protobuf:"zigzag64,5,opt,name=from,proto3" json:"from,omitempty"`
-	To            int64       `protobuf:"zigzag64,6,opt,name=to,proto3" json:"to,omitempty"`
-	Count         uint64      `protobuf:"varint,7,opt,name=count,proto3" json:"count,omitempty"`
-	Nodes         uint32      `protobuf:"varint,8,opt,name=nodes,proto3" json:"nodes,omitempty"`
-	Sketch        []byte      `protobuf:"bytes,9,opt,name=sketch,proto3" json:"sketch,omitempty"`
-	Buckets       uint64      `protobuf:"varint,10,opt,name=buckets,proto3" json:"buckets,omitempty"`
-	Units         []string    `protobuf:"bytes,11,rep,name=units,proto3" json:"units,omitempty"`
-	Edges         []float64   `protobuf:"fixed64,12,rep,packed,name=edges,proto3" json:"edges,omitempty"`
-	Live          []*TimeSpan `protobuf:"bytes,13,rep,name=live,proto3" json:"live,omitempty"`
-	Arrivals      *Arrivals   `protobuf:"bytes,14,opt,name=arrivals,proto3" json:"arrivals,omitempty"`
+	SameSeries bool        `protobuf:"varint,4,opt,name=same_series,json=sameSeries,proto3" json:"same_series,omitempty"`
+	From       int64       `protobuf:"zigzag64,5,opt,name=from,proto3" json:"from,omitempty"`
+	To         int64       `protobuf:"zigzag64,6,opt,name=to,proto3" json:"to,omitempty"`
+	Count      uint64      `protobuf:"varint,7,opt,name=count,proto3" json:"count,omitempty"`
+	Nodes      uint32      `protobuf:"varint,8,opt,name=nodes,proto3" json:"nodes,omitempty"`
+	Sketch     []byte      `protobuf:"bytes,9,opt,name=sketch,proto3" json:"sketch,omitempty"`
+	Buckets    uint64      `protobuf:"varint,10,opt,name=buckets,proto3" json:"buckets,omitempty"`
+	Units      []string    `protobuf:"bytes,11,rep,name=units,proto3" json:"units,omitempty"`
+	Edges      []float64   `protobuf:"fixed64,12,rep,packed,name=edges,proto3" json:"edges,omitempty"`
+	Live       []*TimeSpan `protobuf:"bytes,13,rep,name=live,proto3" json:"live,omitempty"`
+	Arrivals   *Arrivals   `protobuf:"bytes,14,opt,name=arrivals,proto3" json:"arrivals,omitempty"`
+	// With units: the group also has values that state none.
+	LacksUnit     bool `protobuf:"varint,15,opt,name=lacks_unit,json=lacksUnit,proto3" json:"lacks_unit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1572,6 +1583,13 @@ func (x *Row) GetArrivals() *Arrivals {
 		return x.Arrivals
 	}
 	return nil
+}
+
+func (x *Row) GetLacksUnit() bool {
+	if x != nil {
+		return x.LacksUnit
+	}
+	return false
 }
 
 // Arrivals is federation.Arrivals.
@@ -1990,7 +2008,7 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\x04head\x18\x01 \x01(\v2\x10.dmt.v1.ReadHeadR\x04head\x12\x1f\n" +
 	"\x04rows\x18\x02 \x03(\v2\v.dmt.v1.RowR\x04rows\x12\x1f\n" +
 	"\x04gaps\x18\x03 \x03(\v2\v.dmt.v1.RowR\x04gaps\x12!\n" +
-	"\x03end\x18\x04 \x01(\v2\x0f.dmt.v1.ReadEndR\x03end\"\x9c\x05\n" +
+	"\x03end\x18\x04 \x01(\v2\x0f.dmt.v1.ReadEndR\x03end\"\xdb\x05\n" +
 	"\bReadHead\x12\x18\n" +
 	"\aunknown\x18\x01 \x01(\tR\aunknown\x12#\n" +
 	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x12 \n" +
@@ -2009,15 +2027,17 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\vrows_merged\x18\r \x01(\x04R\n" +
 	"rowsMerged\x121\n" +
 	"\tunmatched\x18\x0e \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\x121\n" +
-	"\x05notes\x18\x0f \x03(\v2\x1b.dmt.v1.ReadHead.NotesEntryR\x05notes\x1aK\n" +
+	"\x05notes\x18\x0f \x03(\v2\x1b.dmt.v1.ReadHead.NotesEntryR\x05notes\x12*\n" +
+	"\x0eexpired_before\x18\x10 \x01(\x12H\x00R\rexpiredBefore\x88\x01\x01\x1aK\n" +
 	"\n" +
 	"NotesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12'\n" +
-	"\x05value\x18\x02 \x01(\v2\x11.dmt.v1.NameNotesR\x05value:\x028\x01\"y\n" +
+	"\x05value\x18\x02 \x01(\v2\x11.dmt.v1.NameNotesR\x05value:\x028\x01B\x11\n" +
+	"\x0f_expired_before\"y\n" +
 	"\rAlignedWindow\x12&\n" +
 	"\x05outer\x18\x01 \x01(\v2\x10.dmt.v1.TimeSpanR\x05outer\x12&\n" +
 	"\x05inner\x18\x02 \x01(\v2\x10.dmt.v1.TimeSpanR\x05inner\x12\x18\n" +
-	"\aexpired\x18\x03 \x01(\bR\aexpired\"\xe8\x02\n" +
+	"\aexpired\x18\x03 \x01(\bR\aexpired\"\x87\x03\n" +
 	"\x03Row\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12\x16\n" +
 	"\x06labels\x18\x02 \x03(\tR\x06labels\x12\x12\n" +
@@ -2034,7 +2054,9 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\x05units\x18\v \x03(\tR\x05units\x12\x14\n" +
 	"\x05edges\x18\f \x03(\x01R\x05edges\x12$\n" +
 	"\x04live\x18\r \x03(\v2\x10.dmt.v1.TimeSpanR\x04live\x12,\n" +
-	"\barrivals\x18\x0e \x01(\v2\x10.dmt.v1.ArrivalsR\barrivals\"S\n" +
+	"\barrivals\x18\x0e \x01(\v2\x10.dmt.v1.ArrivalsR\barrivals\x12\x1d\n" +
+	"\n" +
+	"lacks_unit\x18\x0f \x01(\bR\tlacksUnit\"S\n" +
 	"\bArrivals\x12\x14\n" +
 	"\x05until\x18\x01 \x01(\x12R\x05until\x12\x16\n" +
 	"\x06origin\x18\x02 \x01(\rR\x06origin\x12\x19\n" +
@@ -2173,6 +2195,7 @@ func file_dmt_v1_federation_proto_init() {
 		return
 	}
 	file_dmt_v1_tracker_proto_init()
+	file_dmt_v1_federation_proto_msgTypes[14].OneofWrappers = []any{}
 	file_dmt_v1_federation_proto_msgTypes[20].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -1800,8 +1800,11 @@ type QueryResponse struct {
 	Warnings *structpb.ListValue `protobuf:"bytes,52,opt,name=warnings,proto3" json:"warnings,omitempty"` // a list of strings
 	// The clusters that a gateway has left out of a partial response. Absent if it is complete.
 	MissingClusters *structpb.ListValue `protobuf:"bytes,53,opt,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"` // a list of strings
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The results lack the values before this time, which have expired; warnings says so too. Absent if
+	// the selected series had none there, and for a query without a start unless all of it has expired.
+	ExpiredBefore *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=expired_before,json=expiredBefore,proto3" json:"expired_before,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *QueryResponse) Reset() {
@@ -1970,6 +1973,13 @@ func (x *QueryResponse) GetWarnings() *structpb.ListValue {
 func (x *QueryResponse) GetMissingClusters() *structpb.ListValue {
 	if x != nil {
 		return x.MissingClusters
+	}
+	return nil
+}
+
+func (x *QueryResponse) GetExpiredBefore() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ExpiredBefore
 	}
 	return nil
 }
@@ -2549,8 +2559,10 @@ type Result struct {
 	Resolutions *Resolutions `protobuf:"bytes,51,opt,name=resolutions,proto3" json:"resolutions,omitempty"`
 	// Set if nodes is the sum over several clusters, which counts a node once in each that has it.
 	NodesUpperBound *bool `protobuf:"varint,52,opt,name=nodes_upper_bound,json=nodesUpperBound,proto3,oneof" json:"nodes_upper_bound,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The units that the senders of the group's values state, sorted. "" stands for values without one.
+	Units         *structpb.ListValue `protobuf:"bytes,9,opt,name=units,proto3" json:"units,omitempty"` // a list of strings
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Result) Reset() {
@@ -2679,6 +2691,13 @@ func (x *Result) GetNodesUpperBound() bool {
 		return *x.NodesUpperBound
 	}
 	return false
+}
+
+func (x *Result) GetUnits() *structpb.ListValue {
+	if x != nil {
+		return x.Units
+	}
+	return nil
 }
 
 // Extremes holds the intervals of the minimum and the maximum.
@@ -5299,9 +5318,12 @@ type OutliersResponse struct {
 	Warnings  *structpb.ListValue `protobuf:"bytes,18,opt,name=warnings,proto3" json:"warnings,omitempty"`
 	Units     *structpb.ListValue `protobuf:"bytes,19,opt,name=units,proto3" json:"units,omitempty"`
 	// As in QueryResponse.
-	MissingClusters *structpb.ListValue `protobuf:"bytes,53,opt,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	MissingClusters *structpb.ListValue    `protobuf:"bytes,53,opt,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"`
+	ExpiredBefore   *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=expired_before,json=expiredBefore,proto3" json:"expired_before,omitempty"`
+	// As units in Result.
+	AllUnits      *structpb.ListValue `protobuf:"bytes,21,opt,name=all_units,json=allUnits,proto3" json:"all_units,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *OutliersResponse) Reset() {
@@ -5470,6 +5492,20 @@ func (x *OutliersResponse) GetUnits() *structpb.ListValue {
 func (x *OutliersResponse) GetMissingClusters() *structpb.ListValue {
 	if x != nil {
 		return x.MissingClusters
+	}
+	return nil
+}
+
+func (x *OutliersResponse) GetExpiredBefore() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ExpiredBefore
+	}
+	return nil
+}
+
+func (x *OutliersResponse) GetAllUnits() *structpb.ListValue {
+	if x != nil {
+		return x.AllUnits
 	}
 	return nil
 }
@@ -5868,7 +5904,9 @@ type ExplainResponse struct {
 	// Those of the median, p90, p99 and p99.9 that have moved clearly further than q. Furthest first.
 	OtherQuantiles []*QuantileChange `protobuf:"bytes,16,rep,name=other_quantiles,json=otherQuantiles,proto3" json:"other_quantiles,omitempty"`
 	// The unit that the senders state. Absent if they state none, or several.
-	Unit          *string `protobuf:"bytes,17,opt,name=unit,proto3,oneof" json:"unit,omitempty"`
+	Unit *string `protobuf:"bytes,17,opt,name=unit,proto3,oneof" json:"unit,omitempty"`
+	// As units in Result, for both windows together.
+	AllUnits      *structpb.ListValue `protobuf:"bytes,18,opt,name=all_units,json=allUnits,proto3" json:"all_units,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6029,6 +6067,13 @@ func (x *ExplainResponse) GetUnit() string {
 	return ""
 }
 
+func (x *ExplainResponse) GetAllUnits() *structpb.ListValue {
+	if x != nil {
+		return x.AllUnits
+	}
+	return nil
+}
+
 // ComparedWindow's fields are as in QueryResponse.
 type ComparedWindow struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -6038,6 +6083,7 @@ type ComparedWindow struct {
 	AskedFrom     *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=asked_from,json=askedFrom,proto3" json:"asked_from,omitempty"`
 	AskedTo       *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=asked_to,json=askedTo,proto3" json:"asked_to,omitempty"`
 	Unmatched     *NodeMatches           `protobuf:"bytes,6,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
+	ExpiredBefore *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=expired_before,json=expiredBefore,proto3" json:"expired_before,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6110,6 +6156,13 @@ func (x *ComparedWindow) GetAskedTo() *timestamppb.Timestamp {
 func (x *ComparedWindow) GetUnmatched() *NodeMatches {
 	if x != nil {
 		return x.Unmatched
+	}
+	return nil
+}
+
+func (x *ComparedWindow) GetExpiredBefore() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ExpiredBefore
 	}
 	return nil
 }
@@ -12809,7 +12862,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\a_closedB\x0e\n" +
 	"\f_node_syntaxB\n" +
 	"\n" +
-	"\b_partial\"\xac\a\n" +
+	"\b_partial\"\xef\a\n" +
 	"\rQueryResponse\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -12831,7 +12884,9 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05units\x182 \x01(\v2\x1a.google.protobuf.ListValueR\x05units\x121\n" +
 	"\tunmatched\x183 \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\x126\n" +
 	"\bwarnings\x184 \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\x12E\n" +
-	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClustersB\t\n" +
+	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\x12A\n" +
+	"\x0eexpired_before\x18\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\rexpiredBeforeB\t\n" +
 	"\a_methodB\x0e\n" +
 	"\f_quarantinesB\a\n" +
 	"\x05_voteB\f\n" +
@@ -12885,7 +12940,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x12_nodes_upper_bound\"Z\n" +
 	"\vMissingNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x127\n" +
-	"\tlast_seen\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\blastSeen\"\xd7\x04\n" +
+	"\tlast_seen\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\blastSeen\"\x89\x05\n" +
 	"\x06Result\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -12901,7 +12956,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05votes\x18( \x01(\v2\r.dmt.v1.VotesR\x05votes\x12,\n" +
 	"\bextremes\x182 \x01(\v2\x10.dmt.v1.ExtremesR\bextremes\x125\n" +
 	"\vresolutions\x183 \x01(\v2\x13.dmt.v1.ResolutionsR\vresolutions\x12/\n" +
-	"\x11nodes_upper_bound\x184 \x01(\bH\x00R\x0fnodesUpperBound\x88\x01\x01B\x14\n" +
+	"\x11nodes_upper_bound\x184 \x01(\bH\x00R\x0fnodesUpperBound\x88\x01\x01\x120\n" +
+	"\x05units\x18\t \x01(\v2\x1a.google.protobuf.ListValueR\x05unitsB\x14\n" +
 	"\x12_nodes_upper_bound\"b\n" +
 	"\bExtremes\x12*\n" +
 	"\x03min\x18\x01 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x03min\x12*\n" +
@@ -13153,7 +13209,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04_topB\x0e\n" +
 	"\f_node_syntaxB\n" +
 	"\n" +
-	"\b_partial\"\xed\x06\n" +
+	"\b_partial\"\xe9\a\n" +
 	"\x10OutliersResponse\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -13177,7 +13233,9 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\tunmatched\x18\x11 \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\x126\n" +
 	"\bwarnings\x18\x12 \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\x120\n" +
 	"\x05units\x18\x13 \x01(\v2\x1a.google.protobuf.ListValueR\x05units\x12E\n" +
-	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\"\x83\x02\n" +
+	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\x12A\n" +
+	"\x0eexpired_before\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\rexpiredBefore\x127\n" +
+	"\tall_units\x18\x15 \x01(\v2\x1a.google.protobuf.ListValueR\ballUnits\"\x83\x02\n" +
 	"\aOutlier\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x14\n" +
@@ -13223,7 +13281,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\t_quantileB\x0e\n" +
 	"\f_node_syntaxB\n" +
 	"\n" +
-	"\b_partial\"\xf7\x05\n" +
+	"\b_partial\"\xb0\x06\n" +
 	"\x0fExplainResponse\x12\x18\n" +
 	"\averdict\x18\x01 \x01(\tR\averdict\x12\x19\n" +
 	"\x05doubt\x18\x02 \x01(\tH\x00R\x05doubt\x88\x01\x01\x12%\n" +
@@ -13245,9 +13303,10 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\x12%\n" +
 	"\x06movers\x18\x0f \x03(\v2\r.dmt.v1.MoverR\x06movers\x12?\n" +
 	"\x0fother_quantiles\x18\x10 \x03(\v2\x16.dmt.v1.QuantileChangeR\x0eotherQuantiles\x12\x17\n" +
-	"\x04unit\x18\x11 \x01(\tH\x01R\x04unit\x88\x01\x01B\b\n" +
+	"\x04unit\x18\x11 \x01(\tH\x01R\x04unit\x88\x01\x01\x127\n" +
+	"\tall_units\x18\x12 \x01(\v2\x1a.google.protobuf.ListValueR\ballUnitsB\b\n" +
 	"\x06_doubtB\a\n" +
-	"\x05_unit\"\xa9\x02\n" +
+	"\x05_unit\"\xec\x02\n" +
 	"\x0eComparedWindow\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -13255,7 +13314,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\n" +
 	"asked_from\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\taskedFrom\x125\n" +
 	"\basked_to\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\aaskedTo\x121\n" +
-	"\tunmatched\x18\x06 \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\"\xb6\x03\n" +
+	"\tunmatched\x18\x06 \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\x12A\n" +
+	"\x0eexpired_before\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\rexpiredBefore\"\xb6\x03\n" +
 	"\x05Cause\x121\n" +
 	"\x06labels\x18\x01 \x03(\v2\x19.dmt.v1.Cause.LabelsEntryR\x06labels\x12\x17\n" +
 	"\x04node\x18\x02 \x01(\tH\x00R\x04node\x88\x01\x01\x124\n" +
@@ -14083,304 +14143,310 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	23,  // 24: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
 	162, // 25: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
 	162, // 26: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	24,  // 27: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
-	23,  // 28: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
-	22,  // 29: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
-	31,  // 30: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
-	28,  // 31: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	161, // 32: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	161, // 33: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
-	30,  // 34: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	163, // 35: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	163, // 36: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	163, // 37: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	161, // 38: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	161, // 39: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	161, // 40: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	163, // 41: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	163, // 42: dmt.v1.Result.max:type_name -> google.protobuf.Value
-	41,  // 43: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	164, // 44: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
-	36,  // 45: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
-	35,  // 46: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
-	32,  // 47: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
-	33,  // 48: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	41,  // 49: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
-	41,  // 50: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
-	34,  // 51: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
-	41,  // 52: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
-	37,  // 53: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
-	38,  // 54: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
-	39,  // 55: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	163, // 56: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	163, // 57: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	163, // 58: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	163, // 59: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	163, // 60: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
-	40,  // 61: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
-	40,  // 62: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	163, // 63: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	163, // 64: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	163, // 65: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	163, // 66: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
-	21,  // 67: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
-	22,  // 68: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
-	46,  // 69: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	162, // 70: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	161, // 71: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	161, // 72: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
-	49,  // 73: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	162, // 74: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
-	162, // 75: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	161, // 76: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	161, // 77: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
-	52,  // 78: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
-	23,  // 79: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	162, // 80: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	161, // 81: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	161, // 82: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	55,  // 83: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	23,  // 84: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	161, // 85: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	161, // 86: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	161, // 87: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	161, // 88: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	55,  // 89: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	23,  // 90: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
-	60,  // 91: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	162, // 92: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	161, // 93: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	161, // 94: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	161, // 95: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	161, // 96: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	161, // 97: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	161, // 98: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	161, // 99: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	161, // 100: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	41,  // 101: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	64,  // 102: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	64,  // 103: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	63,  // 104: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	33,  // 105: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	23,  // 106: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	162, // 107: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	162, // 108: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	162, // 109: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	41,  // 110: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	41,  // 111: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	64,  // 112: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	163, // 113: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	163, // 114: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	163, // 115: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	163, // 116: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	68,  // 117: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
-	67,  // 118: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
-	67,  // 119: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
-	71,  // 120: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
-	71,  // 121: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	162, // 122: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	162, // 123: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
-	162, // 124: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	69,  // 125: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
-	70,  // 126: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	161, // 127: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	161, // 128: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	161, // 129: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	161, // 130: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
-	23,  // 131: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	155, // 132: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	156, // 133: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
-	71,  // 134: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
-	71,  // 135: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	157, // 136: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	158, // 137: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
-	71,  // 138: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
-	71,  // 139: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
-	72,  // 140: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
-	72,  // 141: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
-	41,  // 142: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	161, // 143: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	84,  // 144: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	85,  // 145: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	82,  // 146: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	83,  // 147: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	81,  // 148: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	161, // 149: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	80,  // 150: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	75,  // 151: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	76,  // 152: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	74,  // 153: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	79,  // 154: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	161, // 155: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	159, // 156: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	85,  // 157: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	94,  // 158: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	161, // 159: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	161, // 160: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	161, // 161: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	94,  // 162: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	100, // 163: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	111, // 164: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	106, // 165: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	106, // 166: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	106, // 167: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	110, // 168: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	161, // 169: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	161, // 170: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	161, // 171: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	161, // 172: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	161, // 173: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	161, // 174: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	161, // 175: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	161, // 176: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	85,  // 177: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	120, // 178: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	121, // 179: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	126, // 180: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	127, // 181: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	161, // 182: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	130, // 183: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	131, // 184: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	161, // 185: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	84,  // 186: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	46,  // 187: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	161, // 188: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	161, // 189: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	163, // 190: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	163, // 191: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	134, // 192: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	32,  // 193: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	33,  // 194: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	163, // 195: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	163, // 196: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	139, // 197: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	138, // 198: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	139, // 199: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	138, // 200: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	160, // 201: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	139, // 202: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	81,  // 203: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	139, // 204: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	147, // 205: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	148, // 206: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	162, // 207: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	161, // 208: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	161, // 209: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	147, // 210: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	161, // 211: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	153, // 212: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	161, // 213: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	161, // 214: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	162, // 215: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	162, // 216: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	161, // 217: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	154, // 218: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	154, // 219: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	68,  // 220: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	69,  // 221: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	161, // 222: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	161, // 223: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	41,  // 224: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	41,  // 225: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 226: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 227: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 228: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 229: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	42,  // 230: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	44,  // 231: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	47,  // 232: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	47,  // 233: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	50,  // 234: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	53,  // 235: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	56,  // 236: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	25,  // 237: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	58,  // 238: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	145, // 239: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	12,  // 240: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 241: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	61,  // 242: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	65,  // 243: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	151, // 244: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	73,  // 245: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	86,  // 246: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	88,  // 247: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	90,  // 248: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	103, // 249: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	104, // 250: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	107, // 251: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	108, // 252: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	112, // 253: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	114, // 254: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	115, // 255: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	92,  // 256: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	95,  // 257: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	96,  // 258: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	116, // 259: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	118, // 260: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	77,  // 261: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	128, // 262: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	122, // 263: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	124, // 264: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	136, // 265: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	140, // 266: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	142, // 267: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 268: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	135, // 269: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	98,  // 270: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	101, // 271: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	149, // 272: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	9,   // 273: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 274: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 275: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	27,  // 276: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	43,  // 277: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	45,  // 278: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	48,  // 279: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	48,  // 280: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	51,  // 281: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	54,  // 282: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	57,  // 283: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	26,  // 284: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	59,  // 285: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	146, // 286: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	13,  // 287: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 288: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	62,  // 289: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	66,  // 290: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	152, // 291: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	74,  // 292: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	87,  // 293: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	89,  // 294: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	91,  // 295: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	105, // 296: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	105, // 297: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	109, // 298: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	109, // 299: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	113, // 300: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	113, // 301: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	113, // 302: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	93,  // 303: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	94,  // 304: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	97,  // 305: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	117, // 306: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	119, // 307: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	78,  // 308: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	129, // 309: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	123, // 310: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	125, // 311: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	137, // 312: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	141, // 313: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	143, // 314: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 315: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	120, // 316: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	99,  // 317: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	102, // 318: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	150, // 319: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	273, // [273:320] is the sub-list for method output_type
-	226, // [226:273] is the sub-list for method input_type
-	226, // [226:226] is the sub-list for extension type_name
-	226, // [226:226] is the sub-list for extension extendee
-	0,   // [0:226] is the sub-list for field type_name
+	161, // 27: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
+	24,  // 28: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
+	23,  // 29: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
+	22,  // 30: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
+	31,  // 31: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
+	28,  // 32: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
+	161, // 33: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	161, // 34: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	30,  // 35: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
+	163, // 36: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	163, // 37: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	163, // 38: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	161, // 39: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	161, // 40: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	161, // 41: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	163, // 42: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	163, // 43: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	41,  // 44: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
+	164, // 45: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	36,  // 46: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
+	35,  // 47: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
+	32,  // 48: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
+	33,  // 49: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
+	162, // 50: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
+	41,  // 51: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
+	41,  // 52: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
+	34,  // 53: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
+	41,  // 54: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
+	37,  // 55: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
+	38,  // 56: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
+	39,  // 57: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
+	163, // 58: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	163, // 59: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	163, // 60: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	163, // 61: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	163, // 62: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	40,  // 63: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
+	40,  // 64: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
+	163, // 65: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	163, // 66: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	163, // 67: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	163, // 68: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	21,  // 69: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
+	22,  // 70: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
+	46,  // 71: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
+	162, // 72: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	161, // 73: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	161, // 74: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	49,  // 75: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
+	162, // 76: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
+	162, // 77: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	161, // 78: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	161, // 79: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	52,  // 80: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
+	23,  // 81: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	162, // 82: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	161, // 83: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	161, // 84: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	55,  // 85: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	23,  // 86: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
+	161, // 87: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	161, // 88: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	161, // 89: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	161, // 90: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	55,  // 91: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	23,  // 92: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
+	60,  // 93: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	162, // 94: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	161, // 95: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	161, // 96: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	161, // 97: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	161, // 98: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	161, // 99: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	161, // 100: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	161, // 101: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	161, // 102: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	41,  // 103: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	64,  // 104: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	64,  // 105: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	63,  // 106: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	33,  // 107: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	23,  // 108: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	162, // 109: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	162, // 110: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	162, // 111: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	161, // 112: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	162, // 113: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	41,  // 114: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	41,  // 115: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	64,  // 116: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	163, // 117: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	163, // 118: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	163, // 119: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	163, // 120: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	68,  // 121: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
+	67,  // 122: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
+	67,  // 123: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
+	71,  // 124: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	71,  // 125: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	162, // 126: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	162, // 127: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
+	162, // 128: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	69,  // 129: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
+	70,  // 130: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
+	162, // 131: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	161, // 132: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	161, // 133: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	161, // 134: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	161, // 135: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	23,  // 136: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	161, // 137: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	155, // 138: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	156, // 139: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	71,  // 140: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	71,  // 141: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	157, // 142: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	158, // 143: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	71,  // 144: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
+	71,  // 145: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
+	72,  // 146: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	72,  // 147: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	41,  // 148: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	161, // 149: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	84,  // 150: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	85,  // 151: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	82,  // 152: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	83,  // 153: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	81,  // 154: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	161, // 155: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	80,  // 156: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	75,  // 157: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	76,  // 158: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	74,  // 159: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	79,  // 160: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	161, // 161: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	159, // 162: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	85,  // 163: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	94,  // 164: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	161, // 165: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	161, // 166: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	161, // 167: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	94,  // 168: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	100, // 169: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	111, // 170: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	106, // 171: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	106, // 172: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	106, // 173: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	110, // 174: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	161, // 175: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	161, // 176: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	161, // 177: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	161, // 178: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	161, // 179: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	161, // 180: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	161, // 181: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	161, // 182: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	85,  // 183: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	120, // 184: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	121, // 185: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	126, // 186: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	127, // 187: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	161, // 188: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	130, // 189: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	131, // 190: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	161, // 191: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	84,  // 192: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	46,  // 193: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	161, // 194: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	161, // 195: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	163, // 196: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	163, // 197: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	134, // 198: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	32,  // 199: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	33,  // 200: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	163, // 201: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	163, // 202: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	139, // 203: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	138, // 204: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	139, // 205: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	138, // 206: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	160, // 207: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	139, // 208: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	81,  // 209: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	139, // 210: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	147, // 211: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	148, // 212: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	162, // 213: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	161, // 214: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	161, // 215: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	147, // 216: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	161, // 217: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	153, // 218: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	161, // 219: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	161, // 220: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	162, // 221: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	162, // 222: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	161, // 223: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	154, // 224: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	154, // 225: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	68,  // 226: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	69,  // 227: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	161, // 228: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	161, // 229: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	41,  // 230: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	41,  // 231: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 232: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 233: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 234: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 235: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	42,  // 236: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	44,  // 237: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	47,  // 238: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	47,  // 239: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	50,  // 240: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	53,  // 241: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	56,  // 242: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	25,  // 243: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	58,  // 244: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	145, // 245: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	12,  // 246: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 247: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	61,  // 248: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	65,  // 249: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	151, // 250: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	73,  // 251: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	86,  // 252: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	88,  // 253: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	90,  // 254: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	103, // 255: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	104, // 256: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	107, // 257: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	108, // 258: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	112, // 259: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	114, // 260: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	115, // 261: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	92,  // 262: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	95,  // 263: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	96,  // 264: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	116, // 265: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	118, // 266: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	77,  // 267: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	128, // 268: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	122, // 269: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	124, // 270: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	136, // 271: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	140, // 272: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	142, // 273: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 274: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	135, // 275: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	98,  // 276: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	101, // 277: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	149, // 278: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	9,   // 279: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 280: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 281: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	27,  // 282: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	43,  // 283: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	45,  // 284: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	48,  // 285: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	48,  // 286: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	51,  // 287: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	54,  // 288: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	57,  // 289: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	26,  // 290: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	59,  // 291: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	146, // 292: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	13,  // 293: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 294: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	62,  // 295: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	66,  // 296: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	152, // 297: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	74,  // 298: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	87,  // 299: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	89,  // 300: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	91,  // 301: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	105, // 302: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	105, // 303: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	109, // 304: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	109, // 305: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	113, // 306: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	113, // 307: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	113, // 308: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	93,  // 309: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	94,  // 310: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	97,  // 311: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	117, // 312: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	119, // 313: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	78,  // 314: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	129, // 315: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	123, // 316: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	125, // 317: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	137, // 318: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	141, // 319: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	143, // 320: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 321: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	120, // 322: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	99,  // 323: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	102, // 324: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	150, // 325: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	279, // [279:326] is the sub-list for method output_type
+	232, // [232:279] is the sub-list for method input_type
+	232, // [232:232] is the sub-list for extension type_name
+	232, // [232:232] is the sub-list for extension extendee
+	0,   // [0:232] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }

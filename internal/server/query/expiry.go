@@ -1,0 +1,25 @@
+package query
+
+import (
+	"context"
+
+	"github.com/distributed-median-tracker/dmt/internal/federation"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// ExportEnd describes a finished export.
+type ExportEnd struct {
+	AppliedIndex  uint64
+	ExpiredBefore int64 // as in window.Answer
+}
+
+// ExpiryOfExport returns ExportEnd.ExpiredBefore for a validated query. It reads no rows.
+func ExpiryOfExport(ctx context.Context, db *storage.DB, q window.Query) (before int64, _ error) {
+	q.ByNode = true
+	err := db.QueryPartials(ctx, storage.WindowsQuery{Query: q}, federation.Options{OnlyExpiry: true}, func(p federation.Part) error {
+		before = p.Head.ExpiredBefore
+		return nil
+	})
+	return before, err
+}

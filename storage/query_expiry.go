@@ -1,0 +1,94 @@
+package storage
+
+import (
+	"context"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// queryExpiry returns the result of findExpiry, without planning the rest of a request.
+func (db *DB) queryExpiry(ctx context.Context, req queryRequest) (before int64, _ error) {
+	err := db.withPlanner(ctx, req, db.queryLimits, func(p *planner) (err error) {
+		plan := new(queryPlan)
+		if plan.rowKind, err = p.chooseRowKind(); err != nil {
+			return err
+		}
+		before, err = p.findExpiry(plan)
+		return err
+	})
+	return before, err
+}
+
+// findExpiry returns the cutoff of the plan's rows if the requested time has lost values before it, and
+// otherwise 0; see window.Answer.ExpiredBefore.
+func (p *planner) findExpiry(plan *queryPlan) (before int64, _ error) {
+	q := &p.query
+	cutoff := p.snapshotState.oldestRetainedTime(plan.rowKind)
+
+	// A query without a start asks for the values that there are.
+	if q.Span.IsAll() || q.Span.From == window.MinTime && cutoff < q.Span.To {
+		return 0, nil
+	}
+
+	expired := window.Span{From: q.Span.From, To: min(q.Span.To, cutoff)}
+	if q.Rolls() && !plan.span.Empty() {
+		q.Steps(plan.grid.splitsBucket).Windows(plan.span, q.Range, func(first window.Span) bool {
+			expired.From = min(expired.From, first.From)
+			return false
+		})
+	}
+	if expired.From >= expired.To {
+		return 0, nil
+	}
+
+	hadValues, err := p.hadValuesIn(expired)
+	if !hadValues {
+		return 0, err
+	}
+	return cutoff, nil
+}
+
+// hadValuesIn reports whether a span overlaps the time from the first to the last value of a selected series.
+// The bounds in memory depend on when a member started, so they only supply candidates. The counters decide:
+// they are replicated, and include expired values.
+func (p *planner) hadValuesIn(span window.Span) (bool, error) {
+	filter := p.nodeFilter
+	series := filter.chooseSeries(!filter.selectsAll())
+	timeByNode := make(map[uint32]window.Span)
+
+	err := p.selection.selected.eachIn(span, filter.listedSet, forEachMetric(func(m *metric) error {
+		t, err := p.probe.readMetric(m)
+		if err != nil {
+			return err
+		}
+
+		// The file and the head together give the time of a series, or of the whole metric.
+		clear(timeByNode)
+		if filter.selectsAll() && t.row.Count > 0 {
+			timeByNode[fleetRowNodeNumber] = t.row.Span(p.cluster.Tiers.Base())
+		}
+		err = p.eachValueSpan(p.ctx, m, series, func(node uint32, values window.Span) {
+			if filter.selectsAll() {
+				node = fleetRowNodeNumber
+			} else if !filter.selects(node) {
+				return
+			}
+			timeByNode[node] = spanset.Enclosing(timeByNode[node], values)
+		})
+		if err != nil {
+			return err
+		}
+
+		for _, values := range timeByNode {
+			if values.Overlaps(span) {
+				return errFound
+			}
+		}
+		return nil
+	}))
+	if p.probe.reachedRowLimit(err) {
+		return true, nil // a needless warning does less harm than a missing one
+	}
+	return wasFound(err)
+}
