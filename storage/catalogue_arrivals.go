@@ -4,26 +4,17 @@ import (
 	"context"
 
 	"github.com/distributed-median-tracker/dmt/internal/federation"
-	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // This file keeps an arrival.History for each series of recentSeriesIndex. Like that index, it is neither
-// stored nor replicated.
+// stored nor replicated, so it may only decide where a window ends at the present.
 
 // recordPoint adds a signal in the bucket at to the history. It must precede the update of s.LiveSpan.
-// The leader drops most reports, so only the distance between two values is exact. The reports of a
-// backlog follow all its values.
 func (s *recentSeries) recordPoint(at int64, signal rows.Signal, base window.Width) {
-	distance := (at - s.Last) / int64(base)
-	switch {
-	case signal == rows.SignalEnd:
-	case distance < 0:
-		s.history.AddEarlier(-distance)
-	default:
-		isExact := signal == rows.SignalValue && s.Signal == rows.SignalValue
-		s.history.Add(distance, isExact)
+	if distance := (at - s.Last) / int64(base); distance >= 0 && signal != rows.SignalEnd {
+		s.history.Add(distance)
 	}
 }
 
@@ -47,7 +38,7 @@ func (s *recentSeries) arrivedUntil(span window.Span, base window.Width) int64 {
 	// An overdue series has either ended or is behind. It holds up only the buckets of its later points.
 	history := s.history
 	for due < span.From {
-		history.Add(history.Next(), false)
+		history.Add(history.Next())
 		if history.Next() == 0 {
 			return span.From
 		}
@@ -65,20 +56,19 @@ func (db *DB) Arrivals(ctx context.Context, f Filter) (federation.Arrivals, erro
 	span := f.Span
 	f.Span = window.Span{} // a series may be due in a span in which it is not live yet
 
-	var base window.Width
-	tally := arrival.NewTally()
+	until := window.MaxTime
 	err := db.eachRecentFamily(ctx, f, func(l *familyLister, metrics []*metric) error {
-		base = l.catalogue.recentSeries.baseWidth
+		base := l.catalogue.recentSeries.baseWidth
 		selected := l.selectRecentNodes(metrics)
 		l.catalogue.eachRecentGroup(metrics, func(g *nodeGroupRecentSeries) {
 			for slot := range rows.SetBits(g.nodeMask & selected[g.number]) {
 				s := &g.series[g.indexOfNode(uint32(slot))]
-				tally.Add(s.origin, s.arrivedUntil(span, base), &s.history)
+				until = min(until, s.arrivedUntil(span, base))
 			}
 		})
 		return ctx.Err()
 	})
-	return tally.Summary(base), err
+	return federation.Arrivals{Until: until}, err
 }
 
 // selectRecentNodes returns the selected nodes that have recently written one of the metrics, as masks

@@ -88,21 +88,6 @@ func TestArrivals_PredictsOnlyImportedSeries(t *testing.T) {
 	db.wantArrivedUntil(990, window.MinTime)
 }
 
-func TestArrivals_HaveTheCyclesOfConsecutiveValues(t *testing.T) {
-	db := newLiveDB(t, ClusterFormat7, window.ForeverTiers())
-	db.values("m", "ended", 0, 120, 240, 360, 480)
-	db.report("m", "ended", true, 500)
-	db.report("m", "idle", false, 0, 40, 90, 130, 180)
-	db.values("m", "fast", 10, 30, 40, 60, 70)
-	db.report("m", "fast", false, 0, 90)
-	db.values("m", "rare", 0, 100, 200, 300, 400)
-	db.report("m", "rare", false, 350, 450)
-
-	if got := db.arrivals(500); got.Origin != federation.SenderImport || !slices.Equal(got.CycleSeconds, []int64{30, 120}) {
-		t.Errorf("Arrivals = %v, want imported series with the cycles 30 and 120", got)
-	}
-}
-
 // BenchmarkArrivals reads 100,000 series. LiveUntil, which most queries of the present call too, is the reference.
 func BenchmarkArrivals(b *testing.B) {
 	db := newLiveDB(b, ClusterFormat7, window.ForeverTiers())

@@ -1,11 +1,9 @@
 package federation
 
-import "slices"
-
 // SenderKind is the kind of sender of a series.
 type SenderKind uint8
 
-// These are the values of SenderKind. Several series together have the greatest of their kinds.
+// These are the values of SenderKind.
 const (
 	SenderUnknown SenderKind = iota
 	SenderImport             // OTLP or remote write
@@ -16,18 +14,13 @@ const (
 type Arrivals struct {
 	// Until is the start of the first bucket in which a point is outstanding. It is window.MinTime if a
 	// series is unpredictable, and window.MaxTime if none is live.
-	Until  int64
-	Origin SenderKind
-	// CycleSeconds lists the times after which the points of imported series repeat, in ascending order.
+	Until int64
+
+	// Origin and CycleSeconds are not set, because they would differ between members. They remain for
+	// compatibility.
+	Origin       SenderKind
 	CycleSeconds []int64
 }
 
 // Merge adds the series of another summary.
-func (s *Arrivals) Merge(other Arrivals) {
-	s.Until = min(s.Until, other.Until)
-	s.Origin = max(s.Origin, other.Origin)
-
-	s.CycleSeconds = append(s.CycleSeconds, other.CycleSeconds...)
-	slices.Sort(s.CycleSeconds)
-	s.CycleSeconds = slices.Compact(s.CycleSeconds)
-}
+func (s *Arrivals) Merge(other Arrivals) { s.Until = min(s.Until, other.Until) }

@@ -30,6 +30,9 @@ const (
 	// maxLagSeconds is the silence after which a node is taken to be gone rather than behind, unless
 	// the window still has its values or all other nodes are silent too.
 	maxLagSeconds = 15 * 60
+
+	// maxLagCandidates is how many silent nodes are examined for a regular interval. Each costs a few reads.
+	maxLagCandidates = 3
 )
 
 // noteInexactWindows tells the user if the data read does not match the requested windows. The
@@ -73,11 +76,7 @@ func FindLag(ctx context.Context, source Source, tiers window.Tiers, q LagQuery)
 	if q.ByJob {
 		s.labelNames = []string{jobLabel}
 	}
-	v := &evaluation{
-		Evaluator:        Evaluator{Source: source, Tiers: tiers},
-		ctx:              ctx,
-		sampledSchedules: make(map[string]reportingSchedule),
-	}
+	v := &evaluation{Evaluator: Evaluator{Source: source, Tiers: tiers}, ctx: ctx}
 	return v.findLag(s, q.Span.From, q.Span.To)
 }
 
@@ -127,10 +126,10 @@ func (v *evaluation) findLag(s *resolvedSelector, from, end int64) (Lag, error) 
 	slices.SortFunc(nodes, func(a, b string) int {
 		return cmp.Or(cmp.Compare(untilByNode[a], untilByNode[b]), strings.Compare(a, b))
 	})
-	for _, node := range nodes[:min(len(nodes), numSampledNodes)] {
+	for _, node := range nodes[:min(len(nodes), maxLagCandidates)] {
 		until := untilByNode[node]
 		sender.nodeConditions = []match.Condition{match.In(match.Node, node)}
-		schedule, err := v.sampleReportingSchedule(&sender, until)
+		schedule, err := v.inferScheduleAt(&sender, until)
 		if err != nil {
 			return Lag{}, err
 		}
@@ -138,7 +137,7 @@ func (v *evaluation) findLag(s *resolvedSelector, from, end int64) (Lag, error) 
 		if interval > 0 && until+2*interval <= end {
 			return Lag{node, interval, until}, nil
 		}
-		if interval > 0 && len(nodes) > numSampledNodes { // in a fleet, the next nodes are of the same kind
+		if interval > 0 && len(nodes) > maxLagCandidates { // in a fleet, the next nodes are of the same kind
 			break
 		}
 	}

@@ -294,7 +294,7 @@ func TestEval_SteadyTrafficGivesSteadyRateOrNote(t *testing.T) {
 			r := s.mustEval(expression, graph(0, 600, 10))
 			steady := textOf(r) == "{}"+strings.Repeat(" 1", 61)
 			advice := "data source to " + window.FormatDuration(time.Duration(period)*time.Second)
-			if noted := strings.HasSuffix(strings.Join(r.Infos, ""), advice); steady == noted || steady != (period == 10 || length%period == 0) {
+			if noted := strings.HasSuffix(strings.Join(r.Infos, ""), advice); steady == noted || steady != (length >= period) {
 				t.Errorf("values every %d s: %s = %s with %q", every, expression, textOf(r), r.Infos)
 			}
 		}

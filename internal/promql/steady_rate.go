@@ -11,7 +11,7 @@ import (
 // whole cycles of the senders, here 120 s, and divides by that time. Prometheus likewise reads only the
 // time between the first and the last scrape of a window.
 //
-// dmt's own clients record the time of each value, so their windows are never fitted.
+// dmt's own clients record the time of each value, so their windows are fitted only if their traffic is periodic.
 
 // commonCycleSeconds is a multiple of all common cycles, so that a long window of such a length needs no
 // examination.
@@ -24,35 +24,23 @@ func (r *sketchQuery) mayNeedFitting() bool {
 
 // fitRateWindows sets fittedSeconds. Rates with the same window are fitted alike, so that both sides of a
 // ratio read the same scrapes, even if one has too few values to show its cycle.
-func (v *evaluation) fitRateWindows(queries []*sketchQuery) error {
-	importedByLength := make(map[int64][]*sketchQuery)
+func (v *evaluation) fitRateWindows(queries []*sketchQuery) {
 	cyclesByLength := make(map[int64][]int64)
 	for _, r := range queries {
-		if !r.mayNeedFitting() {
-			continue
-		}
-		cycles, isImported, err := v.findCycles(r)
-		if err != nil {
-			return err
-		}
-
-		if isImported {
+		if r.mayNeedFitting() {
 			length := ceilSeconds(r.rangeDuration)
-			importedByLength[length] = append(importedByLength[length], r)
-			cyclesByLength[length] = append(cyclesByLength[length], cycles...)
+			cyclesByLength[length] = append(cyclesByLength[length], r.reportingSchedule.cycles...)
 		}
 	}
 
 	base := int64(v.Tiers.Base())
-	for length, rates := range importedByLength {
+	for _, r := range queries {
+		length := ceilSeconds(r.rangeDuration)
 		cycle := commonCycle(cyclesByLength[length], base, length)
-		for _, r := range rates {
-			if cycle > base && length%cycle != 0 {
-				r.fittedSeconds = length - length%cycle
-			}
+		if r.mayNeedFitting() && cycle > base && length%cycle != 0 {
+			r.fittedSeconds = length - length%cycle
 		}
 	}
-	return nil
 }
 
 // commonCycle returns the least common multiple of base and the cycles. It leaves out the longer cycles

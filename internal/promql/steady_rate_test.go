@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
-	"slices"
 	"strings"
 	"testing"
 
@@ -59,13 +58,14 @@ func TestSteadyRate_AppliesToEveryKindOfCount(t *testing.T) {
 
 func TestSteadyRate_LeavesOtherResultsAlone(t *testing.T) {
 	s, at := newStore(t, window.ForeverTiers()), graph(540, 570, 10)
-	for second := int64(3); second < 610; second += 60 {
-		s.add("own", "a", begin+second, repeat(1, 600)...)
+	for second := int64(3); second < 610; second += 10 {
+		s.add("own", "a", begin+second, repeat(1, int(second))...)
 	}
-	s.add("mixed", "own", begin+3, 1)
+	for _, second := range []int64{3, 73, 113, 253, 423, 443, 563} {
+		s.add("rare", "a", begin+second, repeat(1, 135)...)
+	}
 	s.commitAsClient()
 	s.scrapeSteadily("pay", "a", 3, 610, 60)
-	s.scrapeSteadily("mixed", "a", 3, 610, 60)
 	for second := int64(3); second < 610; second += 10 {
 		s.scrape("rising", "a", begin+second, uint64(second), 0)
 	}
@@ -74,15 +74,10 @@ func TestSteadyRate_LeavesOtherResultsAlone(t *testing.T) {
 	}
 
 	s.wantNoted("sum(increase(pay_count[135s]))", at, "{} 1200 1800 1500 1200", "ripple")
-	s.wantNoted("sum(rate(own_count[135s]))", at, "{} 8.88889 13.3333 11.1111 8.88889", "ripple")
-	s.wantNoted("sum(rate(own_count[135s])) - sum(rate(pay_count[135s]))", at, "{} -1.11111 3.33333 1.11111 -1.11111", "own_count")
-	s.wantNoted("sum(rate(mixed_count[135s]))", at, "{} 8.88889 13.3333 11.1111 8.88889", "ripple")
+	s.wantNoted("sum(rate(own_count[25s]))", instant(600), "{} 58.5", "")
+	s.wantNoted("sum(rate(rare_count[135s]))", at, "{} 2 2 1.5 2", "")
 	s.wantNoted("sum(rate(rising_count[25s]))", instant(600), "{} 58.5", "")
 	s.wantNoted("sum(rate(pay_count[50s]))", at, "{} 0 12 12 12", "ripple")
-	s.wantNoted("sum(rate(waves_count[90s]))", at, "{} 5 4 4 4", "")
-
-	s.forgetArrivals()
-	s.wantNoted("sum(rate(own_count[135s]))", at, "{} 8.88889 13.3333 11.1111 8.88889", "ripple")
 	s.wantNoted("sum(rate(waves_count[90s]))", at, "{} 5 4 4 4", "")
 }
 
@@ -104,10 +99,10 @@ func TestSteadyRate_DoesNotTakeRareTrafficForAnInterval(t *testing.T) {
 
 func TestSteadyRate_NotesTheCycleOfSendersOutsideTheSample(t *testing.T) {
 	s := newStore(t, window.ForeverTiers())
-	for _, node := range []string{"a", "b", "c"} {
-		s.scrapeSteadily("pay", node, 3, 610, 15)
+	for i := range numSampledNodes {
+		s.scrapeSteadily("pay", fmt.Sprint("n", i), 3, 610, 15)
 	}
-	s.scrapeSteadily("pay", "d", 3, 610, 45)
+	s.scrapeSteadily("pay", "z", 3, 610, 45)
 
 	const want = "use a multiple of 1m30s as the window"
 	if got := s.mustEval("sum(increase(pay_count[100s]))", instant(600)).Infos; !strings.Contains(fmt.Sprint(got), want) {
@@ -115,12 +110,12 @@ func TestSteadyRate_NotesTheCycleOfSendersOutsideTheSample(t *testing.T) {
 	}
 }
 
-func TestSteadyRate_NotesThePresentIntervalOnlyInRecentGraphs(t *testing.T) {
+func TestSteadyRate_NotesTheIntervalAtTheEndOfTheGraph(t *testing.T) {
 	s := newStore(t, window.ForeverTiers())
-	s.scrapeSteadily("pay", "a", -7797, 400, 60)
-	s.scrapeSteadily("pay", "a", 423, 610, 15)
+	s.scrapeSteadily("pay", "a", -7797, -900, 60)
+	s.scrapeSteadily("pay", "a", -897, 610, 15)
 
-	for second, want := range map[int64]string{-6000: "arrive every 1m,", 400: "arrive in a cycle of 30s,"} {
+	for second, want := range map[int64]string{-6000: "arrive every 1m,", -900: "arrive every 1m,", 600: "arrive every 15s,"} {
 		if got := s.mustEval("sum(increase(pay_count[100s]))", instant(second)).Infos; !strings.Contains(fmt.Sprint(got), want) {
 			t.Errorf("infos at %d = %q, want %q", second, got, want)
 		}
@@ -197,8 +192,8 @@ func TestSteadyRate_WithSlowerSendersBeyondTheSample(t *testing.T) {
 		s.scrapeSteadily("pay", "z-slow", 3, 610, map[bool]int64{true: 60, false: 15}[slow == "z-slow"])
 
 		for range 2 {
-			s.wantSteady("sum(rate(pay_count[150s]))", graph(300, 600, 10), 80)
-			s.wantSteady("sum(rate(pay_count[165s]))", graph(300, 600, 10), 80)
+			s.wantSteady("sum(rate(pay_count[150s]))", graph(300, 600, 10), 10*(2*numSampledNodes+2))
+			s.wantSteady("sum(rate(pay_count[165s]))", graph(300, 600, 10), 10*(2*numSampledNodes+2))
 			s.forgetArrivals()
 		}
 	}
@@ -268,28 +263,4 @@ func TestSteadyRate_LowerBoundIsZeroIfOnlyTheOldestPartHasValues(t *testing.T) {
 	s.scrapeSteadily("pay", "gone", 3, 430, 60)
 
 	s.want(`rate(pay_count{dmt_bound="lower"}[150s]) < 1`, instant(560), `{instance="gone"} 0`)
-}
-
-func TestFindPeriod_DividesAMinute(t *testing.T) {
-	counts := slices.Repeat([]float64{1, 0, 0, 0, 0}, 4)[:18]
-	if got := findPeriod(counts); got != 1 {
-		t.Errorf("period of %v = %d, want 1", counts, got)
-	}
-}
-
-func TestFindPeriod_IgnoresNoiseAndBursts(t *testing.T) {
-	rng := rand.New(rand.NewPCG(1, 0))
-	for range 1000 {
-		noise, burst := make([]float64, 18), make([]float64, 18)
-		scrapes := slices.Repeat([]float64{600, 0, 300, 0, 0, 0}, 3)
-		for i := range noise {
-			noise[i] = 100 * rng.Float64()
-			scrapes[i] += math.Sqrt(scrapes[i]) * rng.NormFloat64()
-		}
-		burst[rng.IntN(18)] = 1000
-
-		if got := [...]int{findPeriod(noise), findPeriod(burst), findPeriod(scrapes)}; got != [...]int{1, 1, 6} {
-			t.Fatalf("periods of %v, %v and %v = %v, want 1, 1 and 6", noise, burst, scrapes, got)
-		}
-	}
 }

@@ -2,11 +2,9 @@ package promql
 
 import (
 	"cmp"
-	"slices"
 	"sort"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -18,10 +16,6 @@ const (
 	// longWindowSeconds is the length from which a window is not adjusted to scrapes in flight. In so
 	// long a window, one point more or less does not visibly change a count.
 	longWindowSeconds = 2 * 3600
-
-	// recentSeconds is how long ago a graph may end for the present intervals of its series to apply to it. An
-	// older graph is more likely to precede a change of the interval.
-	recentSeconds = 3600
 )
 
 // planWindows adapts the windows of an expression's queries to the times at which their senders report.
@@ -29,36 +23,30 @@ const (
 func (v *evaluation) planWindows(queries ...*sketchQuery) error {
 	base, now := v.Tiers.Base(), v.Now.Unix()
 	movable := v.keepMovable(queries)
-	for _, r := range queries {
-		if slices.Contains(movable, r) || r.mayNeedFitting() {
-			v.planArrivals(r) // a remote source reads them while the schedules are inferred
-		}
+	for _, r := range movable {
+		v.planArrivals(r) // a remote source reads them while the schedules are inferred
 	}
 
 	v.ends = windowEnds{settled: base.Floor(now), arrived: window.MinTime}
 	settled := v.ends.settled
 	for _, r := range queries {
 		span := v.settledSpan(r)
-		if span.Empty() || !r.dependsOnSchedule() {
+		if span.Empty() || !r.dependsOnSchedule() && !r.mayNeedFitting() {
 			continue
 		}
 
 		var err error
-		if r.reportingSchedule, err = v.inferReportingSchedule(r, span.To); err != nil {
+		if r.reportingSchedule, err = v.inferSchedule(r.resolvedSelector, span); err != nil {
 			return err
 		}
-		if r.reportingSchedule.cycleSeconds > 0 || r.rateFunction == "irate" {
+		if r.dependsOnSchedule() && r.reportingSchedule.cycleSeconds > 0 || r.rateFunction == "irate" {
 			settled = v.openSpan().From
 		}
 	}
 
-	if err := v.fitRateWindows(queries); err != nil {
-		return err
-	}
+	v.fitRateWindows(queries)
 	for _, r := range queries {
-		if err := v.noteOscillatingCounts(r); err != nil {
-			return err
-		}
+		v.noteOscillatingCounts(r)
 	}
 
 	arrived, err := v.arrivedUntil(movable)
@@ -94,45 +82,24 @@ func (r *sketchQuery) dependsOnSchedule() bool {
 
 // noteOscillatingCounts tells the user if counts will oscillate, because the window is not a
 // multiple of the senders' reporting interval.
-func (v *evaluation) noteOscillatingCounts(r *sketchQuery) error {
-	if !v.oscillates(r, r.reportingSchedule) {
-		return nil
-	}
-
-	var recent federation.Arrivals
-	if v.settledSpan(r).To > v.Now.Unix()-recentSeconds {
-		var err error
-		if recent, err = v.planArrivals(r)(); err != nil {
-			return err
-		}
-	}
-
-	a := r.reportingSchedule.correctedBy(recent, int64(v.Tiers.Base()))
-	if !v.oscillates(r, a) {
-		return nil
+func (v *evaluation) noteOscillatingCounts(r *sketchQuery) {
+	length := ceilSeconds(r.rangeDuration)
+	cycle := r.reportingSchedule.cycleSeconds
+	switch {
+	case !r.dependsOnSchedule(), cycle <= int64(v.Tiers.Base()):
+		return
+	case cmp.Or(r.fittedSeconds, length)%cycle == 0, r.rateFunction == "irate" && cycle < length:
+		return // the window that is read has whole cycles
 	}
 
 	text := func(seconds int64) string { return window.FormatDuration(time.Duration(seconds) * time.Second) }
-	how := "at different intervals"
-	switch {
-	case a.intervalSeconds > 0:
-		how = "every " + text(a.intervalSeconds)
-	case len(recent.CycleSeconds) == 1 && recent.CycleSeconds[0] == a.cycleSeconds:
-		how = "in a cycle of " + text(a.cycleSeconds)
+	how := "in a cycle of " + text(cycle)
+	if interval := r.reportingSchedule.intervalSeconds; interval > 0 {
+		how = "every " + text(interval)
 	}
 	v.addInfo("values of %s arrive %s, so counts over %s ripple: "+
 		"use a multiple of %[4]s as the window, and set the scrape interval of the data source to %[4]s",
-		r.nameAsWritten, how, text(ceilSeconds(r.rangeDuration)), text(a.cycleSeconds))
-	return nil
-}
-
-// oscillates reports whether the windows of r hold a varying number of points of senders with a schedule.
-func (v *evaluation) oscillates(r *sketchQuery, a reportingSchedule) bool {
-	length := ceilSeconds(r.rangeDuration)
-	if a.cycleSeconds <= int64(v.Tiers.Base()) || cmp.Or(r.fittedSeconds, length)%a.cycleSeconds == 0 {
-		return false
-	}
-	return r.rateFunction != "irate" || a.cycleSeconds >= length
+		r.nameAsWritten, how, text(length), text(cycle))
 }
 
 // queryWindows returns the time window for each evaluation time of r, with its length as written.

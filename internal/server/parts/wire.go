@@ -39,11 +39,7 @@ func clampTime(t int64) int64 {
 }
 
 func arrivalsToProto(s federation.Arrivals) *dmtv1.Arrivals {
-	return &dmtv1.Arrivals{
-		Until:   s.Until,
-		Origin:  uint32(s.Origin),
-		CyclesS: lists.Map(s.CycleSeconds, func(seconds int64) uint32 { return uint32(seconds) }),
-	}
+	return &dmtv1.Arrivals{Until: s.Until}
 }
 
 // ArrivalsFromProto converts a summary. A member of 0.4.0 sends none, so its series are unpredictable.
@@ -51,11 +47,7 @@ func ArrivalsFromProto(m *dmtv1.Arrivals) federation.Arrivals {
 	if m == nil {
 		return federation.Arrivals{Until: window.MinTime}
 	}
-	return federation.Arrivals{
-		Until:        clampTime(m.GetUntil()),
-		Origin:       federation.SenderKind(m.GetOrigin()),
-		CycleSeconds: lists.Map(m.GetCyclesS(), func(seconds uint32) int64 { return max(1, int64(seconds)) }),
-	}
+	return federation.Arrivals{Until: clampTime(m.GetUntil())}
 }
 
 // GridToProto converts a grid.

@@ -1,0 +1,336 @@
+package promql
+
+import (
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/query/match"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// The interval at which senders report is not stored. This file infers it from the buckets that have values,
+// with one rule, findCycle. It reads only replicated data, so all members infer the same.
+//
+// The rule cannot tell a sender's interval from traffic that is just as regular. docs/limits.md has the details.
+
+const (
+	// commonPeriodSeconds is a multiple of all common scrape and export intervals.
+	commonPeriodSeconds = 60
+
+	// historyCycles is the length of the history, in the longest cycles that are found. A larger value costs
+	// more and follows a change of the interval later. A smaller one has too few points of the slowest senders.
+	historyCycles = 5
+
+	// numSampledNodes is how many nodes are examined on their own. A larger sample slows down every rate. A
+	// smaller one more often has only new or idle nodes.
+	numSampledNodes = 4
+
+	// A cycle must have this many times fewer mismatches than any shorter distance. With larger values, a few
+	// missed scrapes hide it. With smaller ones, rare traffic passes for a cycle. One that does not divide
+	// commonPeriodSeconds needs more evidence, because it also shortens windows such as 5m.
+	commonContrast   = 3
+	uncommonContrast = 5
+
+	// jobLabel distinguishes the senders on one node, which may report at different intervals.
+	jobLabel = "job"
+)
+
+// maxCycleBuckets returns the longest cycle that is found: 5 minutes with the standard tiers, and at least the
+// common period. Every rate reads this many base buckets.
+func maxCycleBuckets(bucketSeconds int64) int64 { return max(30, commonPeriodSeconds/bucketSeconds) }
+
+// reportingSchedule describes how often the values of a selector arrive. It is zero if they arrive irregularly.
+type reportingSchedule struct {
+	// cycles has the times in seconds after which the points of some senders repeat, as multiples of the base
+	// bucket. A window of such a length always has the same number of their points.
+	cycles          []int64
+	cycleSeconds    int64 // the common multiple of cycles
+	intervalSeconds int64 // between two points of a sender; 0 if it is unknown, or differs between senders
+}
+
+// senderKey identifies one job, on one node or on window.AllNodes.
+type senderKey struct{ job, node string }
+
+// senderOf returns the key of a result that is grouped by senderLabels.
+func senderOf(labels []window.Label, node string) senderKey {
+	if len(labels) == 0 {
+		return senderKey{node: node}
+	}
+	return senderKey{labels[0].Value, node}
+}
+
+// pointHistory describes the points of one senderKey.
+type pointHistory struct {
+	nodeCounts  []int // for consecutive base buckets, the number of nodes with a point
+	hasSilences bool  // it is of one node, which has several live spans
+}
+
+// inferSchedule infers how often the senders of s report, from their last values in a span.
+func (v *evaluation) inferSchedule(s *resolvedSelector, span window.Span) (reportingSchedule, error) {
+	key := fmt.Sprint(s.seriesKey(), span)
+	if schedule, ok := v.schedulesByKey[key]; ok {
+		return schedule, nil
+	}
+
+	schedule, err := v.inferScheduleAt(s, span.To)
+	if err == nil && schedule.cycleSeconds == 0 {
+		// The senders may have stopped earlier in the graph.
+		var end int64
+		end, err = v.lastLiveTime(s, span)
+		if err == nil && span.From < end && end < span.To-livenessGapSeconds {
+			schedule, err = v.inferScheduleAt(s, end)
+		}
+	}
+	if err != nil {
+		return reportingSchedule{}, err
+	}
+
+	v.schedulesByKey[key] = schedule
+	return schedule, nil
+}
+
+// inferScheduleAt combines the cycles of the senders of s before a time.
+func (v *evaluation) inferScheduleAt(s *resolvedSelector, end int64) (reportingSchedule, error) {
+	histories, err := v.readHistories(s, end)
+	if err != nil {
+		return reportingSchedule{}, err
+	}
+
+	var schedule reportingSchedule
+	var intervals []int64
+	base := int64(v.Tiers.Base())
+	for sender, h := range histories {
+		buckets, points := findCycle(h.nodeCounts, base)
+		if buckets == 0 {
+			continue
+		}
+
+		// The points of a slow sender each have a live span of their own. One that stays live between
+		// its values reports more often, and has periodic traffic.
+		cycle := int64(buckets) * base
+		interval := cycle / int64(points)
+		if interval > livenessGapSeconds+base && !h.hasSilences {
+			continue
+		}
+
+		schedule.cycles = append(schedule.cycles, cycle)
+		if sender.node != window.AllNodes {
+			intervals = append(intervals, interval)
+		}
+	}
+
+	if len(schedule.cycles) > 0 {
+		schedule.cycleSeconds = commonCycle(schedule.cycles, base, longWindowSeconds)
+	}
+	if len(intervals) > 0 && slices.Min(intervals) == slices.Max(intervals) && lcm(base, intervals[0]) == schedule.cycleSeconds {
+		schedule.intervalSeconds = intervals[0]
+	}
+	return schedule, nil
+}
+
+// findCycle returns the number of buckets after which a sender's points repeat, and how many buckets of its last
+// cycle have points. Both are 0 if the points are too few or irregular. A point every 15 s gives 3 and 2.
+func findCycle(nodeCounts []int, bucketSeconds int64) (buckets, points int) {
+	// The time before the first and after the last point says nothing about the interval.
+	first := slices.IndexFunc(nodeCounts, func(n int) bool { return n > 0 })
+	if first < 0 {
+		return 0, 0
+	}
+	nodeCounts = nodeCounts[first:]
+	for nodeCounts[len(nodeCounts)-1] == 0 {
+		nodeCounts = nodeCounts[:len(nodeCounts)-1]
+	}
+
+	// Compare the history with itself at each distance. The cycle is the last distance that fits far better than
+	// all shorter ones. A perfect fit counts as one mismatch, so that two points prove nothing.
+	fewest := math.MaxInt
+	longest := min(int(maxCycleBuckets(bucketSeconds)), (len(nodeCounts)-1)/2)
+	for distance := 1; distance <= longest; distance++ {
+		mismatches := 0
+		for i := distance; i < len(nodeCounts); i++ {
+			difference := nodeCounts[i] - nodeCounts[i-distance]
+			mismatches += max(difference, -difference)
+		}
+
+		contrast := uncommonContrast
+		if commonPeriodSeconds%(int64(distance)*bucketSeconds) == 0 {
+			contrast = commonContrast
+		}
+		if distance > 1 && contrast*max(1, mismatches) < fewest {
+			buckets = distance
+		}
+		fewest = min(fewest, mismatches)
+	}
+	if buckets > 0 {
+		return buckets, countNonZero(nodeCounts[len(nodeCounts)-buckets:])
+	}
+
+	// One bucket has no shorter distance to beat. It is the cycle if nearly all of the last buckets have points.
+	last := nodeCounts[max(0, len(nodeCounts)-12):]
+	if len(last) >= 4 && 6*countNonZero(last) >= 5*len(last) {
+		return 1, 1
+	}
+	return 0, 0
+}
+
+// readHistories returns the points of s before a time: of a sample of its nodes, and of each job as a whole.
+// Reading all nodes would cost more than most queries. The fleet rows of a job cover the others, and are kept
+// for longer, but show no cycle if its nodes are evenly staggered or come and go.
+func (v *evaluation) readHistories(s *resolvedSelector, end int64) (map[senderKey]*pointHistory, error) {
+	base := int64(v.Tiers.Base())
+	short := window.Span{From: end - maxCycleBuckets(base)*base, To: end}
+	long := window.Span{From: end - historyCycles*short.Seconds(), To: end}
+
+	// Choose from the sorted list of all nodes. The first few that a member finds depend on its archive.
+	nodes, err := v.Source.SomeNodeIDs(v.ctx, s.storageFilter(short), math.MaxInt32)
+	if err != nil {
+		return nil, err
+	}
+	slices.Sort(nodes)
+	sample := make([]string, min(len(nodes), numSampledNodes))
+	for i := range sample {
+		sample[i] = nodes[i*len(nodes)/len(sample)]
+	}
+	if len(sample) == 0 {
+		return v.readNodeCounts(s, nil, long)
+	}
+
+	// Most senders are fast and regular, so try a short history first.
+	histories, err := v.readNodeCounts(s, sample, short)
+	if err != nil || isConclusive(histories, base) {
+		return histories, err
+	}
+
+	f := s.storageFilter(long)
+	f.Labels = append(f.Labels, match.In(match.Node, sample...))
+	readLiveGroups := startIfRemote(v, func() ([]storage.LiveGroup, error) {
+		return v.Source.LiveGroups(v.ctx, f, s.senderLabels(), true)
+	})
+	if histories, err = v.readNodeCounts(s, sample, long); err != nil {
+		return nil, err
+	}
+
+	groups, err := readLiveGroups()
+	for _, g := range groups {
+		h, live := histories[senderOf(g.Labels, g.Node)], g.Spans
+		if h == nil || len(live) == 0 {
+			continue
+		}
+
+		// A new series begins with a baseline, which is a point without values.
+		if live[0].From > long.From {
+			h.nodeCounts[(live[0].From-long.From)/base] = 1
+		}
+		h.hasSilences = len(live) > 1
+	}
+	return histories, err
+}
+
+// isConclusive reports whether some short histories include a node, and all repeat exactly or have no empty
+// bucket. In so few buckets, chance can produce a nearly regular pattern.
+func isConclusive(histories map[senderKey]*pointHistory, bucketSeconds int64) bool {
+	hasNode := false
+	for sender, h := range histories {
+		counts := h.nodeCounts
+		cycle, _ := findCycle(counts, bucketSeconds)
+		isExact := cycle > 0 && slices.Equal(counts[cycle:], counts[:len(counts)-cycle])
+		if !isExact && slices.Contains(counts, 0) {
+			return false
+		}
+		hasNode = hasNode || sender.node != window.AllNodes
+	}
+	return hasNode
+}
+
+// readNodeCounts returns the histories in a span of the listed nodes, and of whole jobs. Buckets that have been
+// replaced by wider ones count as empty.
+func (v *evaluation) readNodeCounts(s *resolvedSelector, nodes []string, span window.Span) (map[senderKey]*pointHistory, error) {
+	base := int64(v.Tiers.Base())
+	ofJobs := s.storageQuery(window.Query{GroupBy: s.senderLabels()})
+	for t := span.From; t < span.To; t += base {
+		ofJobs.Windows = append(ofJobs.Windows, window.Span{From: t, To: t + base})
+	}
+	ofNodes := ofJobs
+	ofNodes.Query.Nodes, ofNodes.Query.NodeSyntax = nodes, window.LiteralNodes
+	ofNodes.Query.ByNode = true
+
+	record := func(histories map[senderKey]*pointHistory, sender senderKey, bucket window.Span, numNodes int) {
+		if bucket.Seconds() != base {
+			return
+		}
+		if histories[sender] == nil {
+			histories[sender] = &pointHistory{nodeCounts: make([]int, span.Seconds()/base)}
+		}
+		histories[sender].nodeCounts[(bucket.From-span.From)/base] = numNodes
+	}
+
+	readJobs := startIfRemote(v, func() (map[senderKey]*pointHistory, error) {
+		jobs := make(map[senderKey]*pointHistory)
+		err := v.Source.QueryWindows(v.ctx, ofJobs, func(part storage.WindowsPart) error {
+			for i := range part.Results {
+				r := &part.Results[i]
+				record(jobs, senderOf(r.Labels, window.AllNodes), r.Span, r.Nodes)
+			}
+			return nil
+		})
+		return jobs, ignoreUnknownMetric(err)
+	})
+	if len(nodes) == 0 {
+		return readJobs()
+	}
+
+	// QueryNumbers is several times faster than QueryWindows, but does not count nodes.
+	histories := make(map[senderKey]*pointHistory)
+	_, err := v.Source.QueryNumbers(v.ctx, ofNodes, evaluate.Numbers{OnSeries: func(series evaluate.Series) error {
+		for _, i := range series.Windows {
+			record(histories, senderOf(series.Labels, series.Node), series.Spans[i], 1)
+		}
+		return nil
+	}})
+	if ignoreUnknownMetric(err) != nil {
+		return nil, err
+	}
+
+	jobs, err := readJobs()
+	maps.Copy(histories, jobs)
+	return histories, err
+}
+
+// senderLabels returns the labels that distinguish the senders of s on one node.
+func (s *resolvedSelector) senderLabels() []string {
+	if s.hasLabel(jobLabel) {
+		return []string{jobLabel}
+	}
+	return nil
+}
+
+// lastLiveTime returns the end of the last base bucket in span in which s has a live series, or span.From.
+func (v *evaluation) lastLiveTime(s *resolvedSelector, span window.Span) (int64, error) {
+	groups, err := v.Source.LiveGroups(v.ctx, s.storageFilter(span), nil, false)
+	until := span.From
+	for _, g := range groups {
+		for _, live := range g.Spans {
+			until = max(until, v.Tiers.Base().Ceil(live.To))
+		}
+	}
+	return until, err
+}
+
+func countNonZero(counts []int) (n int) {
+	for _, count := range counts {
+		n += min(count, 1)
+	}
+	return n
+}
+
+func lcm(a, b int64) int64 {
+	gcd, rest := a, b
+	for rest != 0 {
+		gcd, rest = rest, gcd%rest
+	}
+	return a / gcd * b
+}

@@ -1,0 +1,151 @@
+package promql
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+func TestFindCycle(t *testing.T) {
+	for _, c := range []struct {
+		name, nodeCounts string
+		buckets, points  int
+	}{
+		{"no points", "0000", 0, 0},
+		{"every bucket", "001111", 1, 1},
+		{"three buckets", "111", 0, 0},
+		{"nearly every bucket", "1111101111011", 1, 1},
+		{"most buckets", "1101110011111", 0, 0},
+		{"every 15 s", "110110110110", 3, 2},
+		{"two points", "1000001000000", 0, 0},
+		{"three points, between silences", "000000001000001000001000000000000", 6, 1},
+		{"a missed scrape", "100100100000100100100", 3, 1},
+		{"a change of the phase", "1001001001000100100100", 3, 1},
+		{"three points of an uncommon cycle", "10001000100", 0, 0},
+		{"four points of an uncommon cycle", "10001000100010", 4, 1},
+		{"one slower node among many", strings.Repeat("990890", 5), 6, 4},
+	} {
+		var counts []int
+		for _, digit := range c.nodeCounts {
+			counts = append(counts, int(digit-'0'))
+		}
+		if buckets, points := findCycle(counts, 10); buckets != c.buckets || points != c.points {
+			t.Errorf("%s: findCycle(%s) = %d, %d; want %d, %d", c.name, c.nodeCounts, buckets, points, c.buckets, c.points)
+		}
+	}
+}
+
+// Each node has its own rate and phase, and one is replaced. The live index has forgotten them all.
+func TestSchedule_FitsFleetsOfAnyInterval(t *testing.T) {
+	rng, s := rand.New(rand.NewPCG(1, 0)), newStore(t, window.ForeverTiers())
+	totalByInterval := make(map[int64]uint64)
+	for _, interval := range []int64{5, 10, 15, 30, 45, 60, 90, 120, 300} {
+		for node := range 6 {
+			rate := 1 + rng.Uint64N(20)
+			totalByInterval[interval] += rate
+			for at := -1500 + rng.Int64N(interval); at < 610; at += interval {
+				s.scrape(fmt.Sprint("every", interval), fmt.Sprint(node, node == 0 && at > 500), begin+at, rate*uint64(interval), 0)
+			}
+		}
+	}
+	s.forgetArrivals()
+
+	for interval, total := range totalByInterval {
+		expression := fmt.Sprintf("sum(rate(every%d_count[%ds]))", interval, 2*lcm(interval, 10)+interval/2)
+		s.wantSteady(expression, graph(300, 600, 10), float64(total))
+	}
+}
+
+// The number of nodes is the same in every bucket, so only single nodes show the interval.
+func TestSchedule_OfEvenlyStaggeredNodes(t *testing.T) {
+	s := newStore(t, window.ForeverTiers())
+	for at := int64(3); at < 610; at += 10 {
+		node := at / 10 % 6
+		s.scrape("pay", fmt.Sprint(node), begin+at, 60*uint64(node+1), 0)
+	}
+
+	s.wantSteady("sum(rate(pay_count[135s]))", graph(300, 600, 10), 21)
+}
+
+func TestSchedule_WithBucketsOfOneSecond(t *testing.T) {
+	s := newStore(t, window.Tiers{{Width: 1}, {Width: window.Minute}})
+	s.scrapeSteadily("pay", "a", 3, 610, 60)
+
+	s.wantSteady("sum(rate(pay_count[135s]))", graph(300, 600, 10), 10)
+}
+
+func TestSchedule_CountsTheBaselineAsAPoint(t *testing.T) {
+	s := newStore(t, window.ForeverTiers())
+	s.add("pay", "a", begin+443)
+	s.commit()
+	s.scrapeSteadily("pay", "a", 503, 610, 60)
+
+	s.wantSteady("sum(rate(pay_count[135s]))", graph(570, 600, 10), 10)
+}
+
+func TestSchedule_OfASlowJobOutsideTheSample(t *testing.T) {
+	s := newStore(t, window.ForeverTiers())
+	for i := range 2 * numSampledNodes {
+		s.scrapeSteadily(`pay{job="fast"}`, fmt.Sprint("n", i), -897, 610, 15)
+	}
+	s.scrapeSteadily(`pay{job="slow"}`, "z", -897, 610, 120)
+
+	s.wantSteady("sum(rate(pay_count[5m]))", graph(300, 600, 10), 10*(2*numSampledNodes+1))
+}
+
+func TestSchedule_FindsNoCycleInRandomTraffic(t *testing.T) {
+	const numMetrics = 60
+	rng, s := rand.New(rand.NewPCG(1, 0)), newStore(t, window.ForeverTiers())
+	for metric := range numMetrics {
+		share := []float64{0.15, 0.3, 0.5}[metric%3]
+		for at := int64(-900); at < 610; at += 10 {
+			if rng.Float64() < share {
+				s.add(fmt.Sprint("m", metric), "a", begin+at, 1)
+			}
+		}
+	}
+	s.commitAsClient()
+
+	for metric := range numMetrics {
+		for end := int64(300); end <= 600; end += 100 {
+			if r := s.mustEval(fmt.Sprintf("sum(increase(m%d_count[310s]))", metric), instant(end)); len(r.Infos) > 0 {
+				t.Errorf("metric %d at %d has the infos %q, want none", metric, end, r.Infos)
+			}
+		}
+	}
+}
+
+// reversedNodes finds nodes in the opposite order, as a member with another archive may.
+type reversedNodes struct{ *storage.DB }
+
+func (r reversedNodes) SomeNodeIDs(ctx context.Context, f storage.Filter, limit int) ([]string, error) {
+	ids, err := r.NodeIDs(ctx, f)
+	slices.Reverse(ids)
+	return ids[:min(len(ids), limit)], err
+}
+
+func TestSchedule_DoesNotDependOnTheOrderOfNodes(t *testing.T) {
+	s := newStore(t, window.ForeverTiers())
+	for i := range 2 * numSampledNodes {
+		s.scrapeSteadily("pay", fmt.Sprint("n", i), 3, 610, 15)
+	}
+	s.scrapeSteadily("pay", "z", -1497, 610, 300) // only a sampled node can show this interval
+
+	const expression = "sum(rate(pay_count[7m]))"
+	want := textOf(s.mustEval(expression, graph(450, 600, 30)))
+	other := Evaluator{Source: reversedNodes{s.db}, Now: time.Unix(s.now, 0), Tiers: s.tiers}
+	r, err := other.Eval(t.Context(), expression, graph(450, 600, 30))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := textOf(r); got != want {
+		t.Errorf("%s = %s with the nodes in reverse order, want %s", expression, got, want)
+	}
+}
