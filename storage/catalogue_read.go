@@ -205,9 +205,15 @@ type nodeGroupProgress struct {
 	nodes    [rows.GroupSize]struct{ last, until int64 }
 }
 
-func (p *nodeGroupProgress) add(g *nodeGroupRecentSeries, since int64, base window.Width) {
+// add includes the series that are recently written at a minute of log clock. The index also has older ones,
+// until an eviction whose time differs between members.
+func (p *nodeGroupProgress) add(g *nodeGroupRecentSeries, since, minute int64, base window.Width) {
 	for slot := range rows.SetBits(g.nodeMask) {
 		s, n := &g.series[g.indexOfNode(uint32(slot))], &p.nodes[slot]
+		if !isRecentlyWritten(int64(s.lastWriteMinute), minute) {
+			continue
+		}
+
 		last, until := min(s.Last, since), window.MaxTime
 		if s.hasNotEnded() {
 			until = liveTimeOfSpan(s.LiveSpan, base).To
@@ -215,8 +221,8 @@ func (p *nodeGroupProgress) add(g *nodeGroupRecentSeries, since int64, base wind
 		if p.nodeMask&(1<<slot) == 0 || last > n.last || last == n.last && until < n.until {
 			n.last, n.until = last, until
 		}
+		p.nodeMask |= 1 << slot
 	}
-	p.nodeMask |= g.nodeMask
 }
 
 // keepRecentlyWritten returns those positions of a list whose metrics have a recently written series.

@@ -647,7 +647,7 @@ func (db *DB) LiveUntil(ctx context.Context, f Filter, since int64) (map[string]
 				progress = new(nodeGroupProgress)
 				groups[g.number] = progress
 			}
-			progress.add(g, since, l.catalogue.recentSeries.baseWidth)
+			progress.add(g, since, l.snapshotState.clockMs/60_000, l.catalogue.recentSeries.baseWidth)
 		})
 
 		for number, g := range groups {

@@ -229,6 +229,23 @@ func TestLiveUntil_FollowsTheSlowestRecentSeries(t *testing.T) {
 	})
 }
 
+// A running member evicts series only every few minutes, whereas a restart leaves them out at once.
+func TestLiveUntil_ForgetsASeriesAtTheSameTimeOnAllMembers(t *testing.T) {
+	db := newLiveDB(t, ClusterFormat7, window.ForeverTiers())
+	db.values("m", "a", 100)
+	db.wait(aliveSeconds)
+	wantNodes := func(want int) {
+		t.Helper()
+		if got, err := db.LiveUntil(ctx, Filter{Names: []string{"m"}}, window.MaxTime); err != nil || len(got) != want {
+			t.Errorf("LiveUntil at %d = %v, %v; want %d nodes", db.now, got, err, want)
+		}
+	}
+	wantNodes(1)
+
+	db.wait(60)
+	db.checkAcrossRestart(func() { wantNodes(0) })
+}
+
 // Readers skip the label sets of other times in groups of 64, which these generations straddle.
 func TestListings_FindEachGenerationOfPods(t *testing.T) {
 	db, fleet := newFleetDB(t, manualFlush(t), ClusterFormat7, 0), podFleet{replicas: []int{4, 4}}
