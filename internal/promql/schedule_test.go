@@ -122,6 +122,16 @@ func TestSchedule_FindsNoCycleInRandomTraffic(t *testing.T) {
 	}
 }
 
+func TestSchedule_DoesNotTrustAFewRegularValuesAfterIrregularOnes(t *testing.T) {
+	s := newStore(t, window.ForeverTiers())
+	for _, second := range []int64{-800, -730, -610, -420, -390, -100, 50, 130, 440, 500, 560} {
+		s.add("own", "a", begin+second, 1)
+	}
+	s.commitAsClient()
+
+	s.wantNoted("sum(increase(own_count[135s]))", instant(600), "{} 2", "")
+}
+
 // reversedNodes finds nodes in the opposite order, as a member with another archive may.
 type reversedNodes struct{ *storage.DB }
 
