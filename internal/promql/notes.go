@@ -65,6 +65,19 @@ type Lag struct {
 
 // FindLag examines the senders in a source, as an evaluation does for its last window.
 func FindLag(ctx context.Context, source Source, tiers window.Tiers, q LagQuery) (Lag, error) {
+	v := &evaluation{Evaluator: Evaluator{Source: source, Tiers: tiers}, ctx: ctx}
+	return v.findLag(q.selector(), q.Span.From, q.Span.To)
+}
+
+// FindCycles returns the ascending cycles, in seconds, of the senders that q selects, before its span.
+func FindCycles(ctx context.Context, source Source, tiers window.Tiers, q LagQuery) ([]int64, error) {
+	v := &evaluation{Evaluator: Evaluator{Source: source, Tiers: tiers}, ctx: ctx}
+	schedule, err := v.inferScheduleAt(q.selector(), tiers.Base().Floor(q.Span.From))
+	slices.Sort(schedule.cycles)
+	return slices.Compact(schedule.cycles), err
+}
+
+func (q LagQuery) selector() *resolvedSelector {
 	s := &resolvedSelector{resolvedName: resolvedName{name: q.Name}}
 	for _, c := range q.Conditions {
 		if c.Name == match.Node {
@@ -76,8 +89,7 @@ func FindLag(ctx context.Context, source Source, tiers window.Tiers, q LagQuery)
 	if q.ByJob {
 		s.labelNames = []string{jobLabel}
 	}
-	v := &evaluation{Evaluator: Evaluator{Source: source, Tiers: tiers}, ctx: ctx}
-	return v.findLag(s, q.Span.From, q.Span.To)
+	return s
 }
 
 // planLagCheck returns a function that finds a lagging sender of r at the end of the last window.

@@ -2,6 +2,7 @@ package server_test
 
 import (
 	"bytes"
+	"encoding/binary"
 	"io"
 	"net/http"
 	"strings"
@@ -38,8 +39,8 @@ func scrapeEveryMinute(t *testing.T, address, node string, last time.Time, extra
 	}
 }
 
-// withoutArrivals returns a proxy that drops the field of a read that 0.4.0 does not know.
-func withoutArrivals(t *testing.T, address string) http.HandlerFunc {
+// editReads returns a proxy that changes each read of a gateway, as if a release did not know some fields.
+func editReads(t *testing.T, address string, edit func(*dmtv1.ReadRequest)) http.HandlerFunc {
 	const frameHeaderBytes = 5
 	proxy := proxyTo(t, address)
 	return func(w http.ResponseWriter, r *http.Request) {
@@ -49,13 +50,21 @@ func withoutArrivals(t *testing.T, address string) http.HandlerFunc {
 			if err != nil || proto.Unmarshal(body[frameHeaderBytes:], req) != nil {
 				t.Errorf("read the request: %v", err)
 			}
-			if req.GetArrivals() {
-				body[len(body)-1] = 0 // the value of the last field
+
+			edit(req)
+			if body, err = (proto.MarshalOptions{}).MarshalAppend(body[:frameHeaderBytes], req); err != nil {
+				t.Errorf("write the request: %v", err)
 			}
-			r.Body = io.NopCloser(bytes.NewReader(body))
+			binary.BigEndian.PutUint32(body[1:], uint32(len(body)-frameHeaderBytes))
+			r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
 		}
 		proxy(w, r)
 	}
+}
+
+// withoutArrivals returns a proxy that drops the field of a read that 0.4.0 does not know.
+func withoutArrivals(t *testing.T, address string) http.HandlerFunc {
+	return editReads(t, address, func(req *dmtv1.ReadRequest) { req.Arrivals = false })
 }
 
 func TestGateway_ReadsScrapesThatHaveArrivedInAllClusters(t *testing.T) {

@@ -4,13 +4,17 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"connectrpc.com/connect"
 	dto "github.com/prometheus/client_model/go"
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite/writetest"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
@@ -60,6 +64,9 @@ func TestPromQL_PastRatesAreEqualOnAllMembers(t *testing.T) {
 			"a gateway":            dial(t, startGateway(t, nil, cluster).Addr()),
 		}
 
+		wantCycleForOlderGateway(t, cluster, "every120", end, 120)
+		wantCycleForOlderGateway(t, cluster, "every15", end)
+
 		for _, interval := range intervals {
 			for _, function := range []string{"rate", "irate", "increase"} {
 				expression := fmt.Sprintf("sum(%s(every%d_count[%ds]))", function, interval, 5*interval/2)
@@ -77,4 +84,26 @@ func TestPromQL_PastRatesAreEqualOnAllMembers(t *testing.T) {
 			}
 		}
 	})
+}
+
+// wantCycleForOlderGateway makes the read of a gateway of 0.5.0, which cannot find long cycles itself.
+func wantCycleForOlderGateway(t *testing.T, cluster *clustertest.Cluster, name string, at int64, want ...uint32) {
+	t.Helper()
+	federation := dmtv1connect.NewFederationClient(httpClient(t), "http://"+cluster.Addr(1))
+	begun, err := federation.Begin(t.Context(), connect.NewRequest(&dmtv1.BeginRequest{}))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	res, err := joinStream(federation.Read(t.Context(), connect.NewRequest(&dmtv1.ReadRequest{
+		Kind: dmtv1.ReadRequest_LIVE_UNTIL, Arrivals: true,
+		ClusterId: begun.Msg.GetClusterId(), Precision: begun.Msg.GetPrecision(), Grid: begun.Msg.GetRetained(),
+		Filter: &dmtv1.SeriesFilter{Names: &dmtv1.Texts{Texts: []string{name}}, Span: &dmtv1.TimeSpan{From: at, To: at + 10}},
+	})))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := res.GetRows()[0].GetArrivals(); !slices.Equal(got.GetCyclesS(), want) || (got.GetOrigin() != 0) != (len(want) > 0) {
+		t.Errorf("the arrivals of %s for an older gateway = %v, want the cycles %v", name, got, want)
+	}
 }

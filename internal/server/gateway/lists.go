@@ -366,7 +366,7 @@ func (s *session) LiveUntil(ctx context.Context, f storage.Filter, since int64) 
 }
 
 func (s *session) Arrivals(ctx context.Context, f storage.Filter) (federation.Arrivals, error) {
-	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_LIVE_UNTIL, Arrivals: true}
+	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_LIVE_UNTIL, Arrivals: true, InfersCycles: true}
 	summary := federation.Arrivals{Until: window.MaxTime}
 	err := s.list(ctx, f, req, func(_ *stream, r *dmtv1.Row) {
 		summary.Merge(parts.ArrivalsFromProto(r.GetArrivals()))

@@ -702,7 +702,9 @@ type ReadRequest struct {
 	Time      int64            `protobuf:"zigzag64,13,opt,name=time,proto3" json:"time,omitempty"`
 	// With LIVE_UNTIL, asks for DB.Arrivals instead, as one row. A member of 0.4.0
 	// ignores this field, whereas it would reject a new kind.
-	Arrivals      bool `protobuf:"varint,14,opt,name=arrivals,proto3" json:"arrivals,omitempty"`
+	Arrivals bool `protobuf:"varint,14,opt,name=arrivals,proto3" json:"arrivals,omitempty"`
+	// With arrivals: the gateway infers the senders' cycles itself. One of 0.5.0 does not.
+	InfersCycles  bool `protobuf:"varint,15,opt,name=infers_cycles,json=infersCycles,proto3" json:"infers_cycles,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -831,6 +833,13 @@ func (x *ReadRequest) GetTime() int64 {
 func (x *ReadRequest) GetArrivals() bool {
 	if x != nil {
 		return x.Arrivals
+	}
+	return false
+}
+
+func (x *ReadRequest) GetInfersCycles() bool {
+	if x != nil {
+		return x.InfersCycles
 	}
 	return false
 }
@@ -1594,10 +1603,11 @@ func (x *Row) GetLacksUnit() bool {
 
 // Arrivals is federation.Arrivals.
 type Arrivals struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Until         int64                  `protobuf:"zigzag64,1,opt,name=until,proto3" json:"until,omitempty"`
-	Origin        uint32                 `protobuf:"varint,2,opt,name=origin,proto3" json:"origin,omitempty"`
-	CyclesS       []uint32               `protobuf:"varint,3,rep,packed,name=cycles_s,json=cyclesS,proto3" json:"cycles_s,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Until int64                  `protobuf:"zigzag64,1,opt,name=until,proto3" json:"until,omitempty"`
+	// These are set only without ReadRequest.infers_cycles.
+	Origin        uint32   `protobuf:"varint,2,opt,name=origin,proto3" json:"origin,omitempty"`
+	CyclesS       []uint32 `protobuf:"varint,3,rep,packed,name=cycles_s,json=cyclesS,proto3" json:"cycles_s,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1939,7 +1949,7 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\x04wide\x18\x03 \x03(\v2\x10.dmt.v1.WideSpanR\x04wide\"I\n" +
 	"\bWideSpan\x12$\n" +
 	"\x04span\x18\x01 \x01(\v2\x10.dmt.v1.TimeSpanR\x04span\x12\x17\n" +
-	"\awidth_s\x18\x02 \x01(\x03R\x06widthS\"\x97\x06\n" +
+	"\awidth_s\x18\x02 \x01(\x03R\x06widthS\"\xbc\x06\n" +
 	"\vReadRequest\x12,\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x18.dmt.v1.ReadRequest.KindR\x04kind\x12\x1d\n" +
 	"\n" +
@@ -1956,7 +1966,8 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\aby_node\x18\v \x01(\bR\x06byNode\x12\x14\n" +
 	"\x05limit\x18\f \x01(\rR\x05limit\x12\x12\n" +
 	"\x04time\x18\r \x01(\x12R\x04time\x12\x1a\n" +
-	"\barrivals\x18\x0e \x01(\bR\barrivals\"\xa9\x02\n" +
+	"\barrivals\x18\x0e \x01(\bR\barrivals\x12#\n" +
+	"\rinfers_cycles\x18\x0f \x01(\bR\finfersCycles\"\xa9\x02\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\f\n" +
 	"\bPARTIALS\x10\x01\x12\f\n" +
