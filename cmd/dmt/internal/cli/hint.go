@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/internal/server/hint"
+	"github.com/distributed-median-tracker/dmt/internal/hint"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
