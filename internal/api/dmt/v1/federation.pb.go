@@ -357,9 +357,11 @@ type BeginResponse struct {
 	AppliedIndex uint64                 `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	Precision    uint32                 `protobuf:"varint,3,opt,name=precision,proto3" json:"precision,omitempty"`
 	// In the syntax of a retention file.
-	Tiers       string `protobuf:"bytes,4,opt,name=tiers,proto3" json:"tiers,omitempty"`
-	Retained    *Grid  `protobuf:"bytes,5,opt,name=retained,proto3" json:"retained,omitempty"`
+	Tiers    string `protobuf:"bytes,4,opt,name=tiers,proto3" json:"tiers,omitempty"`
+	Retained *Grid  `protobuf:"bytes,5,opt,name=retained,proto3" json:"retained,omitempty"`
+	// stale_notice is a whole sentence, for gateways up to 0.5.0.
 	StaleNotice string `protobuf:"bytes,6,opt,name=stale_notice,json=staleNotice,proto3" json:"stale_notice,omitempty"`
+	StaleCause  string `protobuf:"bytes,70,opt,name=stale_cause,json=staleCause,proto3" json:"stale_cause,omitempty"`
 	HasTokens   bool   `protobuf:"varint,7,opt,name=has_tokens,json=hasTokens,proto3" json:"has_tokens,omitempty"`
 	// The caller's token is limited, and these are its sorted patterns of metric names.
 	Limited        bool     `protobuf:"varint,8,opt,name=limited,proto3" json:"limited,omitempty"`
@@ -438,6 +440,13 @@ func (x *BeginResponse) GetRetained() *Grid {
 func (x *BeginResponse) GetStaleNotice() string {
 	if x != nil {
 		return x.StaleNotice
+	}
+	return ""
+}
+
+func (x *BeginResponse) GetStaleCause() string {
+	if x != nil {
+		return x.StaleCause
 	}
 	return ""
 }
@@ -1215,21 +1224,23 @@ func (x *ReadResponse) GetEnd() *ReadEnd {
 
 // ReadHead is federation.Head.
 type ReadHead struct {
-	state        protoimpl.MessageState `protogen:"open.v1"`
-	Unknown      string                 `protobuf:"bytes,1,opt,name=unknown,proto3" json:"unknown,omitempty"`
-	AppliedIndex uint64                 `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
-	Grid         *Grid                  `protobuf:"bytes,3,opt,name=grid,proto3" json:"grid,omitempty"`
-	Span         *TimeSpan              `protobuf:"bytes,4,opt,name=span,proto3" json:"span,omitempty"`
-	ResultSpan   *TimeSpan              `protobuf:"bytes,5,opt,name=result_span,json=resultSpan,proto3" json:"result_span,omitempty"`
-	Examined     *TimeSpan              `protobuf:"bytes,6,opt,name=examined,proto3" json:"examined,omitempty"`
-	Values       *TimeSpan              `protobuf:"bytes,7,opt,name=values,proto3" json:"values,omitempty"`
-	Windows      []*AlignedWindow       `protobuf:"bytes,8,rep,name=windows,proto3" json:"windows,omitempty"`
-	Units        []*Row                 `protobuf:"bytes,9,rep,name=units,proto3" json:"units,omitempty"`
-	Quarantines  uint32                 `protobuf:"varint,10,opt,name=quarantines,proto3" json:"quarantines,omitempty"`
-	Tz           string                 `protobuf:"bytes,11,opt,name=tz,proto3" json:"tz,omitempty"`
-	UtcDaysUntil int64                  `protobuf:"zigzag64,12,opt,name=utc_days_until,json=utcDaysUntil,proto3" json:"utc_days_until,omitempty"`
-	RowsMerged   uint64                 `protobuf:"varint,13,opt,name=rows_merged,json=rowsMerged,proto3" json:"rows_merged,omitempty"`
-	Unmatched    *NodeMatches           `protobuf:"bytes,14,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Set if the cluster has no such metric. all_quarantined is absent up to 0.5.0.
+	Unknown        string           `protobuf:"bytes,1,opt,name=unknown,proto3" json:"unknown,omitempty"`
+	AllQuarantined *bool            `protobuf:"varint,70,opt,name=all_quarantined,json=allQuarantined,proto3,oneof" json:"all_quarantined,omitempty"`
+	AppliedIndex   uint64           `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
+	Grid           *Grid            `protobuf:"bytes,3,opt,name=grid,proto3" json:"grid,omitempty"`
+	Span           *TimeSpan        `protobuf:"bytes,4,opt,name=span,proto3" json:"span,omitempty"`
+	ResultSpan     *TimeSpan        `protobuf:"bytes,5,opt,name=result_span,json=resultSpan,proto3" json:"result_span,omitempty"`
+	Examined       *TimeSpan        `protobuf:"bytes,6,opt,name=examined,proto3" json:"examined,omitempty"`
+	Values         *TimeSpan        `protobuf:"bytes,7,opt,name=values,proto3" json:"values,omitempty"`
+	Windows        []*AlignedWindow `protobuf:"bytes,8,rep,name=windows,proto3" json:"windows,omitempty"`
+	Units          []*Row           `protobuf:"bytes,9,rep,name=units,proto3" json:"units,omitempty"`
+	Quarantines    uint32           `protobuf:"varint,10,opt,name=quarantines,proto3" json:"quarantines,omitempty"`
+	Tz             string           `protobuf:"bytes,11,opt,name=tz,proto3" json:"tz,omitempty"`
+	UtcDaysUntil   int64            `protobuf:"zigzag64,12,opt,name=utc_days_until,json=utcDaysUntil,proto3" json:"utc_days_until,omitempty"`
+	RowsMerged     uint64           `protobuf:"varint,13,opt,name=rows_merged,json=rowsMerged,proto3" json:"rows_merged,omitempty"`
+	Unmatched      *NodeMatches     `protobuf:"bytes,14,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
 	// On the metric name of query, or on each name of a NAMES filter.
 	Notes map[string]*NameNotes `protobuf:"bytes,15,rep,name=notes,proto3" json:"notes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// As in window.Answer. Absent only in a response of version 0.5.0.
@@ -1273,6 +1284,13 @@ func (x *ReadHead) GetUnknown() string {
 		return x.Unknown
 	}
 	return ""
+}
+
+func (x *ReadHead) GetAllQuarantined() bool {
+	if x != nil && x.AllQuarantined != nil {
+		return *x.AllQuarantined
+	}
+	return false
 }
 
 func (x *ReadHead) GetAppliedIndex() uint64 {
@@ -1920,7 +1938,7 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\rmax_staleness\x18\x02 \x01(\tR\fmaxStaleness\x12 \n" +
 	"\fmay_be_stale\x18\x03 \x01(\bR\n" +
 	"mayBeStale\x12\x0e\n" +
-	"\x02tz\x18\x04 \x01(\tR\x02tz\"\xc7\x03\n" +
+	"\x02tz\x18\x04 \x01(\tR\x02tz\"\xe8\x03\n" +
 	"\rBeginResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12#\n" +
@@ -1928,7 +1946,9 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\tprecision\x18\x03 \x01(\rR\tprecision\x12\x14\n" +
 	"\x05tiers\x18\x04 \x01(\tR\x05tiers\x12(\n" +
 	"\bretained\x18\x05 \x01(\v2\f.dmt.v1.GridR\bretained\x12!\n" +
-	"\fstale_notice\x18\x06 \x01(\tR\vstaleNotice\x12\x1d\n" +
+	"\fstale_notice\x18\x06 \x01(\tR\vstaleNotice\x12\x1f\n" +
+	"\vstale_cause\x18F \x01(\tR\n" +
+	"staleCause\x12\x1d\n" +
 	"\n" +
 	"has_tokens\x18\a \x01(\bR\thasTokens\x12\x18\n" +
 	"\alimited\x18\b \x01(\bR\alimited\x12'\n" +
@@ -2019,9 +2039,10 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\x04head\x18\x01 \x01(\v2\x10.dmt.v1.ReadHeadR\x04head\x12\x1f\n" +
 	"\x04rows\x18\x02 \x03(\v2\v.dmt.v1.RowR\x04rows\x12\x1f\n" +
 	"\x04gaps\x18\x03 \x03(\v2\v.dmt.v1.RowR\x04gaps\x12!\n" +
-	"\x03end\x18\x04 \x01(\v2\x0f.dmt.v1.ReadEndR\x03end\"\xdb\x05\n" +
+	"\x03end\x18\x04 \x01(\v2\x0f.dmt.v1.ReadEndR\x03end\"\x9d\x06\n" +
 	"\bReadHead\x12\x18\n" +
-	"\aunknown\x18\x01 \x01(\tR\aunknown\x12#\n" +
+	"\aunknown\x18\x01 \x01(\tR\aunknown\x12,\n" +
+	"\x0fall_quarantined\x18F \x01(\bH\x00R\x0eallQuarantined\x88\x01\x01\x12#\n" +
 	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x12 \n" +
 	"\x04grid\x18\x03 \x01(\v2\f.dmt.v1.GridR\x04grid\x12$\n" +
 	"\x04span\x18\x04 \x01(\v2\x10.dmt.v1.TimeSpanR\x04span\x121\n" +
@@ -2039,11 +2060,12 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"rowsMerged\x121\n" +
 	"\tunmatched\x18\x0e \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\x121\n" +
 	"\x05notes\x18\x0f \x03(\v2\x1b.dmt.v1.ReadHead.NotesEntryR\x05notes\x12*\n" +
-	"\x0eexpired_before\x18\x10 \x01(\x12H\x00R\rexpiredBefore\x88\x01\x01\x1aK\n" +
+	"\x0eexpired_before\x18\x10 \x01(\x12H\x01R\rexpiredBefore\x88\x01\x01\x1aK\n" +
 	"\n" +
 	"NotesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12'\n" +
-	"\x05value\x18\x02 \x01(\v2\x11.dmt.v1.NameNotesR\x05value:\x028\x01B\x11\n" +
+	"\x05value\x18\x02 \x01(\v2\x11.dmt.v1.NameNotesR\x05value:\x028\x01B\x12\n" +
+	"\x10_all_quarantinedB\x11\n" +
 	"\x0f_expired_before\"y\n" +
 	"\rAlignedWindow\x12&\n" +
 	"\x05outer\x18\x01 \x01(\v2\x10.dmt.v1.TimeSpanR\x05outer\x12&\n" +

@@ -1803,6 +1803,8 @@ type QueryResponse struct {
 	// The results lack the values before this time, which have expired; warnings says so too. Absent if
 	// the selected series had none there, and for a query without a start unless all of it has expired.
 	ExpiredBefore *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=expired_before,json=expiredBefore,proto3" json:"expired_before,omitempty"`
+	// The query to try instead, if there are no results. The warnings have it as a sentence.
+	Hint          *Hint `protobuf:"bytes,70,opt,name=hint,proto3" json:"hint,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1980,6 +1982,13 @@ func (x *QueryResponse) GetMissingClusters() *structpb.ListValue {
 func (x *QueryResponse) GetExpiredBefore() *timestamppb.Timestamp {
 	if x != nil {
 		return x.ExpiredBefore
+	}
+	return nil
+}
+
+func (x *QueryResponse) GetHint() *Hint {
+	if x != nil {
+		return x.Hint
 	}
 	return nil
 }
@@ -3684,8 +3693,10 @@ type MetricsResponse struct {
 	AppliedIndex uint64        `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	// As in QueryResponse.
 	MissingClusters *structpb.ListValue `protobuf:"bytes,53,opt,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The query to try instead, if the selector matches nothing or treats the node as a label.
+	Hint          *Hint `protobuf:"bytes,70,opt,name=hint,proto3" json:"hint,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MetricsResponse) Reset() {
@@ -3735,6 +3746,13 @@ func (x *MetricsResponse) GetAppliedIndex() uint64 {
 func (x *MetricsResponse) GetMissingClusters() *structpb.ListValue {
 	if x != nil {
 		return x.MissingClusters
+	}
+	return nil
+}
+
+func (x *MetricsResponse) GetHint() *Hint {
+	if x != nil {
+		return x.Hint
 	}
 	return nil
 }
@@ -4195,8 +4213,10 @@ type SketchesResponse struct {
 	// The applied log index that the sketches reflect. 0 in all messages but the last.
 	AppliedIndex uint64 `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	// These are as in QueryResponse, and set only in the last message.
-	Unmatched     *NodeMatches        `protobuf:"bytes,3,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
-	Warnings      *structpb.ListValue `protobuf:"bytes,4,opt,name=warnings,proto3" json:"warnings,omitempty"`
+	Unmatched *NodeMatches        `protobuf:"bytes,3,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
+	Warnings  *structpb.ListValue `protobuf:"bytes,4,opt,name=warnings,proto3" json:"warnings,omitempty"`
+	// As in QueryResponse.
+	Hint          *Hint `protobuf:"bytes,70,opt,name=hint,proto3" json:"hint,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4255,6 +4275,13 @@ func (x *SketchesResponse) GetUnmatched() *NodeMatches {
 func (x *SketchesResponse) GetWarnings() *structpb.ListValue {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *SketchesResponse) GetHint() *Hint {
+	if x != nil {
+		return x.Hint
 	}
 	return nil
 }
@@ -5321,7 +5348,9 @@ type OutliersResponse struct {
 	MissingClusters *structpb.ListValue    `protobuf:"bytes,53,opt,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"`
 	ExpiredBefore   *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=expired_before,json=expiredBefore,proto3" json:"expired_before,omitempty"`
 	// As units in Result.
-	AllUnits      *structpb.ListValue `protobuf:"bytes,21,opt,name=all_units,json=allUnits,proto3" json:"all_units,omitempty"`
+	AllUnits *structpb.ListValue `protobuf:"bytes,21,opt,name=all_units,json=allUnits,proto3" json:"all_units,omitempty"`
+	// As in QueryResponse.
+	Hint          *Hint `protobuf:"bytes,70,opt,name=hint,proto3" json:"hint,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5506,6 +5535,13 @@ func (x *OutliersResponse) GetExpiredBefore() *timestamppb.Timestamp {
 func (x *OutliersResponse) GetAllUnits() *structpb.ListValue {
 	if x != nil {
 		return x.AllUnits
+	}
+	return nil
+}
+
+func (x *OutliersResponse) GetHint() *Hint {
+	if x != nil {
+		return x.Hint
 	}
 	return nil
 }
@@ -5906,7 +5942,9 @@ type ExplainResponse struct {
 	// The unit that the senders state. Absent if they state none, or several.
 	Unit *string `protobuf:"bytes,17,opt,name=unit,proto3,oneof" json:"unit,omitempty"`
 	// As units in Result, for both windows together.
-	AllUnits      *structpb.ListValue `protobuf:"bytes,18,opt,name=all_units,json=allUnits,proto3" json:"all_units,omitempty"`
+	AllUnits *structpb.ListValue `protobuf:"bytes,18,opt,name=all_units,json=allUnits,proto3" json:"all_units,omitempty"`
+	// As in QueryResponse.
+	Hint          *Hint `protobuf:"bytes,70,opt,name=hint,proto3" json:"hint,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6070,6 +6108,13 @@ func (x *ExplainResponse) GetUnit() string {
 func (x *ExplainResponse) GetAllUnits() *structpb.ListValue {
 	if x != nil {
 		return x.AllUnits
+	}
+	return nil
+}
+
+func (x *ExplainResponse) GetHint() *Hint {
+	if x != nil {
+		return x.Hint
 	}
 	return nil
 }
@@ -11474,9 +11519,11 @@ type HeartbeatResponse struct {
 	// The UUID of the member's data directory.
 	Uuid string `protobuf:"bytes,23,opt,name=uuid,proto3" json:"uuid,omitempty"`
 	// Alarms that only the member itself can detect, such as a certificate that expires soon.
-	Alarms        []*AlarmDetail `protobuf:"bytes,24,rep,name=alarms,proto3" json:"alarms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Alarms []*AlarmDetail `protobuf:"bytes,24,rep,name=alarms,proto3" json:"alarms,omitempty"`
+	// Whether the member has too little disk space even for the log entries of a delete. Absent up to 0.5.0.
+	BelowDiskFloor *bool `protobuf:"varint,40,opt,name=below_disk_floor,json=belowDiskFloor,proto3,oneof" json:"below_disk_floor,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *HeartbeatResponse) Reset() {
@@ -11605,6 +11652,13 @@ func (x *HeartbeatResponse) GetAlarms() []*AlarmDetail {
 		return x.Alarms
 	}
 	return nil
+}
+
+func (x *HeartbeatResponse) GetBelowDiskFloor() bool {
+	if x != nil && x.BelowDiskFloor != nil {
+		return *x.BelowDiskFloor
+	}
+	return false
 }
 
 type ReadIndexRequest struct {
@@ -11740,7 +11794,12 @@ type ErrorDetail struct {
 	// The address of the leader, if the caller should retry there.
 	Leader string `protobuf:"bytes,4,opt,name=leader,proto3" json:"leader,omitempty"`
 	// The minimum time to wait before a retry; 0 if unspecified.
-	RetryAfterMs  int64 `protobuf:"varint,5,opt,name=retry_after_ms,json=retryAfterMs,proto3" json:"retry_after_ms,omitempty"`
+	RetryAfterMs int64 `protobuf:"varint,5,opt,name=retry_after_ms,json=retryAfterMs,proto3" json:"retry_after_ms,omitempty"`
+	// The message without the field that it begins with, or the "unknown metric" that it ends with. Empty if it has
+	// neither, and up to 0.5.0.
+	Cause string `protobuf:"bytes,6,opt,name=cause,proto3" json:"cause,omitempty"`
+	// The query to try instead, for the reasons unknown_metric and bad_metric. The message has it as a sentence.
+	Hint          *Hint `protobuf:"bytes,7,opt,name=hint,proto3" json:"hint,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -11810,6 +11869,244 @@ func (x *ErrorDetail) GetRetryAfterMs() int64 {
 	return 0
 }
 
+func (x *ErrorDetail) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
+}
+
+func (x *ErrorDetail) GetHint() *Hint {
+	if x != nil {
+		return x.Hint
+	}
+	return nil
+}
+
+// Hint is the query that a user probably meant by one that fails or selects nothing.
+type Hint struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The metric or selector of the request, in canonical form if it is valid.
+	Given string `protobuf:"bytes,1,opt,name=given,proto3" json:"given,omitempty"`
+	// One of further_labels, node_label, histogram_series, quantile_label, prometheus_name, unmet_conditions and promql.
+	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	// The reason, for people.
+	Message string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
+	// The query, as in QueryRequest.
+	Metric    string    `protobuf:"bytes,4,opt,name=metric,proto3" json:"metric,omitempty"`
+	Quantiles []float64 `protobuf:"fixed64,5,rep,packed,name=quantiles,proto3" json:"quantiles,omitempty"`
+	Stat      *string   `protobuf:"bytes,6,opt,name=stat,proto3,oneof" json:"stat,omitempty"`
+	AtMost    *string   `protobuf:"bytes,7,opt,name=at_most,json=atMost,proto3,oneof" json:"at_most,omitempty"`
+	GroupBy   []string  `protobuf:"bytes,8,rep,name=group_by,json=groupBy,proto3" json:"group_by,omitempty"`
+	By        *string   `protobuf:"bytes,9,opt,name=by,proto3,oneof" json:"by,omitempty"`
+	Nodes     []string  `protobuf:"bytes,10,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	Exclude   []string  `protobuf:"bytes,11,rep,name=exclude,proto3" json:"exclude,omitempty"`
+	Last      *string   `protobuf:"bytes,12,opt,name=last,proto3,oneof" json:"last,omitempty"`
+	Offset    *string   `protobuf:"bytes,13,opt,name=offset,proto3,oneof" json:"offset,omitempty"`
+	// The conditions that the query leaves out, because no metric meets them.
+	Omitted []*HintCondition `protobuf:"bytes,14,rep,name=omitted,proto3" json:"omitted,omitempty"`
+	// The query leaves out another part of the request, such as arithmetic.
+	Approximate   *bool `protobuf:"varint,15,opt,name=approximate,proto3,oneof" json:"approximate,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Hint) Reset() {
+	*x = Hint{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Hint) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Hint) ProtoMessage() {}
+
+func (x *Hint) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Hint.ProtoReflect.Descriptor instead.
+func (*Hint) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
+}
+
+func (x *Hint) GetGiven() string {
+	if x != nil {
+		return x.Given
+	}
+	return ""
+}
+
+func (x *Hint) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *Hint) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *Hint) GetMetric() string {
+	if x != nil {
+		return x.Metric
+	}
+	return ""
+}
+
+func (x *Hint) GetQuantiles() []float64 {
+	if x != nil {
+		return x.Quantiles
+	}
+	return nil
+}
+
+func (x *Hint) GetStat() string {
+	if x != nil && x.Stat != nil {
+		return *x.Stat
+	}
+	return ""
+}
+
+func (x *Hint) GetAtMost() string {
+	if x != nil && x.AtMost != nil {
+		return *x.AtMost
+	}
+	return ""
+}
+
+func (x *Hint) GetGroupBy() []string {
+	if x != nil {
+		return x.GroupBy
+	}
+	return nil
+}
+
+func (x *Hint) GetBy() string {
+	if x != nil && x.By != nil {
+		return *x.By
+	}
+	return ""
+}
+
+func (x *Hint) GetNodes() []string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *Hint) GetExclude() []string {
+	if x != nil {
+		return x.Exclude
+	}
+	return nil
+}
+
+func (x *Hint) GetLast() string {
+	if x != nil && x.Last != nil {
+		return *x.Last
+	}
+	return ""
+}
+
+func (x *Hint) GetOffset() string {
+	if x != nil && x.Offset != nil {
+		return *x.Offset
+	}
+	return ""
+}
+
+func (x *Hint) GetOmitted() []*HintCondition {
+	if x != nil {
+		return x.Omitted
+	}
+	return nil
+}
+
+func (x *Hint) GetApproximate() bool {
+	if x != nil && x.Approximate != nil {
+		return *x.Approximate
+	}
+	return false
+}
+
+type HintCondition struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Label string                 `protobuf:"bytes,1,opt,name=label,proto3" json:"label,omitempty"`
+	// =, !=, =~ or !~
+	Op            string `protobuf:"bytes,2,opt,name=op,proto3" json:"op,omitempty"`
+	Value         string `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HintCondition) Reset() {
+	*x = HintCondition{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HintCondition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HintCondition) ProtoMessage() {}
+
+func (x *HintCondition) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HintCondition.ProtoReflect.Descriptor instead.
+func (*HintCondition) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
+}
+
+func (x *HintCondition) GetLabel() string {
+	if x != nil {
+		return x.Label
+	}
+	return ""
+}
+
+func (x *HintCondition) GetOp() string {
+	if x != nil {
+		return x.Op
+	}
+	return ""
+}
+
+func (x *HintCondition) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
+}
+
 type SendersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A metric name; labels are ignored. Empty selects all names.
@@ -11822,7 +12119,7 @@ type SendersRequest struct {
 
 func (x *SendersRequest) Reset() {
 	*x = SendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11834,7 +12131,7 @@ func (x *SendersRequest) String() string {
 func (*SendersRequest) ProtoMessage() {}
 
 func (x *SendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11847,7 +12144,7 @@ func (x *SendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersRequest.ProtoReflect.Descriptor instead.
 func (*SendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *SendersRequest) GetName() string {
@@ -11878,7 +12175,7 @@ type SendersResponse struct {
 
 func (x *SendersResponse) Reset() {
 	*x = SendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11890,7 +12187,7 @@ func (x *SendersResponse) String() string {
 func (*SendersResponse) ProtoMessage() {}
 
 func (x *SendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11903,7 +12200,7 @@ func (x *SendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersResponse.ProtoReflect.Descriptor instead.
 func (*SendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
@@ -11962,7 +12259,7 @@ type SenderOutcome struct {
 
 func (x *SenderOutcome) Reset() {
 	*x = SenderOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11974,7 +12271,7 @@ func (x *SenderOutcome) String() string {
 func (*SenderOutcome) ProtoMessage() {}
 
 func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11987,7 +12284,7 @@ func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SenderOutcome.ProtoReflect.Descriptor instead.
 func (*SenderOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *SenderOutcome) GetName() string {
@@ -12102,7 +12399,7 @@ type SendersMember struct {
 
 func (x *SendersMember) Reset() {
 	*x = SendersMember{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12114,7 +12411,7 @@ func (x *SendersMember) String() string {
 func (*SendersMember) ProtoMessage() {}
 
 func (x *SendersMember) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12127,7 +12424,7 @@ func (x *SendersMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersMember.ProtoReflect.Descriptor instead.
 func (*SendersMember) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *SendersMember) GetId() string {
@@ -12164,7 +12461,7 @@ type PeerSendersRequest struct {
 
 func (x *PeerSendersRequest) Reset() {
 	*x = PeerSendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12176,7 +12473,7 @@ func (x *PeerSendersRequest) String() string {
 func (*PeerSendersRequest) ProtoMessage() {}
 
 func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12189,7 +12486,7 @@ func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersRequest.ProtoReflect.Descriptor instead.
 func (*PeerSendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *PeerSendersRequest) GetClusterId() string {
@@ -12223,7 +12520,7 @@ type PeerSendersResponse struct {
 
 func (x *PeerSendersResponse) Reset() {
 	*x = PeerSendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12235,7 +12532,7 @@ func (x *PeerSendersResponse) String() string {
 func (*PeerSendersResponse) ProtoMessage() {}
 
 func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12248,7 +12545,7 @@ func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersResponse.ProtoReflect.Descriptor instead.
 func (*PeerSendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *PeerSendersResponse) GetOutcomes() []*SenderOutcome {
@@ -12285,7 +12582,7 @@ type ChangesRequest struct {
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12297,7 +12594,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12310,7 +12607,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *ChangesRequest) GetNames() []string {
@@ -12392,7 +12689,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12404,7 +12701,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12417,7 +12714,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *ChangesResponse) GetChanges() []*MetricChange {
@@ -12515,7 +12812,7 @@ type MetricChange struct {
 
 func (x *MetricChange) Reset() {
 	*x = MetricChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12527,7 +12824,7 @@ func (x *MetricChange) String() string {
 func (*MetricChange) ProtoMessage() {}
 
 func (x *MetricChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12540,7 +12837,7 @@ func (x *MetricChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricChange.ProtoReflect.Descriptor instead.
 func (*MetricChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *MetricChange) GetName() string {
@@ -12655,7 +12952,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12667,7 +12964,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12680,7 +12977,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *Period) GetFrom() *timestamppb.Timestamp {
@@ -12862,7 +13159,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\a_closedB\x0e\n" +
 	"\f_node_syntaxB\n" +
 	"\n" +
-	"\b_partial\"\xef\a\n" +
+	"\b_partial\"\x91\b\n" +
 	"\rQueryResponse\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -12886,7 +13183,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\bwarnings\x184 \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\x12E\n" +
 	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\x12A\n" +
 	"\x0eexpired_before\x18\n" +
-	" \x01(\v2\x1a.google.protobuf.TimestampR\rexpiredBeforeB\t\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\rexpiredBefore\x12 \n" +
+	"\x04hint\x18F \x01(\v2\f.dmt.v1.HintR\x04hintB\t\n" +
 	"\a_methodB\x0e\n" +
 	"\f_quarantinesB\a\n" +
 	"\x05_voteB\f\n" +
@@ -13050,11 +13348,12 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"names_only\x18? \x01(\bH\x01R\tnamesOnly\x88\x01\x01B\n" +
 	"\n" +
 	"\b_partialB\r\n" +
-	"\v_names_only\"\xab\x01\n" +
+	"\v_names_only\"\xcd\x01\n" +
 	"\x0fMetricsResponse\x12,\n" +
 	"\ametrics\x18\x01 \x03(\v2\x12.dmt.v1.MetricInfoR\ametrics\x12#\n" +
 	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x12E\n" +
-	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\"\x93\x02\n" +
+	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\x12 \n" +
+	"\x04hint\x18F \x01(\v2\f.dmt.v1.HintR\x04hint\"\x93\x02\n" +
 	"\n" +
 	"MetricInfo\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x14\n" +
@@ -13098,12 +13397,13 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fmax_encoding\x18\v \x01(\rR\vmaxEncoding\x12$\n" +
 	"\vnode_syntax\x18\f \x01(\tH\x00R\n" +
 	"nodeSyntax\x88\x01\x01B\x0e\n" +
-	"\f_node_syntax\"\xd4\x01\n" +
+	"\f_node_syntax\"\xf6\x01\n" +
 	"\x10SketchesResponse\x120\n" +
 	"\bsketches\x18\x01 \x03(\v2\x14.dmt.v1.BucketSketchR\bsketches\x12#\n" +
 	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x121\n" +
 	"\tunmatched\x18\x03 \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\x126\n" +
-	"\bwarnings\x18\x04 \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\"\x81\x01\n" +
+	"\bwarnings\x18\x04 \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\x12 \n" +
+	"\x04hint\x18F \x01(\v2\f.dmt.v1.HintR\x04hint\"\x81\x01\n" +
 	"\fBucketSketch\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x14\n" +
@@ -13209,7 +13509,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04_topB\x0e\n" +
 	"\f_node_syntaxB\n" +
 	"\n" +
-	"\b_partial\"\xe9\a\n" +
+	"\b_partial\"\x8b\b\n" +
 	"\x10OutliersResponse\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -13235,7 +13535,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05units\x18\x13 \x01(\v2\x1a.google.protobuf.ListValueR\x05units\x12E\n" +
 	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\x12A\n" +
 	"\x0eexpired_before\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\rexpiredBefore\x127\n" +
-	"\tall_units\x18\x15 \x01(\v2\x1a.google.protobuf.ListValueR\ballUnits\"\x83\x02\n" +
+	"\tall_units\x18\x15 \x01(\v2\x1a.google.protobuf.ListValueR\ballUnits\x12 \n" +
+	"\x04hint\x18F \x01(\v2\f.dmt.v1.HintR\x04hint\"\x83\x02\n" +
 	"\aOutlier\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x14\n" +
@@ -13281,7 +13582,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\t_quantileB\x0e\n" +
 	"\f_node_syntaxB\n" +
 	"\n" +
-	"\b_partial\"\xb0\x06\n" +
+	"\b_partial\"\xd2\x06\n" +
 	"\x0fExplainResponse\x12\x18\n" +
 	"\averdict\x18\x01 \x01(\tR\averdict\x12\x19\n" +
 	"\x05doubt\x18\x02 \x01(\tH\x00R\x05doubt\x88\x01\x01\x12%\n" +
@@ -13304,7 +13605,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x06movers\x18\x0f \x03(\v2\r.dmt.v1.MoverR\x06movers\x12?\n" +
 	"\x0fother_quantiles\x18\x10 \x03(\v2\x16.dmt.v1.QuantileChangeR\x0eotherQuantiles\x12\x17\n" +
 	"\x04unit\x18\x11 \x01(\tH\x01R\x04unit\x88\x01\x01\x127\n" +
-	"\tall_units\x18\x12 \x01(\v2\x1a.google.protobuf.ListValueR\ballUnitsB\b\n" +
+	"\tall_units\x18\x12 \x01(\v2\x1a.google.protobuf.ListValueR\ballUnits\x12 \n" +
+	"\x04hint\x18F \x01(\v2\f.dmt.v1.HintR\x04hintB\b\n" +
 	"\x06_doubtB\a\n" +
 	"\x05_unit\"\xec\x02\n" +
 	"\x0eComparedWindow\x12\x16\n" +
@@ -13761,7 +14063,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\bclock_ms\x18\x03 \x01(\x12R\aclockMs\x12'\n" +
 	"\rclock_skew_ms\x18\n" +
 	" \x01(\x12H\x00R\vclockSkewMs\x88\x01\x01B\x10\n" +
-	"\x0e_clock_skew_ms\"\xcd\x04\n" +
+	"\x0e_clock_skew_ms\"\x91\x05\n" +
 	"\x11HeartbeatResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x17\n" +
 	"\awall_ms\x18\x02 \x01(\x12R\x06wallMs\x12&\n" +
@@ -13776,10 +14078,12 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04life\x18\x15 \x01(\tR\x04life\x12/\n" +
 	"\tcommitted\x18\x16 \x01(\v2\x11.dmt.v1.EntryMarkR\tcommitted\x12\x12\n" +
 	"\x04uuid\x18\x17 \x01(\tR\x04uuid\x12+\n" +
-	"\x06alarms\x18\x18 \x03(\v2\x13.dmt.v1.AlarmDetailR\x06alarms\x1aA\n" +
+	"\x06alarms\x18\x18 \x03(\v2\x13.dmt.v1.AlarmDetailR\x06alarms\x12-\n" +
+	"\x10below_disk_floor\x18( \x01(\bH\x00R\x0ebelowDiskFloor\x88\x01\x01\x1aA\n" +
 	"\x13FormatVersionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"1\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01B\x13\n" +
+	"\x11_below_disk_floor\"1\n" +
 	"\x10ReadIndexRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\"\xa6\x01\n" +
@@ -13788,13 +14092,43 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1b\n" +
 	"\tleader_id\x18\x03 \x01(\tR\bleaderId\x12\x19\n" +
 	"\bclock_ms\x18\x04 \x01(\x12R\aclockMs\x12/\n" +
-	"\tcommitted\x18\x05 \x01(\v2\x11.dmt.v1.EntryMarkR\tcommitted\"\x8f\x01\n" +
+	"\tcommitted\x18\x05 \x01(\v2\x11.dmt.v1.EntryMarkR\tcommitted\"\xc7\x01\n" +
 	"\vErrorDetail\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05field\x18\x02 \x01(\tR\x05field\x12\x14\n" +
 	"\x05limit\x18\x03 \x01(\tR\x05limit\x12\x16\n" +
 	"\x06leader\x18\x04 \x01(\tR\x06leader\x12$\n" +
-	"\x0eretry_after_ms\x18\x05 \x01(\x03R\fretryAfterMs\"O\n" +
+	"\x0eretry_after_ms\x18\x05 \x01(\x03R\fretryAfterMs\x12\x14\n" +
+	"\x05cause\x18\x06 \x01(\tR\x05cause\x12 \n" +
+	"\x04hint\x18\a \x01(\v2\f.dmt.v1.HintR\x04hint\"\xe9\x03\n" +
+	"\x04Hint\x12\x14\n" +
+	"\x05given\x18\x01 \x01(\tR\x05given\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
+	"\amessage\x18\x03 \x01(\tR\amessage\x12\x16\n" +
+	"\x06metric\x18\x04 \x01(\tR\x06metric\x12\x1c\n" +
+	"\tquantiles\x18\x05 \x03(\x01R\tquantiles\x12\x17\n" +
+	"\x04stat\x18\x06 \x01(\tH\x00R\x04stat\x88\x01\x01\x12\x1c\n" +
+	"\aat_most\x18\a \x01(\tH\x01R\x06atMost\x88\x01\x01\x12\x19\n" +
+	"\bgroup_by\x18\b \x03(\tR\agroupBy\x12\x13\n" +
+	"\x02by\x18\t \x01(\tH\x02R\x02by\x88\x01\x01\x12\x14\n" +
+	"\x05nodes\x18\n" +
+	" \x03(\tR\x05nodes\x12\x18\n" +
+	"\aexclude\x18\v \x03(\tR\aexclude\x12\x17\n" +
+	"\x04last\x18\f \x01(\tH\x03R\x04last\x88\x01\x01\x12\x1b\n" +
+	"\x06offset\x18\r \x01(\tH\x04R\x06offset\x88\x01\x01\x12/\n" +
+	"\aomitted\x18\x0e \x03(\v2\x15.dmt.v1.HintConditionR\aomitted\x12%\n" +
+	"\vapproximate\x18\x0f \x01(\bH\x05R\vapproximate\x88\x01\x01B\a\n" +
+	"\x05_statB\n" +
+	"\n" +
+	"\b_at_mostB\x05\n" +
+	"\x03_byB\a\n" +
+	"\x05_lastB\t\n" +
+	"\a_offsetB\x0e\n" +
+	"\f_approximate\"K\n" +
+	"\rHintCondition\x12\x14\n" +
+	"\x05label\x18\x01 \x01(\tR\x05label\x12\x0e\n" +
+	"\x02op\x18\x02 \x01(\tR\x02op\x12\x14\n" +
+	"\x05value\x18\x03 \x01(\tR\x05value\"O\n" +
 	"\x0eSendersRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\apartial\x18' \x01(\bH\x00R\apartial\x88\x01\x01B\n" +
@@ -13947,7 +14281,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 160)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 162)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -14094,26 +14428,28 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*ReadIndexRequest)(nil),        // 142: dmt.v1.ReadIndexRequest
 	(*ReadIndexResponse)(nil),       // 143: dmt.v1.ReadIndexResponse
 	(*ErrorDetail)(nil),             // 144: dmt.v1.ErrorDetail
-	(*SendersRequest)(nil),          // 145: dmt.v1.SendersRequest
-	(*SendersResponse)(nil),         // 146: dmt.v1.SendersResponse
-	(*SenderOutcome)(nil),           // 147: dmt.v1.SenderOutcome
-	(*SendersMember)(nil),           // 148: dmt.v1.SendersMember
-	(*PeerSendersRequest)(nil),      // 149: dmt.v1.PeerSendersRequest
-	(*PeerSendersResponse)(nil),     // 150: dmt.v1.PeerSendersResponse
-	(*ChangesRequest)(nil),          // 151: dmt.v1.ChangesRequest
-	(*ChangesResponse)(nil),         // 152: dmt.v1.ChangesResponse
-	(*MetricChange)(nil),            // 153: dmt.v1.MetricChange
-	(*Period)(nil),                  // 154: dmt.v1.Period
-	nil,                             // 155: dmt.v1.Cause.LabelsEntry
-	nil,                             // 156: dmt.v1.Cause.AliasesEntry
-	nil,                             // 157: dmt.v1.Mover.LabelsEntry
-	nil,                             // 158: dmt.v1.Mover.AliasesEntry
-	nil,                             // 159: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 160: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	(*timestamppb.Timestamp)(nil),   // 161: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 162: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 163: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 164: google.protobuf.Struct
+	(*Hint)(nil),                    // 145: dmt.v1.Hint
+	(*HintCondition)(nil),           // 146: dmt.v1.HintCondition
+	(*SendersRequest)(nil),          // 147: dmt.v1.SendersRequest
+	(*SendersResponse)(nil),         // 148: dmt.v1.SendersResponse
+	(*SenderOutcome)(nil),           // 149: dmt.v1.SenderOutcome
+	(*SendersMember)(nil),           // 150: dmt.v1.SendersMember
+	(*PeerSendersRequest)(nil),      // 151: dmt.v1.PeerSendersRequest
+	(*PeerSendersResponse)(nil),     // 152: dmt.v1.PeerSendersResponse
+	(*ChangesRequest)(nil),          // 153: dmt.v1.ChangesRequest
+	(*ChangesResponse)(nil),         // 154: dmt.v1.ChangesResponse
+	(*MetricChange)(nil),            // 155: dmt.v1.MetricChange
+	(*Period)(nil),                  // 156: dmt.v1.Period
+	nil,                             // 157: dmt.v1.Cause.LabelsEntry
+	nil,                             // 158: dmt.v1.Cause.AliasesEntry
+	nil,                             // 159: dmt.v1.Mover.LabelsEntry
+	nil,                             // 160: dmt.v1.Mover.AliasesEntry
+	nil,                             // 161: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 162: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	(*timestamppb.Timestamp)(nil),   // 163: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 164: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 165: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 166: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	5,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
@@ -14132,321 +14468,328 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	8,   // 13: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
 	18,  // 14: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
 	11,  // 15: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
-	161, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	161, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	161, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	161, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	163, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	163, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	163, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	163, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
 	31,  // 20: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
 	29,  // 21: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
-	161, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	162, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	163, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	164, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
 	23,  // 24: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	162, // 25: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	162, // 26: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	161, // 27: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
-	24,  // 28: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
-	23,  // 29: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
-	22,  // 30: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
-	31,  // 31: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
-	28,  // 32: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	161, // 33: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	161, // 34: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
-	30,  // 35: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	163, // 36: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	163, // 37: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	163, // 38: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	161, // 39: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	161, // 40: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	161, // 41: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	163, // 42: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	163, // 43: dmt.v1.Result.max:type_name -> google.protobuf.Value
-	41,  // 44: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	164, // 45: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
-	36,  // 46: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
-	35,  // 47: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
-	32,  // 48: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
-	33,  // 49: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	162, // 50: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
-	41,  // 51: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
-	41,  // 52: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
-	34,  // 53: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
-	41,  // 54: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
-	37,  // 55: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
-	38,  // 56: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
-	39,  // 57: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	163, // 58: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	163, // 59: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	163, // 60: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	163, // 61: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	163, // 62: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
-	40,  // 63: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
-	40,  // 64: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	163, // 65: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	163, // 66: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	163, // 67: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	163, // 68: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
-	21,  // 69: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
-	22,  // 70: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
-	46,  // 71: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	162, // 72: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	161, // 73: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	161, // 74: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
-	49,  // 75: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	162, // 76: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
-	162, // 77: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	161, // 78: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	161, // 79: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
-	52,  // 80: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
-	23,  // 81: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	162, // 82: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	161, // 83: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	161, // 84: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	55,  // 85: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	23,  // 86: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	161, // 87: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	161, // 88: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	161, // 89: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	161, // 90: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	55,  // 91: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	23,  // 92: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
-	60,  // 93: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	162, // 94: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	161, // 95: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	161, // 96: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	161, // 97: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	161, // 98: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	161, // 99: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	161, // 100: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	161, // 101: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	161, // 102: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	41,  // 103: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	64,  // 104: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	64,  // 105: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	63,  // 106: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	33,  // 107: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	23,  // 108: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	162, // 109: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	162, // 110: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	162, // 111: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	161, // 112: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
-	162, // 113: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
-	41,  // 114: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	41,  // 115: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	64,  // 116: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	163, // 117: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	163, // 118: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	163, // 119: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	163, // 120: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	68,  // 121: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
-	67,  // 122: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
-	67,  // 123: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
-	71,  // 124: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
-	71,  // 125: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	162, // 126: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	162, // 127: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
-	162, // 128: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	69,  // 129: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
-	70,  // 130: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	162, // 131: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
-	161, // 132: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	161, // 133: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	161, // 134: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	161, // 135: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
-	23,  // 136: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	161, // 137: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
-	155, // 138: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	156, // 139: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
-	71,  // 140: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
-	71,  // 141: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	157, // 142: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	158, // 143: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
-	71,  // 144: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
-	71,  // 145: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
-	72,  // 146: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
-	72,  // 147: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
-	41,  // 148: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	161, // 149: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	84,  // 150: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	85,  // 151: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	82,  // 152: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	83,  // 153: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	81,  // 154: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	161, // 155: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	80,  // 156: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	75,  // 157: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	76,  // 158: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	74,  // 159: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	79,  // 160: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	161, // 161: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	159, // 162: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	85,  // 163: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	94,  // 164: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	161, // 165: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	161, // 166: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	161, // 167: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	94,  // 168: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	100, // 169: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	111, // 170: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	106, // 171: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	106, // 172: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	106, // 173: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	110, // 174: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	161, // 175: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	161, // 176: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	161, // 177: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	161, // 178: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	161, // 179: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	161, // 180: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	161, // 181: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	161, // 182: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	85,  // 183: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	120, // 184: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	121, // 185: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	126, // 186: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	127, // 187: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	161, // 188: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	130, // 189: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	131, // 190: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	161, // 191: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	84,  // 192: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	46,  // 193: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	161, // 194: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	161, // 195: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	163, // 196: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	163, // 197: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	134, // 198: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	32,  // 199: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	33,  // 200: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	163, // 201: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	163, // 202: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	139, // 203: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	138, // 204: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	139, // 205: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	138, // 206: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	160, // 207: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	139, // 208: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	81,  // 209: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	139, // 210: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	147, // 211: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	148, // 212: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	162, // 213: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	161, // 214: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	161, // 215: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	147, // 216: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	161, // 217: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	153, // 218: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	161, // 219: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	161, // 220: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	162, // 221: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	162, // 222: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	161, // 223: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	154, // 224: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	154, // 225: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	68,  // 226: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	69,  // 227: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	161, // 228: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	161, // 229: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	41,  // 230: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	41,  // 231: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 232: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 233: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 234: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 235: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	42,  // 236: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	44,  // 237: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	47,  // 238: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	47,  // 239: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	50,  // 240: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	53,  // 241: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	56,  // 242: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	25,  // 243: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	58,  // 244: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	145, // 245: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	12,  // 246: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 247: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	61,  // 248: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	65,  // 249: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	151, // 250: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	73,  // 251: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	86,  // 252: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	88,  // 253: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	90,  // 254: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	103, // 255: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	104, // 256: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	107, // 257: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	108, // 258: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	112, // 259: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	114, // 260: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	115, // 261: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	92,  // 262: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	95,  // 263: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	96,  // 264: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	116, // 265: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	118, // 266: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	77,  // 267: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	128, // 268: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	122, // 269: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	124, // 270: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	136, // 271: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	140, // 272: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	142, // 273: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 274: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	135, // 275: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	98,  // 276: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	101, // 277: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	149, // 278: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	9,   // 279: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 280: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 281: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	27,  // 282: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	43,  // 283: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	45,  // 284: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	48,  // 285: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	48,  // 286: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	51,  // 287: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	54,  // 288: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	57,  // 289: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	26,  // 290: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	59,  // 291: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	146, // 292: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	13,  // 293: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 294: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	62,  // 295: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	66,  // 296: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	152, // 297: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	74,  // 298: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	87,  // 299: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	89,  // 300: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	91,  // 301: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	105, // 302: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	105, // 303: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	109, // 304: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	109, // 305: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	113, // 306: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	113, // 307: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	113, // 308: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	93,  // 309: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	94,  // 310: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	97,  // 311: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	117, // 312: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	119, // 313: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	78,  // 314: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	129, // 315: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	123, // 316: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	125, // 317: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	137, // 318: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	141, // 319: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	143, // 320: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 321: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	120, // 322: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	99,  // 323: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	102, // 324: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	150, // 325: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	279, // [279:326] is the sub-list for method output_type
-	232, // [232:279] is the sub-list for method input_type
-	232, // [232:232] is the sub-list for extension type_name
-	232, // [232:232] is the sub-list for extension extendee
-	0,   // [0:232] is the sub-list for field type_name
+	164, // 25: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	164, // 26: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	163, // 27: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
+	145, // 28: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
+	24,  // 29: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
+	23,  // 30: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
+	22,  // 31: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
+	31,  // 32: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
+	28,  // 33: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
+	163, // 34: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	163, // 35: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	30,  // 36: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
+	165, // 37: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	165, // 38: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	165, // 39: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	163, // 40: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	163, // 41: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	163, // 42: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	165, // 43: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	165, // 44: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	41,  // 45: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
+	166, // 46: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	36,  // 47: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
+	35,  // 48: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
+	32,  // 49: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
+	33,  // 50: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
+	164, // 51: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
+	41,  // 52: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
+	41,  // 53: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
+	34,  // 54: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
+	41,  // 55: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
+	37,  // 56: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
+	38,  // 57: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
+	39,  // 58: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
+	165, // 59: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	165, // 60: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	165, // 61: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	165, // 62: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	165, // 63: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	40,  // 64: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
+	40,  // 65: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
+	165, // 66: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	165, // 67: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	165, // 68: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	165, // 69: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	21,  // 70: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
+	22,  // 71: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
+	46,  // 72: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
+	164, // 73: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	145, // 74: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
+	163, // 75: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	163, // 76: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	49,  // 77: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
+	164, // 78: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
+	164, // 79: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	163, // 80: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	163, // 81: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	52,  // 82: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
+	23,  // 83: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	164, // 84: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	145, // 85: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
+	163, // 86: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	163, // 87: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	55,  // 88: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	23,  // 89: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
+	163, // 90: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	163, // 91: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	163, // 92: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	163, // 93: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	55,  // 94: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	23,  // 95: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
+	60,  // 96: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	164, // 97: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	163, // 98: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	163, // 99: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	163, // 100: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	163, // 101: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	163, // 102: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	163, // 103: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	163, // 104: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	163, // 105: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	41,  // 106: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	64,  // 107: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	64,  // 108: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	63,  // 109: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	33,  // 110: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	23,  // 111: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	164, // 112: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	164, // 113: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	164, // 114: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	163, // 115: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	164, // 116: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	145, // 117: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
+	41,  // 118: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	41,  // 119: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	64,  // 120: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	165, // 121: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	165, // 122: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	165, // 123: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	165, // 124: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	68,  // 125: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
+	67,  // 126: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
+	67,  // 127: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
+	71,  // 128: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	71,  // 129: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	164, // 130: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	164, // 131: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
+	164, // 132: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	69,  // 133: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
+	70,  // 134: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
+	164, // 135: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	145, // 136: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
+	163, // 137: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	163, // 138: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	163, // 139: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	163, // 140: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	23,  // 141: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	163, // 142: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	157, // 143: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	158, // 144: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	71,  // 145: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	71,  // 146: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	159, // 147: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	160, // 148: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	71,  // 149: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
+	71,  // 150: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
+	72,  // 151: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	72,  // 152: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	41,  // 153: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	163, // 154: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	84,  // 155: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	85,  // 156: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	82,  // 157: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	83,  // 158: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	81,  // 159: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	163, // 160: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	80,  // 161: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	75,  // 162: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	76,  // 163: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	74,  // 164: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	79,  // 165: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	163, // 166: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	161, // 167: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	85,  // 168: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	94,  // 169: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	163, // 170: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	163, // 171: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	163, // 172: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	94,  // 173: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	100, // 174: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	111, // 175: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	106, // 176: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	106, // 177: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	106, // 178: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	110, // 179: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	163, // 180: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	163, // 181: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	163, // 182: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	163, // 183: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	163, // 184: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	163, // 185: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	163, // 186: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	163, // 187: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	85,  // 188: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	120, // 189: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	121, // 190: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	126, // 191: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	127, // 192: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	163, // 193: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	130, // 194: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	131, // 195: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	163, // 196: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	84,  // 197: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	46,  // 198: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	163, // 199: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	163, // 200: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	165, // 201: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	165, // 202: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	134, // 203: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	32,  // 204: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	33,  // 205: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	165, // 206: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	165, // 207: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	139, // 208: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	138, // 209: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	139, // 210: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	138, // 211: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	162, // 212: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	139, // 213: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	81,  // 214: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	139, // 215: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	145, // 216: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
+	146, // 217: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
+	149, // 218: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	150, // 219: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	164, // 220: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	163, // 221: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	163, // 222: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	149, // 223: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	163, // 224: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	155, // 225: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	163, // 226: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	163, // 227: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	164, // 228: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	164, // 229: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	163, // 230: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	156, // 231: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	156, // 232: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	68,  // 233: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	69,  // 234: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	163, // 235: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	163, // 236: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	41,  // 237: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	41,  // 238: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 239: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 240: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 241: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 242: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	42,  // 243: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	44,  // 244: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	47,  // 245: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	47,  // 246: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	50,  // 247: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	53,  // 248: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	56,  // 249: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	25,  // 250: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	58,  // 251: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	147, // 252: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	12,  // 253: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 254: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	61,  // 255: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	65,  // 256: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	153, // 257: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	73,  // 258: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	86,  // 259: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	88,  // 260: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	90,  // 261: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	103, // 262: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	104, // 263: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	107, // 264: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	108, // 265: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	112, // 266: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	114, // 267: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	115, // 268: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	92,  // 269: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	95,  // 270: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	96,  // 271: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	116, // 272: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	118, // 273: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	77,  // 274: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	128, // 275: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	122, // 276: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	124, // 277: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	136, // 278: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	140, // 279: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	142, // 280: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 281: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	135, // 282: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	98,  // 283: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	101, // 284: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	151, // 285: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	9,   // 286: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 287: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 288: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	27,  // 289: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	43,  // 290: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	45,  // 291: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	48,  // 292: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	48,  // 293: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	51,  // 294: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	54,  // 295: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	57,  // 296: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	26,  // 297: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	59,  // 298: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	148, // 299: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	13,  // 300: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 301: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	62,  // 302: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	66,  // 303: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	154, // 304: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	74,  // 305: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	87,  // 306: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	89,  // 307: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	91,  // 308: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	105, // 309: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	105, // 310: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	109, // 311: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	109, // 312: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	113, // 313: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	113, // 314: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	113, // 315: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	93,  // 316: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	94,  // 317: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	97,  // 318: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	117, // 319: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	119, // 320: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	78,  // 321: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	129, // 322: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	123, // 323: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	125, // 324: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	137, // 325: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	141, // 326: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	143, // 327: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 328: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	120, // 329: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	99,  // 330: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	102, // 331: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	152, // 332: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	286, // [286:333] is the sub-list for method output_type
+	239, // [239:286] is the sub-list for method input_type
+	239, // [239:239] is the sub-list for extension type_name
+	239, // [239:239] is the sub-list for extension extendee
+	0,   // [0:239] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -14488,17 +14831,19 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[132].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[133].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[139].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[140].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[144].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[146].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[150].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[148].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[152].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[154].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   160,
+			NumMessages:   162,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
