@@ -12,6 +12,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -232,9 +233,9 @@ func callQueryOrCommand[R any](ctx context.Context, c *Client, f func(context.Co
 }
 
 // rejectOversizedResponse turns the error for a response beyond the client's limit into a rejection, so
-// that the request is not repeated. The RPC library gives it the code of an overload, and no type of its own.
+// that the request is not repeated.
 func rejectOversizedResponse(err error) error {
-	if connect.CodeOf(err) != connect.CodeResourceExhausted || connect.IsWireError(err) || !strings.Contains(err.Error(), "larger than configured max") {
+	if connect.CodeOf(err) != connect.CodeResourceExhausted || connect.IsWireError(err) || !textmatch.IsOversizedMessage(err.Error()) {
 		return err
 	}
 	return api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "", fmt.Sprint(api.MaxResponseBytes)),

@@ -3,7 +3,6 @@ package raftfsm
 import (
 	"cmp"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -11,6 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/diskreserve"
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
@@ -38,14 +38,6 @@ const (
 		addDiskAdvice
 )
 
-// belowFloorSuffix ends the alarm of a member that is below its floor. The leader recognises the alarm by
-// it, so it must not change.
-const belowFloorSuffix = " of free disk for its log, so deleting data is not enough"
-
-func isBelowFloorAlarm(a Alarm) bool {
-	return a.Name == alarmDiskFull && strings.HasSuffix(a.Text, belowFloorSuffix)
-}
-
 // diskReserve returns the real free space that this member needs now.
 func (n *Node) diskReserve() int64 {
 	return diskreserve.Reduce(n.o.MinFreeDisk, n.db.ReusableBytes(), n.db.SizeBytes())
@@ -55,6 +47,11 @@ func (n *Node) diskReserve() int64 {
 func (n *Node) isLowOnDisk() bool {
 	free := n.o.freeDiskBytes(n.dir)
 	return free >= 0 && free < n.diskReserve()
+}
+
+// isBelowDiskFloor reports whether this member lacks even the space for the log entries of a delete.
+func (n *Node) isBelowDiskFloor() bool {
+	return n.isLowOnDisk() && n.o.freeDiskBytes(n.dir) < diskreserve.Floor(n.o.MinFreeDisk)
 }
 
 // diskAlarms returns the facts about a shortage of disk space that only this member knows.
@@ -67,8 +64,9 @@ func (n *Node) diskAlarms(member string) (alarms []Alarm) {
 		text := fmt.Sprintf("%s keeps %s in group-0/state.db.damaged since a repair: delete that file", member, formatMiB(size))
 		alarms = append(alarms, Alarm{alarmDiskFull, text})
 	}
-	if floor := diskreserve.Floor(n.o.MinFreeDisk); n.o.freeDiskBytes(n.dir) < floor {
-		alarms = append(alarms, Alarm{alarmDiskFull, member + " needs " + formatMiB(floor) + belowFloorSuffix})
+	if n.isBelowDiskFloor() {
+		floor := formatMiB(diskreserve.Floor(n.o.MinFreeDisk))
+		alarms = append(alarms, Alarm{alarmDiskFull, member + " needs " + floor + textmatch.BelowFloorSuffix})
 	}
 	return alarms
 }
@@ -161,7 +159,7 @@ func (n *Node) findDiskShortage(id raft.ServerID, h Heartbeat) diskShortage {
 
 	// Only the voter knows its floor, because its reserve may exceed the leader's.
 	shortage.advice = addDiskAdvice
-	if slices.ContainsFunc(h.Alarms, isBelowFloorAlarm) {
+	if h.BelowDiskFloor {
 		return shortage
 	}
 

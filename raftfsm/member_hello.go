@@ -121,7 +121,8 @@ func (n *Node) HandleHeartbeat() Heartbeat {
 		ID: n.id, WallMs: n.o.Now().UnixMilli(), FreeDiskBytes: n.o.freeDiskBytes(n.dir),
 		AppliedIndex: appliedIndex(n.db), Version: n.o.Version, DiskStalled: n.logStore.IsAppendStalled(), Formats: n.reportedFormats(),
 		MinFreeDisk: n.requiredFreeDiskBytes(), AppendTakes: n.logStore.AppendLatency(), Alarms: n.ownAlarms(),
-		UUID: n.uuid, History: n.Identity().History, Life: n.incarnation, Committed: n.divergence.fingerprintAt(math.MaxUint64),
+		BelowDiskFloor: n.isBelowDiskFloor(),
+		UUID:           n.uuid, History: n.Identity().History, Life: n.incarnation, Committed: n.divergence.fingerprintAt(math.MaxUint64),
 	}
 }
 

@@ -5,11 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftshim"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
@@ -194,8 +194,8 @@ func (t snapshotGate) InstallSnapshot(
 	}
 	if n.raftStarted.Load() && receives() {
 		err := t.Transport.InstallSnapshot(id, to, req, resp, data)
-		// Raft passes on only the text of the receiver's error. Check records the damage if it is ours.
-		if err != nil && strings.Contains(err.Error(), "damaged record") {
+		// Check records the damage if it is ours.
+		if textmatch.IsDamagedSnapshot(err) {
 			_, checkErr := n.db.Check(n.ctx, nil)
 			return errors.Join(err, checkErr)
 		}

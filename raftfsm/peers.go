@@ -89,6 +89,9 @@ type Heartbeat struct {
 	// report it.
 	MinFreeDisk int64
 
+	// BelowDiskFloor reports that the member lacks even the space for the log entries of a delete.
+	BelowDiskFloor bool
+
 	// AppendTakes is the latency of a log append, or 0 if unknown.
 	AppendTakes time.Duration
 

@@ -6,6 +6,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -55,7 +56,7 @@ type DamagedError struct {
 
 // Error returns the table, the key and the cause.
 func (e *DamagedError) Error() string {
-	return fmt.Sprintf("storage: damaged record in %s: %s: %v", e.Table, e.Key, e.Err)
+	return fmt.Sprintf("storage: %s in %s: %s: %v", textmatch.DamagedRecord, e.Table, e.Key, e.Err)
 }
 
 // Unwrap returns the cause.

@@ -169,6 +169,14 @@ func FromError(err error) (detail *dmtv1.ErrorDetail, ok bool) {
 	return nil, false
 }
 
+// MessageOf returns the text of an error, without the code if it is a Connect error.
+func MessageOf(err error) string {
+	if wire, ok := errors.AsType[*connect.Error](err); ok {
+		return wire.Message()
+	}
+	return err.Error()
+}
+
 // InputError converts a validation error to a Connect error: out_of_range for too_old and too_new,
 // invalid_argument for everything else.
 func InputError(err *window.InputError) *connect.Error {

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/parts"
@@ -101,9 +103,8 @@ func (s *session) CatchUp(ctx context.Context, level string, zone *time.Location
 
 	var notices []string
 	for _, p := range s.participants {
-		if text := p.GetStaleNotice(); text != "" {
-			text = strings.Replace(text, ": ", ": cluster "+p.name+": ", 1)
-			notices = append(notices, text)
+		if cause := cmp.Or(p.GetStaleCause(), textmatch.StaleCause(p.GetStaleNotice())); cause != "" {
+			notices = append(notices, query.StaleNotice("cluster "+p.name+": "+cause))
 		}
 	}
 	return strings.Join(notices, "; "), err

@@ -25,6 +25,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
 	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
 )
 
@@ -160,8 +161,8 @@ func (e *jsonError) copyDetailToTopLevel() {
 			e.Reason, e.Field, e.Limit, e.Leader, e.RetryAfterMs = d.GetReason(), d.GetField(), d.GetLimit(), d.GetLeader(), d.GetRetryAfterMs()
 		}
 	}
-	// Connect reports an oversized body of unknown length with this message and without a detail.
-	if e.Reason == "" && strings.Contains(e.Message, "larger than configured max") {
+	// Connect reports an oversized body of unknown length without a detail.
+	if e.Reason == "" && textmatch.IsOversizedMessage(e.Message) {
 		e.Reason, e.Limit = api.ReasonTooLarge, fmt.Sprint(api.MaxRequestBytes)
 		e.Message = fmt.Sprintf("request of more than %d bytes; send it in parts", api.MaxRequestBytes)
 	}

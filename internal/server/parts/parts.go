@@ -37,7 +37,7 @@ type Service struct {
 
 // Begin waits for the requested consistency, and describes the cluster and the caller's token.
 func (s *Service) Begin(ctx context.Context, req *dmtv1.BeginRequest) (*dmtv1.BeginResponse, error) {
-	notice, err := s.catchUp(ctx, req)
+	staleCause, err := s.catchUp(ctx, req)
 	if err != nil {
 		return nil, err
 	}
@@ -60,7 +60,8 @@ func (s *Service) Begin(ctx context.Context, req *dmtv1.BeginRequest) (*dmtv1.Be
 		Precision:      uint32(cluster.Precision),
 		Tiers:          tiers.String(),
 		Retained:       retained,
-		StaleNotice:    notice,
+		StaleNotice:    query.StaleNotice(staleCause),
+		StaleCause:     staleCause,
 		HasTokens:      len(store.Tokens()) > 0,
 		Limited:        caller.Scoped,
 		MetricPatterns: caller.MetricPatterns,
@@ -74,7 +75,7 @@ func (s *Service) Begin(ctx context.Context, req *dmtv1.BeginRequest) (*dmtv1.Be
 	return res, caller.Recheck()
 }
 
-func (s *Service) catchUp(ctx context.Context, req *dmtv1.BeginRequest) (notice string, err error) {
+func (s *Service) catchUp(ctx context.Context, req *dmtv1.BeginRequest) (staleCause string, err error) {
 	// Respond with the cause before the gateway gives up.
 	if deadline, ok := ctx.Deadline(); ok {
 		var cancel context.CancelFunc
@@ -87,7 +88,7 @@ func (s *Service) catchUp(ctx context.Context, req *dmtv1.BeginRequest) (notice 
 		if err != nil {
 			zone = time.UTC // the gateway may know more zones, and the notice states its offset
 		}
-		return s.Reader.CatchUp(ctx, "", zone)
+		return s.Reader.CatchUpOrExplain(ctx, "", zone)
 	}
 
 	level, maxStaleness, err := api.ReadFromProto(req.GetRead(), req.GetMaxStaleness())

@@ -12,6 +12,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 
@@ -20,6 +21,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
 	"github.com/distributed-median-tracker/dmt/internal/server/resend"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -181,8 +183,15 @@ func (p *Pool) Heartbeat(ctx context.Context, address string) (raftfsm.Heartbeat
 		ID: m.GetId(), WallMs: m.GetWallMs(), FreeDiskBytes: m.GetFreeDiskBytes(), AppliedIndex: m.GetAppliedIndex(), Version: m.GetVersion(),
 		Formats: m.GetFormatVersions(), DiskStalled: m.GetDiskStalled(), MinFreeDisk: m.GetMinFreeDiskBytes(), AppendTakes: time.Duration(m.GetAppendNs()),
 		UUID: m.GetUuid(), History: m.GetHistory(), Life: m.GetLife(), Committed: FingerprintFromProto(m.GetCommitted()),
-		Alarms: alarms,
+		Alarms: alarms, BelowDiskFloor: isBelowDiskFloor(m),
 	}, nil
+}
+
+func isBelowDiskFloor(m *dmtv1.HeartbeatResponse) bool {
+	if m.BelowDiskFloor != nil {
+		return m.GetBelowDiskFloor()
+	}
+	return slices.ContainsFunc(m.GetAlarms(), func(a *dmtv1.AlarmDetail) bool { return textmatch.IsBelowFloorAlarm(a.GetText()) })
 }
 
 // ReadIndex implements raftfsm.Peers.

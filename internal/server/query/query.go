@@ -322,6 +322,20 @@ const catchUpTimeout = 3 * time.Second
 // the default, a member that cannot catch up returns no error. It returns a notice that states how
 // old the data is.
 func (r *Reader) CatchUp(ctx context.Context, read string, zone *time.Location) (notice string, err error) {
+	cause, err := r.CatchUpOrExplain(ctx, read, zone)
+	return StaleNotice(cause), err
+}
+
+// StaleNotice returns the notice on data that is old for a cause, or "" if there is no cause.
+func StaleNotice(cause string) string {
+	if cause == "" {
+		return ""
+	}
+	return "may be out of date: " + cause
+}
+
+// CatchUpOrExplain is CatchUp, but returns only the cause of the notice.
+func (r *Reader) CatchUpOrExplain(ctx context.Context, read string, zone *time.Location) (cause string, err error) {
 	level, err := window.ParseRead(read)
 	if err != nil {
 		return "", err
@@ -340,9 +354,9 @@ func (r *Reader) CatchUp(ctx context.Context, read string, zone *time.Location) 
 		return "", err // the local data may be wrong, not just old
 	}
 	at := func(t time.Time) string { return t.In(zone).Format("2006-01-02 15:04:05 -0700") }
-	cause := "this member is behind its leader"
+	cause = "this member is behind its leader"
 	if view := r.forwarder.Leader(); view.Address == "" {
 		cause = "no leader since " + at(view.Since)
 	}
-	return fmt.Sprintf("may be out of date: %s; %s has all values up to %s", cause, r.raftNode.ID(), at(time.UnixMilli(r.raftNode.ClockMs()))), nil
+	return fmt.Sprintf("%s; %s has all values up to %s", cause, r.raftNode.ID(), at(time.UnixMilli(r.raftNode.ClockMs()))), nil
 }

@@ -15,7 +15,6 @@ import (
 	"net"
 	"net/http"
 	"regexp"
-	"strings"
 	"sync"
 	"time"
 
@@ -168,7 +167,6 @@ func (p *Reporter) Wrap(next http.Handler) http.Handler {
 // addFailedWrite adds a write that was rejected whole to the table. It is no loss if the sender retries.
 func (p *Reporter) addFailedWrite(rec *requestRejections, rejected intake.RejectionSummary, status int) {
 	s := &outcome.Summary{Reason: outcome.Rejection(p.reasonAsMetricLabel(rejected.Reason), rejected.Message)}
-	s.Reason.Remedy = strings.TrimPrefix(s.Reason.Remedy, connect.CodeOf(rec.err).String()+": ")
 
 	write := rec.write
 	write.isGenuine = write.isGenuine || rejected.Reason == api.ReasonTooLarge // junk is small
@@ -216,7 +214,7 @@ func (r *requestRejections) rejections(response *statusRecorder) intake.Rejectio
 		// CodeCanceled means that the client has disconnected, which is not a rejection
 		if code := connect.CodeOf(r.err); code != connect.CodeCanceled {
 			detail, _ := api.FromError(r.err) // nil if the error has no api.ErrorDetail
-			return intake.RejectionSummaries{{Reason: cmp.Or(detail.GetReason(), code.String()), Message: r.err.Error()}}
+			return intake.RejectionSummaries{{Reason: cmp.Or(detail.GetReason(), code.String()), Message: api.MessageOf(r.err)}}
 		}
 	case !r.source.Probe:
 		if reason, message := response.describeErrorStatus(); reason != "" {

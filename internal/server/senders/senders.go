@@ -257,7 +257,10 @@ func (v *View) ExplainUnknown(ctx context.Context, name string) string {
 	}
 	var quotes []string
 	for _, r := range rows[:min(len(rows), maxQuotedRows)] {
-		cause := strings.TrimSuffix(r.GetReason()+": "+r.GetRemedy(), ": ")
+		cause := r.GetReason()
+		if r.GetRemedy() != "" {
+			cause += ": " + r.GetRemedy()
+		}
 		amount := fmt.Sprint(r.GetPoints())
 		if r.GetName() == "" {
 			amount = "possibly some in requests that were"

@@ -4,10 +4,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"strings"
 
 	"go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
 )
 
 // OpenToRead opens a file read-only. It returns ErrLocked if a process has it open for writing.
@@ -31,9 +32,9 @@ func OpenToRead(path string) (*File, error) {
 	return f, err
 }
 
-// isNotBolt reports whether bbolt found no database. It has no sentinel for a file of under two pages.
+// isNotBolt reports whether bbolt found no database.
 func isNotBolt(err error) bool {
-	return errors.Is(err, berrors.ErrInvalid) || err != nil && strings.Contains(err.Error(), "file size too small")
+	return errors.Is(err, berrors.ErrInvalid) || textmatch.IsTooSmallForBolt(err)
 }
 
 // View opens a file read-only and calls fn with a read transaction and the file handle, under

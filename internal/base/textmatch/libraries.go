@@ -1,0 +1,25 @@
+package textmatch
+
+import "strings"
+
+// This file recognises the errors for which a library has neither a type nor a sentinel.
+
+// IsOversizedMessage reports whether Connect has rejected a message for its size. It gives that error the code
+// of an overload.
+func IsOversizedMessage(message string) bool {
+	return strings.Contains(message, "larger than configured max")
+}
+
+// IsTooSmallForBolt reports whether bbolt has failed to open a file of under two pages.
+func IsTooSmallForBolt(err error) bool {
+	return err != nil && strings.Contains(err.Error(), "file size too small")
+}
+
+// DamagedRecord is a part of the text of every storage.DamagedError.
+const DamagedRecord = "damaged record"
+
+// IsDamagedSnapshot reports whether the receiver of a snapshot has found a damaged record in it. Raft passes
+// on only the text of the receiver's error.
+func IsDamagedSnapshot(err error) bool {
+	return err != nil && strings.Contains(err.Error(), DamagedRecord)
+}

@@ -1,0 +1,15 @@
+package textmatch
+
+import "strings"
+
+// This file understands members up to 0.5.0. Call it only if the field that replaces a text is absent.
+
+// BelowFloorSuffix ends the alarm of a member that is below its disk floor. Leaders up to 0.5.0 recognise the
+// alarm by it, so it must not change.
+const BelowFloorSuffix = " of free disk for its log, so deleting data is not enough"
+
+// IsBelowFloorAlarm stands in for HeartbeatResponse.below_disk_floor.
+func IsBelowFloorAlarm(text string) bool { return strings.HasSuffix(text, BelowFloorSuffix) }
+
+// StaleCause stands in for BeginResponse.stale_cause.
+func StaleCause(notice string) string { return strings.TrimPrefix(notice, "may be out of date: ") }
