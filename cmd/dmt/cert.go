@@ -119,7 +119,7 @@ func (a *certArgs) createClientCert(s cli.Streams, name string) error {
 
 func (a *certArgs) issueCert(f func(validity time.Duration) error) error {
 	if a.validDays < 1 || a.validDays > 3650 {
-		return cli.Usagef("--days: %d is not between 1 and 3650", a.validDays)
+		return cli.BadFlagf("days", "%d is not between 1 and 3650", a.validDays)
 	}
 	if err := f(time.Duration(a.validDays) * 24 * time.Hour); err != nil {
 		return cli.Failure{Err: fmt.Errorf("%w; \"dmt cert authority\" creates a CA", err)}

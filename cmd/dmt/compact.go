@@ -57,7 +57,7 @@ release; that release cannot use the directory afterwards.`,
 
 func runCompact(ctx context.Context, s cli.Streams, a *compactArgs) error {
 	if a.dir != "" && a.all {
-		return cli.Usagef("--dir: cannot be combined with --all, which is for running members")
+		return cli.BadFlagf("dir", "cannot be combined with --all, which is for running members")
 	}
 	if err := a.stall.Validate(); err != nil {
 		return err

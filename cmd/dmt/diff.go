@@ -237,11 +237,11 @@ func parseBaseOffset(offset string, s window.Span) (time.Duration, error) {
 
 	switch {
 	case d == 0 || d%time.Second != 0:
-		return 0, cli.Usagef("--base-offset: %s is not a positive number of whole seconds", offset)
+		return 0, cli.BadFlagf("base-offset", "%s is not a positive number of whole seconds", offset)
 	case s.IsAll() || s.From == window.MinTime:
-		return 0, cli.Usagef("--base-offset: the window has no start to shift; pass --last or --from")
+		return 0, cli.BadFlagf("base-offset", "the window has no start to shift; pass --last or --from")
 	case s.From-window.MinTime < int64(d/time.Second):
-		return 0, cli.Usagef("--base-offset: %s before %v is before the year 1", offset, s)
+		return 0, cli.BadFlagf("base-offset", "%s before %v is before the year 1", offset, s)
 	}
 	return d, nil
 }

@@ -69,9 +69,9 @@ func runGateway(ctx context.Context, s cli.Streams, a *gatewayArgs) (err error) 
 	g := a.gateway
 	switch {
 	case strings.Contains(a.addr, ","):
-		return cli.Usagef("--addr: a gateway listens on one address, not on %s; list the members with --cluster", a.addr)
+		return cli.BadFlagf("addr", "a gateway listens on one address, not on %s; list the members with --cluster", a.addr)
 	case g.ClusterTimeout <= 0:
-		return cli.Usagef("--cluster-timeout: %v is not positive", g.ClusterTimeout)
+		return cli.BadFlagf("cluster-timeout", "%v is not positive", g.ClusterTimeout)
 	}
 	if err := cmp.Or(a.check(), g.Check()); err != nil {
 		return err
@@ -85,7 +85,7 @@ func runGateway(ctx context.Context, s cli.Streams, a *gatewayArgs) (err error) 
 	}
 	if ca := cmp.Or(a.clusterCA, a.certificates.Files.CA); ca != "" {
 		if g.ClusterCA, err = certs.Open(certs.Files{CA: ca}); err != nil {
-			return cli.Usagef("--cluster-ca: %v", err)
+			return cli.BadFlagf("cluster-ca", "%v", err)
 		}
 	}
 	return a.run(ctx, o, func(o server.Options) error {

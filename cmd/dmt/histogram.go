@@ -44,7 +44,7 @@ func (a *histogramArgs) addFlags(cmd *cobra.Command) {
 func (a *histogramArgs) check(s cli.Streams, cmd *cobra.Command) error {
 	if len(a.request.Edges) == 0 {
 		if a.binCount < window.MinBins || a.binCount > window.MaxEdges {
-			return cli.Usagef("--bins: %d is not in %d..%d", a.binCount, window.MinBins, window.MaxEdges)
+			return cli.BadFlagf("bins", "%d is not in %d..%d", a.binCount, window.MinBins, window.MaxEdges)
 		}
 		a.request.Bins, a.request.BinScale = uint32(a.binCount), a.Scale
 	} else if cmd.Flags().Changed("bins") || cmd.Flags().Changed("scale") {

@@ -91,13 +91,13 @@ writes to a. The gateway listens on --addr and the members on the following port
 
 func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
 	if a.memberCount < 1 || a.memberCount > maxLocal {
-		return cli.Usagef("--members: %d is not in 1..%d", a.memberCount, maxLocal)
+		return cli.BadFlagf("members", "%d is not in 1..%d", a.memberCount, maxLocal)
 	}
 	if a.clusterCount < 0 || a.clusterCount > maxLocalClusters {
-		return cli.Usagef("--clusters: %d is not in 0..%d", a.clusterCount, maxLocalClusters)
+		return cli.BadFlagf("clusters", "%d is not in 0..%d", a.clusterCount, maxLocalClusters)
 	}
 	if a.precision < 5 || a.precision > 8 {
-		return cli.Usagef("--precision: %d is not one of 5, 6, 7, 8", a.precision)
+		return cli.BadFlagf("precision", "%d is not one of 5, 6, 7, 8", a.precision)
 	}
 	tiers, err := member.ReadRetention(a.retention)
 	if err != nil {
@@ -227,13 +227,13 @@ func (a *localArgs) addresses() ([]string, error) {
 	}
 	switch {
 	case a.clustersFlagSet && a.clusterCount != old.Clusters && old.Clusters == 0:
-		return nil, cli.Usagef("--clusters: %s was created without it, for one cluster and no gateway; use another --dir", a.dir)
+		return nil, cli.BadFlagf("clusters", "%s was created without it, for one cluster and no gateway; use another --dir", a.dir)
 	case a.clustersFlagSet && a.clusterCount != old.Clusters:
-		return nil, cli.Usagef("--clusters: %s was created with %d, not %d; use another --dir", a.dir, old.Clusters, a.clusterCount)
+		return nil, cli.BadFlagf("clusters", "%s was created with %d, not %d; use another --dir", a.dir, old.Clusters, a.clusterCount)
 	case a.addrFlagSet && a.addr != first && !strings.HasSuffix(a.addr, ":0"):
-		return nil, cli.Usagef("--addr: the cluster in %s listens on %s, not %s", a.dir, first, a.addr)
+		return nil, cli.BadFlagf("addr", "the cluster in %s listens on %s, not %s", a.dir, first, a.addr)
 	case a.membersFlagSet && a.memberCount != members:
-		return nil, cli.Usagef("--members: the cluster in %s has %d members, not %d", a.dir, members, a.memberCount)
+		return nil, cli.BadFlagf("members", "the cluster in %s has %d members, not %d", a.dir, members, a.memberCount)
 	}
 	a.clusterCount, a.memberCount = old.Clusters, members
 	if a.addressCount() != len(old.Addresses) || members == 0 || old.Clusters < 0 || old.Clusters > maxLocalClusters {
@@ -246,11 +246,11 @@ func (a *localArgs) addresses() ([]string, error) {
 func (a *localArgs) flagAddresses() ([]string, error) {
 	host, portText, err := net.SplitHostPort(a.addr)
 	if err != nil {
-		return nil, cli.UsageError{Err: fmt.Errorf("--addr: %w", err)}
+		return nil, cli.BadFlagf("addr", "%w", err)
 	}
 	port, err := strconv.ParseUint(portText, 10, 16)
 	if err != nil || int(port)+a.addressCount()-1 > 65535 {
-		return nil, cli.Usagef("--addr: cannot use %d consecutive ports starting at %q", a.addressCount(), portText)
+		return nil, cli.BadFlagf("addr", "cannot use %d consecutive ports starting at %q", a.addressCount(), portText)
 	}
 	addrs := make([]string, a.addressCount())
 	for i := range addrs {

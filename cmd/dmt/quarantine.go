@@ -57,7 +57,7 @@ docs/deleting.md for details.`,
 				return listQuarantines(cmd.Context(), s, a)
 			}
 			if a.Partial {
-				return cli.Usagef("--partial: applies only to the list of quarantines, without METRIC")
+				return cli.BadFlagf("partial", "applies only to the list of quarantines, without METRIC")
 			}
 			a.request.Metric = args[0]
 			return runQuarantine(cmd.Context(), s, a)

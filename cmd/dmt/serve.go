@@ -155,35 +155,35 @@ func (a *serveArgs) check() error {
 	case logErr != nil || limitErr != nil:
 		return errors.Join(logErr, limitErr)
 	case a.dir == "":
-		return cli.Usagef("--dir: must not be empty")
+		return cli.BadFlagf("dir", "must not be empty")
 	case strings.Contains(a.addr, ","):
-		return cli.Usagef("--addr: a member listens on one address, not on %s; DMT_ADDR may list all members for "+
+		return cli.BadFlagf("addr", "a member listens on one address, not on %s; DMT_ADDR may list all members for "+
 			"clients and overrides a --config file, so pass this member's own address with --addr", a.addr)
 	case !slices.Contains([]server.PlainText{server.PlainRefused, server.PlainAccepted, server.PlainDialed}, server.PlainText(a.unencryptedConnPolicy)):
-		return cli.Usagef("--plain-text: %q is not one of refuse, accept, dial", a.unencryptedConnPolicy)
+		return cli.BadFlagf("plain-text", "%q is not one of refuse, accept, dial", a.unencryptedConnPolicy)
 	case a.precision < 5 || a.precision > 8:
-		return cli.Usagef("--precision: %d is not one of 5, 6, 7, 8", a.precision)
+		return cli.BadFlagf("precision", "%d is not one of 5, 6, 7, 8", a.precision)
 	case a.maxRoundTrip < 10*time.Millisecond || a.maxRoundTrip > raftfsm.MaxRoundTrip:
-		return cli.Usagef("--max-round-trip: %v is not between 10ms and %v", a.maxRoundTrip, raftfsm.MaxRoundTrip)
+		return cli.BadFlagf("max-round-trip", "%v is not between 10ms and %v", a.maxRoundTrip, raftfsm.MaxRoundTrip)
 	case a.keepLogForAbsentMember < 0:
-		return cli.Usagef("--hold-log: %v is negative", a.keepLogForAbsentMember)
+		return cli.BadFlagf("hold-log", "%v is negative", a.keepLogForAbsentMember)
 	case a.bootstrapExpect < 0:
-		return cli.Usagef("--bootstrap-expect: %d is negative", a.bootstrapExpect)
+		return cli.BadFlagf("bootstrap-expect", "%d is negative", a.bootstrapExpect)
 	case a.bootstrapExpect > 1 && len(a.joinAddrs) == 0:
-		return cli.Usagef("--bootstrap-expect: needs --join with the addresses of all %d members", a.bootstrapExpect)
+		return cli.BadFlagf("bootstrap-expect", "needs --join with the addresses of all %d members", a.bootstrapExpect)
 	}
 	err := otlp.CheckResourceLabels(a.otlp.ResourceLabels)
 	if err != nil {
-		return cli.Usagef("--otlp-resource-labels: %v", err)
+		return cli.BadFlagf("otlp-resource-labels", "%v", err)
 	}
 	for _, address := range a.joinAddrs {
 		_, port, err := net.SplitHostPort(address)
 		if _, bad := strconv.ParseUint(port, 10, 16); address != "" && (err != nil || bad != nil) {
-			return cli.Usagef("--join: %q is not host:port; separate addresses with commas", address)
+			return cli.BadFlagf("join", "%q is not host:port; separate addresses with commas", address)
 		}
 	}
 	if a.remoteWrite.IgnoreRules, err = intake.ParseIgnoreRules(a.ignoreMetrics); err != nil {
-		return cli.Usagef("--ignore-metrics: %v", err)
+		return cli.BadFlagf("ignore-metrics", "%v", err)
 	}
 	err = a.serverFlags.check()
 	a.otlp.MergeRules = a.remoteWrite.MergeRules
@@ -211,7 +211,7 @@ func (a *serveArgs) options(stderr io.Writer) (server.Options, error) {
 	}
 	secret, err := openMemberSecret(a.memberSecret, o.Logger)
 	if err != nil {
-		return server.Options{}, cli.Usagef("--member-secret-file: %v", err)
+		return server.Options{}, cli.BadFlagf("member-secret-file", "%v", err)
 	}
 	o.MemberSecret, o.PlainText = secret, server.PlainText(a.unencryptedConnPolicy)
 	o.Advertise, o.Limits, o.OTLP = a.advertise, limits, a.otlp

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"log/slog"
 	"sync"
@@ -11,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/flagerr"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/member"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
@@ -72,13 +72,13 @@ func (a *serverFlags) check() error {
 		return err
 	}
 	if a.maxConnections < 0 || a.maxConnectionsPerAddress < 0 {
-		return cli.Usagef("--max-connections: must not be negative, nor may --max-connections-per-address")
+		return cli.BadFlagf("max-connections", "must not be negative, nor may --max-connections-per-address")
 	}
 	if a.remoteWrite.MergeRules, err = intake.ParseMergeRules(a.mergeLabels); err != nil {
-		return cli.Usagef("--merge-labels: %v", err)
+		return cli.BadFlagf("merge-labels", "%v", err)
 	}
 	if a.proxies, err = proxy.ParseTrusted(a.trustedProxies); err != nil {
-		return cli.Usagef("--trusted-proxy: %v", err)
+		return cli.BadFlagf("trusted-proxy", "%v", err)
 	}
 	return a.upstream.Check()
 }
@@ -105,7 +105,7 @@ func (a *serverFlags) run(ctx context.Context, o server.Options, serve func(serv
 	if a.auditLog != "" {
 		log, err := member.OpenAuditLog(a.auditLog)
 		if err != nil {
-			return fmt.Errorf("--audit-log: %w", err)
+			return flagerr.Errorf("audit-log", "%w", err)
 		}
 		defer func() {
 			if err := log.Close(); err != nil {

@@ -98,7 +98,7 @@ func parseExpires(text string) (time.Time, error) {
 	if unix, err := window.ParseTime(text, now); err == nil {
 		return time.Unix(unix, 0), nil
 	}
-	return time.Time{}, cli.Usagef("--expires: %q is neither a time like 2027-01-31T12:00Z nor a duration like 90d", text)
+	return time.Time{}, cli.BadFlagf("expires", "%q is neither a time like 2027-01-31T12:00Z nor a duration like 90d", text)
 }
 
 func runTokenCreate(ctx context.Context, s cli.Streams, a *tokenCreateArgs) (err error) {
@@ -151,7 +151,7 @@ The token keeps its expiry unless --expires is given. An expired token requires
 
 func runTokenRotate(ctx context.Context, s cli.Streams, a *tokenRotateArgs) error {
 	if a.keepOldSecretFor < 0 {
-		return cli.Usagef("--keep-old: %v is negative", a.keepOldSecretFor)
+		return cli.BadFlagf("keep-old", "%v is negative", a.keepOldSecretFor)
 	}
 	expires, err := parseExpires(a.expires)
 	if err != nil {

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/flagerr"
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
@@ -42,7 +43,7 @@ func (o *secretOutput) createAndWrite(s cli.Streams, name string, create func(ex
 	var file *os.File
 	if o.savePath != "" {
 		if file, err = os.OpenFile(o.savePath, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600); err != nil {
-			return cli.Failure{Err: fmt.Errorf("--save: %w", err)}
+			return cli.Failure{Err: flagerr.Errorf("save", "%w", err)}
 		}
 	}
 	secret, err := create(existing)
@@ -73,14 +74,14 @@ func (o *secretOutput) readSecretFile() (string, error) {
 		return "", nil
 	}
 	if o.savePath != "" {
-		return "", cli.Usagef("--secret-file: cannot be combined with --save, since the secret is already in a file")
+		return "", cli.BadFlagf("secret-file", "cannot be combined with --save, since the secret is already in a file")
 	}
 	secret, err := tokens.Read(o.secretFile)
 	if err == nil {
 		err = tokens.CheckFormat(secret)
 	}
 	if err != nil {
-		return "", cli.Usagef("--secret-file: %v", err)
+		return "", cli.BadFlagf("secret-file", "%v", err)
 	}
 	return secret, nil
 }

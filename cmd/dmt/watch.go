@@ -48,7 +48,7 @@ docs/querying.md describes the display and the machine-readable output.`,
 
 func runWatch(ctx context.Context, s cli.Streams, a *watchArgs, picture bool) error {
 	if a.maxResults < 0 {
-		return cli.Usagef("--answers: %d is negative", a.maxResults)
+		return cli.BadFlagf("answers", "%d is negative", a.maxResults)
 	}
 	if err := querycmd.ConvertThresholds(ctx, &a.RequestFlags, &a.request); err != nil {
 		return err

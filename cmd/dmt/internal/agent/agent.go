@@ -115,15 +115,15 @@ func (a *options) check() error {
 	a.readStdin = a.readStdin || a.statsdAddr == "" && a.socketPath == ""
 	switch {
 	case a.metric != "" && !a.readStdin:
-		return cli.Usagef("--metric: applies only to stdin, which is not being read; add --stdin")
+		return cli.BadFlagf("metric", "applies only to stdin, which is not being read; add --stdin")
 	case a.flushEvery < 100*time.Millisecond || a.flushEvery > time.Hour:
-		return cli.Usagef("--flush-every: %v is not between 100ms and 1h", a.flushEvery)
+		return cli.BadFlagf("flush-every", "%v is not between 100ms and 1h", a.flushEvery)
 	case a.maxSeries < 1 || a.maxSeries > maxSeriesLimit:
-		return cli.Usagef("--max-series: %d is not in 1..%d", a.maxSeries, maxSeriesLimit)
+		return cli.BadFlagf("max-series", "%d is not in 1..%d", a.maxSeries, maxSeriesLimit)
 	case a.socketBufferBytes < minBufferBytes || a.socketBufferBytes > maxBufferBytes:
-		return cli.Usagef("--%s: %s is not between %s and %s", bufferFlag, cli.Size(a.socketBufferBytes), cli.Size(minBufferBytes), cli.Size(maxBufferBytes))
+		return cli.BadFlagf(bufferFlag, "%s is not between %s and %s", cli.Size(a.socketBufferBytes), cli.Size(minBufferBytes), cli.Size(maxBufferBytes))
 	case a.Timeout <= 0:
-		return cli.Usagef("--timeout: %v is not positive", a.Timeout)
+		return cli.BadFlagf("timeout", "%v is not positive", a.Timeout)
 	}
 	return nil
 }

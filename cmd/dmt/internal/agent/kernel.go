@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/flagerr"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 )
 
@@ -51,7 +52,7 @@ func newDropMonitor(conn datagramConn, bufferBytes int64, log *slog.Logger) (*dr
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("--statsd: read the size of the receive buffer: %w", err)
+		return nil, flagerr.Errorf("statsd", "read the size of the receive buffer: %w", err)
 	}
 	attrs := []any{"granted_bytes", m.grantedBufferBytes, "requested_bytes", m.requestedBufferBytes}
 	level := slog.LevelInfo

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/flagerr"
 	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
 )
 
@@ -48,23 +49,23 @@ type datagramConn interface {
 func listenUDP(ctx context.Context, address string, insecure bool) (*socket, error) {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
-		return nil, cli.UsageError{Err: fmt.Errorf("--statsd: %w", err)}
+		return nil, cli.BadFlagf("statsd", "%w", err)
 	}
 	ips := []net.IP{net.IPv4zero} // an empty host means all local addresses
 	if host != "" {
 		if ips, err = net.DefaultResolver.LookupIP(ctx, "ip", host); err != nil {
-			return nil, cli.UsageError{Err: fmt.Errorf("--statsd: %w", err)}
+			return nil, cli.BadFlagf("statsd", "%w", err)
 		}
 	}
 	for _, ip := range ips {
 		if !ip.IsLoopback() && !insecure {
-			return nil, cli.Usagef("--statsd: %s is reachable from other machines, and anyone who can reach it can add values; listen on 127.0.0.1, or add --insecure", address)
+			return nil, cli.BadFlagf("statsd", "%s is reachable from other machines, and anyone who can reach it can add values; listen on 127.0.0.1, or add --insecure", address)
 		}
 	}
 	var config net.ListenConfig
 	conn, err := config.ListenPacket(ctx, "udp", net.JoinHostPort(ips[0].String(), port))
 	if err != nil {
-		return nil, fmt.Errorf("--statsd: %w", err)
+		return nil, flagerr.Errorf("statsd", "%w", err)
 	}
 	udp, ok := conn.(*net.UDPConn)
 	if !ok {
@@ -78,22 +79,22 @@ func listenUDP(ctx context.Context, address string, insecure bool) (*socket, err
 func listenUnix(path string) (*socket, error) {
 	if info, err := os.Lstat(path); err == nil {
 		if info.Mode().Type() != fs.ModeSocket {
-			return nil, cli.Usagef("--statsd-socket: %s exists and is not a socket", path)
+			return nil, cli.BadFlagf("statsd-socket", "%s exists and is not a socket", path)
 		}
 		if c, err := net.Dial("unixgram", path); err == nil {
-			return nil, errors.Join(cli.Failuref("--statsd-socket: another process is listening on %s", path), c.Close())
+			return nil, errors.Join(cli.Failure{Err: flagerr.Errorf("statsd-socket", "another process is listening on %s", path)}, c.Close())
 		}
 		if err := os.Remove(path); err != nil {
-			return nil, fmt.Errorf("--statsd-socket: %w", err)
+			return nil, flagerr.Errorf("statsd-socket", "%w", err)
 		}
 	}
 	conn, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
 	if err != nil {
-		return nil, fmt.Errorf("--statsd-socket: %w", err)
+		return nil, flagerr.Errorf("statsd-socket", "%w", err)
 	}
 	// Processes of other users need write permission to send to the socket.
 	if err := os.Chmod(path, 0o722); err != nil {
-		return nil, errors.Join(fmt.Errorf("--statsd-socket: %w", err), conn.Close())
+		return nil, errors.Join(flagerr.Errorf("statsd-socket", "%w", err), conn.Close())
 	}
 	return &socket{network: "unix", addr: path, path: path, conn: conn}, nil
 }

@@ -172,15 +172,15 @@ func (opts *options) validate() error {
 	}
 	switch {
 	case opts.duration < time.Second || opts.duration > 10*time.Minute:
-		return cli.Usagef("--duration: %v is not between 1s and 10m", opts.duration)
+		return cli.BadFlagf("duration", "%v is not between 1s and 10m", opts.duration)
 	case opts.warmUp < 0 || opts.warmUp > 10*time.Minute:
-		return cli.Usagef("--warm-up: %v is not between 0 and 10m", opts.warmUp)
+		return cli.BadFlagf("warm-up", "%v is not between 0 and 10m", opts.warmUp)
 	case opts.maxLoadTime < time.Second || opts.maxLoadTime > time.Hour:
-		return cli.Usagef("--max-load: %v is not between 1s and 1h", opts.maxLoadTime)
+		return cli.BadFlagf("max-load", "%v is not between 1s and 1h", opts.maxLoadTime)
 	case opts.sketchesPerSecond < 0 || opts.sketchesPerSecond > 1e6:
-		return cli.Usagef("--rate: %v is not in 0..1000000", opts.sketchesPerSecond)
+		return cli.BadFlagf("rate", "%v is not in 0..1000000", opts.sketchesPerSecond)
 	case opts.Timeout <= 0:
-		return cli.Usagef("--timeout: %v is not positive", opts.Timeout)
+		return cli.BadFlagf("timeout", "%v is not positive", opts.Timeout)
 	case !opts.startsOwnCluster && (opts.parentDir != "" || opts.cpuProfileDir != ""):
 		return cli.Usagef("--dir, --cpu-profile: can be used only with --local")
 	}
@@ -191,7 +191,7 @@ func (opts *options) validate() error {
 
 func checkRange(flag string, n, minimum, maximum int) error {
 	if n < minimum || n > maximum {
-		return cli.Usagef("--%s: %d is not in %d..%d", flag, n, minimum, maximum)
+		return cli.BadFlagf(flag, "%d is not in %d..%d", n, minimum, maximum)
 	}
 	return nil
 }
@@ -254,7 +254,7 @@ func (opts *options) runScenario(ctx context.Context, s cli.Streams, sc scenario
 		clientOpts.Token, clientOpts.TLS = b.token, b.tlsConfig
 	}
 	if b.client, err = client.New(addrs, clientOpts); err != nil {
-		return cli.UsageError{Err: fmt.Errorf("--addr: %w", err)}
+		return cli.BadFlagf("addr", "%w", err)
 	}
 	// The client is used only for queries, so Close has nothing to flush.
 	defer func() { err = errors.Join(err, b.client.Close(context.WithoutCancel(ctx))) }()

@@ -18,6 +18,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/bench/fleet"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/flagerr"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/testing/loopback"
@@ -66,7 +67,7 @@ func (b *scenarioRun) startFleetMembers(ctx context.Context) error {
 	if o.victoriaBinary != "" {
 		b.victoriaCluster = &localCluster{opts: b.opts, dir: filepath.Join(dir, "victoriametrics")}
 		if err := b.victoriaCluster.startPeer(ctx, productVictoriaMetrics, o.victoriaBinary); err != nil {
-			return fmt.Errorf("--victoriametrics: %w", err)
+			return flagerr.Errorf("victoriametrics", "%w", err)
 		}
 	}
 	if o.baselineBinary+o.prometheusBinary == "" {
@@ -75,12 +76,12 @@ func (b *scenarioRun) startFleetMembers(ctx context.Context) error {
 	b.baselineCluster = &localCluster{opts: b.opts, dir: filepath.Join(dir, baselineDir), keepFiles: b.localCluster.keepFiles}
 	if o.prometheusBinary != "" {
 		if err := b.baselineCluster.startPeer(ctx, productPrometheus, o.prometheusBinary); err != nil {
-			return fmt.Errorf("--baseline-prometheus: %w", err)
+			return flagerr.Errorf("baseline-prometheus", "%w", err)
 		}
 		return nil
 	}
 	if err := b.baselineCluster.startSingleMember(ctx, o.baselineBinary); err != nil {
-		return fmt.Errorf("--baseline: %w", err)
+		return flagerr.Errorf("baseline", "%w", err)
 	}
 	return nil
 }
@@ -92,13 +93,13 @@ func (opts *options) fleetDir() (string, error) {
 	switch {
 	case o.dirWithDataToReuse != "":
 		if _, err := os.Stat(filepath.Join(o.dirWithDataToReuse, baselineDir)); err != nil && o.baselineBinary != "" {
-			return "", cli.Usagef("--reuse: with --baseline, the data must be from a run with both --keep and --baseline: %v", err)
+			return "", cli.BadFlagf("reuse", "with --baseline, the data must be from a run with both --keep and --baseline: %v", err)
 		}
 		return o.dirWithDataToReuse, nil
 	case o.dirToKeepDataIn != "":
 		entries, err := os.ReadDir(o.dirToKeepDataIn)
 		if len(entries) > 0 {
-			return "", cli.Usagef("--keep: %s is not empty; --reuse queries the data of an earlier run", o.dirToKeepDataIn)
+			return "", cli.BadFlagf("keep", "%s is not empty; --reuse queries the data of an earlier run", o.dirToKeepDataIn)
 		}
 		if errors.Is(err, fs.ErrNotExist) {
 			err = os.MkdirAll(o.dirToKeepDataIn, 0o750)
@@ -127,13 +128,13 @@ func readManifest(dir string) (m fleetManifest, err error) {
 	path := filepath.Join(dir, manifestFile)
 	text, err := fileops.ReadSmall(path, fileops.MaxSettingsBytes)
 	if err != nil {
-		return m, cli.Usagef("--reuse: needs the directory of a finished run with --keep: %v", err)
+		return m, cli.BadFlagf("reuse", "needs the directory of a finished run with --keep: %v", err)
 	}
 	if err := json.Unmarshal(text, &m); err != nil {
-		return m, cli.Usagef("--reuse: %s: %v", path, err)
+		return m, cli.BadFlagf("reuse", "%s: %v", path, err)
 	}
 	if m.Name == "" || m.Series < fleet.SeriesPerPod || m.Pods < 1 || m.LifetimeSeconds < 1 || m.Points == 0 {
-		return m, cli.Usagef("--reuse: %s does not describe a fleet", path)
+		return m, cli.BadFlagf("reuse", "%s does not describe a fleet", path)
 	}
 	return m, nil
 }

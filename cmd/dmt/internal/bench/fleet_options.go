@@ -72,19 +72,19 @@ func (opts *options) checkFleet() error {
 	case o.baselineBinary+o.prometheusBinary+o.dirToKeepDataIn+o.dirWithDataToReuse != "" && (!opts.startsOwnCluster || !slices.Contains(opts.scenarioNames, "fleet")):
 		return cli.Usagef("--baseline, --baseline-prometheus, --keep, --reuse: can be used only in the fleet scenario with --local")
 	case o.prometheusBinary != "" && o.baselineBinary+o.dirToKeepDataIn+o.dirWithDataToReuse != "":
-		return cli.Usagef("--baseline-prometheus: cannot be combined with --baseline, --keep or --reuse")
+		return cli.BadFlagf("baseline-prometheus", "cannot be combined with --baseline, --keep or --reuse")
 	case o.victoriaBinary != "" && (!o.sendsClassic || !opts.startsOwnCluster || !slices.Contains(opts.scenarioNames, "fleet")):
-		return cli.Usagef("--victoriametrics: can be used only in the fleet scenario with --local and --classic")
+		return cli.BadFlagf("victoriametrics", "can be used only in the fleet scenario with --local and --classic")
 	case o.victoriaBinary != "" && o.dirToKeepDataIn+o.dirWithDataToReuse != "":
-		return cli.Usagef("--victoriametrics: cannot be combined with --keep or --reuse")
+		return cli.BadFlagf("victoriametrics", "cannot be combined with --keep or --reuse")
 	case o.dirToKeepDataIn != "" && o.dirWithDataToReuse != "":
-		return cli.Usagef("--keep: is not needed with --reuse, which leaves the data in place")
+		return cli.BadFlagf("keep", "is not needed with --reuse, which leaves the data in place")
 	case o.ageDays != 0 && o.dirWithDataToReuse != "":
-		return cli.Usagef("--age: cannot be combined with --reuse, whose data is already aged; give it to the run with --keep")
+		return cli.BadFlagf("age", "cannot be combined with --reuse, whose data is already aged; give it to the run with --keep")
 	case o.resumesSending && o.dirWithDataToReuse == "":
-		return cli.Usagef("--resume: needs --reuse, with the directory of an earlier run")
+		return cli.BadFlagf("resume", "needs --reuse, with the directory of an earlier run")
 	case o.seriesCount%fleet.SeriesPerPod != 0:
-		return cli.Usagef("--series: %d is not a multiple of %d, the number of series per pod", o.seriesCount, fleet.SeriesPerPod)
+		return cli.BadFlagf("series", "%d is not a multiple of %d, the number of series per pod", o.seriesCount, fleet.SeriesPerPod)
 	}
 	if err := errors.Join(
 		checkRange("series", o.seriesCount, fleet.SeriesPerPod, 10_000_000), checkRange("pods", o.podsPerService, 1, 10_000), checkRange("repeats", o.maxRepeats, 0, 1000),
@@ -104,7 +104,7 @@ func (opts *options) checkFleet() error {
 			return err
 		}
 		if o.sendsClassic && !m.Classic {
-			return cli.Usagef("--classic: %s has the data of a run without it", o.dirWithDataToReuse)
+			return cli.BadFlagf("classic", "%s has the data of a run without it", o.dirWithDataToReuse)
 		}
 		o.sendsClassic = m.Classic
 	}
@@ -119,23 +119,23 @@ func (o *fleetOptions) parseDashboards() error {
 	case len(o.dashboardTexts) == 0:
 		return nil
 	case o.liveDuration == 0, o.dirWithDataToReuse != "" && !o.resumesSending:
-		return cli.Usagef("--dashboards: needs data in real time; give --live, and with --reuse also --resume")
+		return cli.BadFlagf("dashboards", "needs data in real time; give --live, and with --reuse also --resume")
 	case o.baselineBinary+o.prometheusBinary+o.victoriaBinary != "":
-		return cli.Usagef("--dashboards: cannot be combined with a comparison, because only one server would get the queries")
+		return cli.BadFlagf("dashboards", "cannot be combined with a comparison, because only one server would get the queries")
 	case o.queryPattern == noQueries:
-		return cli.Usagef("--dashboards: has no panels with --queries %s", noQueries)
+		return cli.BadFlagf("dashboards", "has no panels with --queries %s", noQueries)
 	}
 
 	for _, text := range o.dashboardTexts {
 		timeRange, err := window.ParseDuration(text)
 		if err != nil {
-			return cli.Usagef("--dashboards: %v", err)
+			return cli.BadFlagf("dashboards", "%v", err)
 		}
 		if err := checkSeconds("dashboards", timeRange, fleet.GraphSteps*time.Second, maxAgeDays*24*time.Hour); err != nil {
 			return err
 		}
 		if slices.Contains(o.dashboardRanges, timeRange) {
-			return cli.Usagef("--dashboards: %s occurs twice", text)
+			return cli.BadFlagf("dashboards", "%s occurs twice", text)
 		}
 		o.dashboardRanges = append(o.dashboardRanges, timeRange)
 	}
@@ -144,21 +144,21 @@ func (o *fleetOptions) parseDashboards() error {
 
 func (o *fleetOptions) compileQueries() (err error) {
 	if o.queryRegexp, err = regexp.Compile(o.queryPattern); err != nil {
-		return cli.Usagef("--queries: %v", err)
+		return cli.BadFlagf("queries", "%v", err)
 	}
 	var names []string
 	for _, q := range o.config().Queries(0, 1) {
 		names = append(names, q.Name)
 	}
 	if o.queryPattern != noQueries && !slices.ContainsFunc(names, o.queryRegexp.MatchString) {
-		return cli.Usagef("--queries: %q matches none of %s", o.queryPattern, strings.Join(names, ", "))
+		return cli.BadFlagf("queries", "%q matches none of %s", o.queryPattern, strings.Join(names, ", "))
 	}
 	return nil
 }
 
 func checkSeconds(flag string, d, minimum, maximum time.Duration) error {
 	if d < minimum || d > maximum || d%time.Second != 0 {
-		return cli.Usagef("--%s: %v is not a whole number of seconds between %v and %v", flag, d, minimum, maximum)
+		return cli.BadFlagf(flag, "%v is not a whole number of seconds between %v and %v", d, minimum, maximum)
 	}
 	return nil
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/flagerr"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -33,7 +34,7 @@ func AsUsage(cmd *cobra.Command) {
 // FlagError converts a flag parsing error to a UsageError.
 func FlagError(_ *cobra.Command, err error) error {
 	if invalid := (*pflag.InvalidValueError)(nil); errors.As(err, &invalid) {
-		err = fmt.Errorf("--%s: %w", invalid.GetFlag().Name, flagErrorCause(err))
+		err = flagerr.Errorf(invalid.GetFlag().Name, "%w", flagErrorCause(err))
 	}
 	return UsageError{Err: err}
 }
@@ -84,8 +85,14 @@ func NameFlag(cmd *cobra.Command, err error) error {
 // addFlagSourceToError extends an error about a flag with the environment variable or config line
 // that set the flag, if any.
 func addFlagSourceToError(cmd *cobra.Command, err error) error {
-	name, _, _ := strings.Cut(strings.TrimPrefix(err.Error(), "--"), ":")
-	if f := cmd.Flags().Lookup(name); f != nil && strings.HasPrefix(err.Error(), "--") {
+	name := ""
+	if bad, ok := errors.AsType[flagerr.Error](err); ok {
+		name = bad.Flag
+	} else if in, ok := errors.AsType[*window.InputError](err); ok {
+		name = strings.TrimPrefix(in.Field, "--")
+	}
+
+	if f := cmd.Flags().Lookup(name); f != nil {
 		if _, place := flagSource(f); place != "" {
 			return fmt.Errorf("%w (set by %s)", err, place)
 		}

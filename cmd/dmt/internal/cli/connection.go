@@ -59,7 +59,7 @@ func (c *Connection) Open() (*client.Client, error) {
 // OpenSender returns a client that can fail fast on authorisation errors. The caller must close it.
 func (c *Connection) OpenSender() (*Sender, error) {
 	if c.Timeout <= 0 {
-		return nil, Usagef("--timeout: %v is not positive", c.Timeout)
+		return nil, BadFlagf("timeout", "%v is not positive", c.Timeout)
 	}
 	o, err := c.Options()
 	if err != nil {
@@ -67,7 +67,7 @@ func (c *Connection) OpenSender() (*Sender, error) {
 	}
 	cl, err := NewSender(c.Addrs, o)
 	if err != nil {
-		return nil, UsageError{Err: fmt.Errorf("--addr: %w", err)}
+		return nil, BadFlagf("addr", "%w", err)
 	}
 	return cl, nil
 }

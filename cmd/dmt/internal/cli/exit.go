@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/flagerr"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -39,6 +40,11 @@ func (e UsageError) Unwrap() error { return e.Err }
 // Usagef is fmt.Errorf for a UsageError.
 func Usagef(format string, args ...any) error {
 	return UsageError{Err: fmt.Errorf(format, args...)}
+}
+
+// BadFlagf is Usagef for an error that concerns one flag.
+func BadFlagf(flag, format string, args ...any) error {
+	return UsageError{Err: flagerr.Errorf(flag, format, args...)}
 }
 
 // badInput holds the cluster's rejection reasons that get the exit code of a usage error. The

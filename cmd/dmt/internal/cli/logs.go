@@ -25,7 +25,7 @@ func (l *LogFlags) Flags(cmd *cobra.Command, level string) {
 func (l *LogFlags) Logger(w io.Writer) (*slog.Logger, error) {
 	var level slog.Level
 	if err := level.UnmarshalText([]byte(l.level)); err != nil {
-		return nil, Usagef("--log-level: %q is not one of debug, info, warn, error", l.level)
+		return nil, BadFlagf("log-level", "%q is not one of debug, info, warn, error", l.level)
 	}
 	o := &slog.HandlerOptions{Level: level}
 	switch l.format {
@@ -34,5 +34,5 @@ func (l *LogFlags) Logger(w io.Writer) (*slog.Logger, error) {
 	case "json":
 		return slog.New(slog.NewJSONHandler(w, o)), nil
 	}
-	return nil, Usagef("--log-format: %q is neither text nor json", l.format)
+	return nil, BadFlagf("log-format", "%q is neither text nor json", l.format)
 }

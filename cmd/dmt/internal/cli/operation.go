@@ -39,7 +39,7 @@ func (l *StallLimit) Flags(cmd *cobra.Command) {
 // Validate returns a usage error if the flag is invalid.
 func (l *StallLimit) Validate() error {
 	if l.Timeout <= 0 {
-		return Usagef("--stall-timeout: %v is not positive", l.Timeout)
+		return BadFlagf("stall-timeout", "%v is not positive", l.Timeout)
 	}
 	return nil
 }

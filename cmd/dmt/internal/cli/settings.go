@@ -95,7 +95,7 @@ func applyConfigFile(cmd *cobra.Command) error {
 	path := config.Value.String()
 	text, err := ReadText(path)
 	if err != nil {
-		return UsageError{Err: fmt.Errorf("--%s: %w", configFlag, err)}
+		return BadFlagf(configFlag, "%w", err)
 	}
 	s := settingsFile{cmd: cmd, flagsAlreadySet: flagsSetByUser(cmd.Flags()), locations: make(map[string]string)}
 	var errs []error

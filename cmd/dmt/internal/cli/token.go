@@ -55,7 +55,7 @@ func (t *Token) Secret() (string, error) {
 	}
 	secret, err := tokens.Read(t.File)
 	if err != nil {
-		return "", UsageError{Err: fmt.Errorf("--token-file: %w", err)}
+		return "", BadFlagf("token-file", "%w", err)
 	}
 	if t.warnIfWorldReadable != nil {
 		t.warnIfWorldReadable()

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/flagerr"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -55,7 +56,7 @@ func (f *fileFormat) checkCountColumn(labels []labelColumn) error {
 	default:
 		return nil
 	}
-	return fmt.Errorf("--count-column: %s is %s and cannot also be the count", f.describeColumn(f.countColumn), role)
+	return flagerr.Errorf("count-column", "%s is %s and cannot also be the count", f.describeColumn(f.countColumn), role)
 }
 
 // inferCountFormat chooses the decimal mark of the counts. It is that of the values, or else the one

@@ -27,6 +27,7 @@ import (
 	"golang.org/x/text/encoding"
 	"golang.org/x/text/encoding/htmlindex"
 
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/flagerr"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -209,24 +210,24 @@ func (o *Options) Check() error {
 		return err
 	}
 	if o.Decimal != "" && o.Decimal != "point" && o.Decimal != "comma" {
-		return fmt.Errorf("--decimal: %q is neither point nor comma", o.Decimal)
+		return flagerr.Errorf("decimal", "%q is neither point nor comma", o.Decimal)
 	}
 	if o.Quotes != "" && o.Quotes != quotesCSV && o.Quotes != quotesNone {
-		return fmt.Errorf("--quotes: %q is neither csv nor none", o.Quotes)
+		return flagerr.Errorf("quotes", "%q is neither csv nor none", o.Quotes)
 	}
 	if o.Unit != "" && o.Unit != noUnit && !isUnit(o.Unit) {
-		return fmt.Errorf("--unit: %q is not known; use a unit like ns, us, ms, s, min, h, d or bytes, or none", o.Unit)
+		return flagerr.Errorf("unit", "%q is not known; use a unit like ns, us, ms, s, min, h, d or bytes, or none", o.Unit)
 	}
 	if o.Wide && o.hasCountColumn() {
 		return errCountWithColumnPerNode
 	}
 	for _, where := range o.Where {
 		if !strings.Contains(where, "=") {
-			return fmt.Errorf("--where: %q is not COLUMN=VALUE", where)
+			return flagerr.Errorf("where", "%q is not COLUMN=VALUE", where)
 		}
 	}
 	if _, ok := timeFormatDescriptions[o.TimeFormat]; !ok {
-		return fmt.Errorf("--time-format: %q is not one of %s", o.TimeFormat, TimeFormats)
+		return flagerr.Errorf("time-format", "%q is not one of %s", o.TimeFormat, TimeFormats)
 	}
 	return nil
 }
@@ -273,7 +274,7 @@ func lookupEncoding(name string) (encoding.Encoding, error) {
 	}
 	e, err := htmlindex.Get(name)
 	if err != nil {
-		return nil, fmt.Errorf("--encoding: %q is not known; use a name like windows-1252, iso-8859-2 or shift_jis", name)
+		return nil, flagerr.Errorf("encoding", "%q is not known; use a name like windows-1252, iso-8859-2 or shift_jis", name)
 	}
 	return e, nil
 }

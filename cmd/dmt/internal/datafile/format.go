@@ -8,6 +8,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/flagerr"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 )
 
@@ -87,7 +88,7 @@ func (o *Options) parseDelimiter() (byte, error) {
 	if c := o.Delimiter[0]; len(o.Delimiter) == 1 && c != '"' && c != '\r' && c != '\n' && c < utf8.RuneSelf && !isDigit(c) {
 		return c, nil
 	}
-	return 0, fmt.Errorf("--delimiter: %q is not comma, semicolon, tab, pipe, space or a single character", o.Delimiter)
+	return 0, flagerr.Errorf("delimiter", "%q is not comma, semicolon, tab, pipe, space or a single character", o.Delimiter)
 }
 
 func delimiterName(d byte) string {

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"unicode"
 
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/flagerr"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -85,12 +86,12 @@ func newRowLabeller(f *fileFormat) (*rowLabeller, error) {
 	labels := metric.Labels()
 	for _, c := range columns {
 		if c.columnIndex == f.valueColumn {
-			return nil, fmt.Errorf("--label-column: %s holds the values and cannot also be a label", f.describeColumn(c.columnIndex))
+			return nil, flagerr.Errorf("label-column", "%s holds the values and cannot also be a label", f.describeColumn(c.columnIndex))
 		}
 		labels = append(labels, window.Label{Name: c.labelName, Value: "x"})
 	}
 	if _, err := window.NewMetric(metric.Name(), labels...); err != nil {
-		return nil, fmt.Errorf("--label-column: %w", err)
+		return nil, flagerr.Errorf("label-column", "%w", err)
 	}
 	return &rowLabeller{columns: columns, baseMetric: metric, metricByCells: map[string]string{}}, nil
 }

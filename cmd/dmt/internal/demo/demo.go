@@ -72,10 +72,10 @@ code is 1.`,
 
 func run(ctx context.Context, s cli.Streams, a *options) (err error) {
 	if a.nodeCount < 1 || a.nodeCount > 100_000 {
-		return cli.Usagef("--nodes: %d is not in 1..100000", a.nodeCount)
+		return cli.BadFlagf("nodes", "%d is not in 1..100000", a.nodeCount)
 	}
 	if a.duration < time.Second || a.duration > time.Hour {
-		return cli.Usagef("--duration: %v is not between 1s and 1h", a.duration)
+		return cli.BadFlagf("duration", "%v is not between 1s and 1h", a.duration)
 	}
 	if a.seed == 0 {
 		a.seed = rand.Uint64()

@@ -36,7 +36,7 @@ func (l *LimitFlags) Limits() (server.Limits, error) {
 	} {
 		switch {
 		case limit.from < 0:
-			return o, cli.Usagef("--%s: %d is negative", limit.flag, limit.from)
+			return o, cli.BadFlagf(limit.flag, "%d is negative", limit.from)
 		case limit.from == 0:
 			*limit.to = -1
 		default:

@@ -96,7 +96,7 @@ func ReadRetention(text string) (window.Tiers, error) {
 	if text != "standard" && text != "forever" {
 		file, err := cli.ReadText(text)
 		if err != nil {
-			return nil, cli.UsageError{Err: fmt.Errorf(`--retention: not "standard", "forever" or a readable file: %w`, err)}
+			return nil, cli.BadFlagf("retention", `not "standard", "forever" or a readable file: %w`, err)
 		}
 		text = file
 	}

@@ -38,7 +38,7 @@ func (u *UpstreamFlags) Flags(cmd *cobra.Command) {
 // Check validates the flags without reading any file.
 func (u *UpstreamFlags) Check() error {
 	if u.Config.Timeout <= 0 {
-		return cli.Usagef("--%s-timeout: %v is not positive", upstreamFlag, u.Config.Timeout)
+		return cli.BadFlagf(upstreamFlag+"-timeout", "%v is not positive", u.Config.Timeout)
 	}
 	if err := u.Config.Check(); err != nil {
 		return cli.UsageError{Err: err}
@@ -54,7 +54,7 @@ func (u *UpstreamFlags) CheckFileModes(log *slog.Logger) error {
 			continue
 		}
 		if err := tokens.CheckMode(path); err != nil {
-			return cli.Usagef("--%s%s: %v", upstreamFlag, suffix, err)
+			return cli.BadFlagf(upstreamFlag+suffix, "%v", err)
 		}
 		if tokens.WorldReadable(path) {
 			log.Warn("credentials of the upstream Prometheus are readable by all users", "file", path)

@@ -60,7 +60,7 @@ func (p *Picture) Check(s cli.Streams) error {
 	switch ext := strings.ToLower(filepath.Ext(p.Save)); {
 	case p.Save == "", p.Save == "-", ext == ".svg", ext == ".png":
 	default:
-		return cli.Usagef("--save: %q: the file name must end in .svg or .png", p.Save)
+		return cli.BadFlagf("save", "%q: the file name must end in .svg or .png", p.Save)
 	}
 	width, height := [2]int{plot.MinColumns, plot.MaxColumns}, [2]int{plot.MinRows, plot.MaxRows}
 	if p.Save != "" {
@@ -68,11 +68,11 @@ func (p *Picture) Check(s cli.Streams) error {
 	}
 	switch {
 	case p.width != 0 && (p.width < width[0] || p.width > width[1]):
-		return cli.Usagef("--width: %d is not in %d..%d", p.width, width[0], width[1])
+		return cli.BadFlagf("width", "%d is not in %d..%d", p.width, width[0], width[1])
 	case p.height != 0 && p.Save == "" && !p.Rows:
 		return cli.Usagef("--height applies only to images: in a terminal, each bin takes one line")
 	case p.height != 0 && (p.height < height[0] || p.height > height[1]):
-		return cli.Usagef("--height: %d is not in %d..%d", p.height, height[0], height[1])
+		return cli.BadFlagf("height", "%d is not in %d..%d", p.height, height[0], height[1])
 	case p.width == 0 && p.Save == "":
 		p.width = terminalColumns(s)
 	}
@@ -157,7 +157,7 @@ func (p *Picture) checkFits(q window.Query) error {
 	if p.Save != "" || p.Data || points <= capacity {
 		return nil
 	}
-	return cli.Usagef("--step: %s yields %d points, but only %d fit: use a step of %v, or --width %d, or --save x.svg",
+	return cli.BadFlagf("step", "%s yields %d points, but only %d fit: use a step of %v, or --width %d, or --save x.svg",
 		window.FormatDuration(q.Step), points, capacity, plot.Step(q.Span, window.TenSeconds, capacity), points+plot.Margin)
 }
 
