@@ -48,8 +48,8 @@ func (c *Client) MatchNodes(ctx context.Context, d Deletion) ([]window.NodeMatch
 // nodeMatchUnsupportedError returns the error for a member that does not support MatchNodes.
 func nodeMatchUnsupportedError(d Deletion) error {
 	if i := d.ambiguousNodeIndex(); i >= 0 {
-		return api.Error(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "node_syntax"},
-			"node_syntax: set it to literal or pattern: the member is too old to tell whether %s is a name or a pattern", d.Nodes[i])
+		return api.FieldError(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "node_syntax"},
+			"set it to literal or pattern: the member is too old to tell whether %s is a name or a pattern", d.Nodes[i])
 	}
 	return api.Error(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld},
 		"the member is too old to list the matching nodes: upgrade it")

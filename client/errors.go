@@ -66,7 +66,7 @@ type RefusedError struct {
 	Reason  string // machine-readable cause, such as "too_old"
 	Field   string // the invalid field: "node", "metric", "batches[0].entries[3].sketch"
 	Limit   string // the accepted range or limit, if there is one
-	Message string // human-readable explanation
+	Message string // human-readable explanation, without the field
 
 	// Sketches is the number of rejected sketches, and Values is the number of values in them. Both
 	// are 0 for a query or command. Values is also 0 if it is unknown which sketches of a batch
@@ -83,9 +83,7 @@ func (e *RefusedError) Error() string {
 	} else if e.Sketches > 0 {
 		b.WriteString(" " + pluralise(e.Sketches, "sketch"))
 	}
-	if e.Field != "" && !strings.HasPrefix(e.Message, e.Field+":") {
-		// add the field's name unless the message already begins with it, as the cluster's messages
-		// do
+	if e.Field != "" {
 		b.WriteString(": " + e.Field)
 	}
 	if e.Message != "" {
@@ -129,6 +127,12 @@ func pluralise(n uint64, noun string) string {
 
 // Unwrap returns the cause.
 func (e *UnsentError) Unwrap() error { return e.Err }
+
+// noResponseError is an ErrUnavailable whose text does not blame the cluster, which may only be slow.
+type noResponseError struct{ err error }
+
+func (e noResponseError) Error() string   { return "client: no response in time: " + e.err.Error() }
+func (e noResponseError) Unwrap() []error { return []error{ErrUnavailable, e.err} }
 
 // NotLeaderError reports that the last member tried could not forward the request to a leader.
 // Either an election is in progress or most members are down, so the caller can only wait and

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -248,16 +247,16 @@ func rpcErrorToClientError(err error) error {
 		if errors.Is(err, context.Canceled) {
 			return err // the caller cancelled, so the cluster is not at fault
 		}
+		if api.IsPlainTimeout(err) {
+			return noResponseError{wrapNoLeader(err)}
+		}
 		return fmt.Errorf("%w: %w", ErrUnavailable, wrapNoLeader(err))
 	}
 	decision := classifyError(err)
-	message := err.Error()
-	if ce := (*connect.Error)(nil); errors.As(err, &ce) {
-		message = ce.Message()
-	}
+	message := api.CauseOf(err)
 	switch decision.reason {
 	case api.ReasonUnknownMetric:
-		return fmt.Errorf("%w: %s", ErrUnknownMetric, strings.TrimSuffix(message, ": unknown metric"))
+		return fmt.Errorf("%w: %s", ErrUnknownMetric, message)
 	case api.ReasonNoData:
 		return ErrNoData
 	case api.ReasonUnknownMethod: // the member's list of its methods is for callers who type a path

@@ -163,7 +163,7 @@ func baseQueryError(err error) error {
 		return fmt.Errorf("base: %w", err)
 	}
 	// Flag parsing cannot catch a malformed pattern, because it may be the name of a node.
-	refused.Field, refused.Message = "base_"+refused.Field, strings.TrimPrefix(refused.Message, refused.Field+": ")
+	refused.Field = "base_" + refused.Field
 	return refused
 }
 

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strconv"
@@ -10,6 +11,7 @@ import (
 	"connectrpc.com/connect"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -120,6 +122,7 @@ type ErrorDetail struct {
 	Limit        string // the exceeded limit, or the accepted values
 	Leader       string // address of the leader, if the caller should retry there
 	RetryAfterMs int64  // minimum wait before a retry; 0 if unspecified
+	Cause        string // the message without its field; see FieldError
 }
 
 // ShortRetryMs is the RetryAfterMs of transient errors, such as overload or an election.
@@ -140,6 +143,7 @@ func Error(code connect.Code, detail ErrorDetail, format string, args ...any) *c
 		Limit:        sanitiseText(detail.Limit, maxErrorTextBytes),
 		Leader:       sanitiseText(detail.Leader, maxErrorTextBytes),
 		RetryAfterMs: detail.RetryAfterMs,
+		Cause:        sanitiseText(detail.Cause, maxErrorTextBytes),
 	})
 	if err != nil { // fails only for invalid UTF-8, which sanitiseText has removed
 		panic("api: error detail: " + err.Error())
@@ -150,6 +154,23 @@ func Error(code connect.Code, detail ErrorDetail, format string, args ...any) *c
 		e.Meta().Set("Retry-After", strconv.FormatInt(seconds, 10))
 	}
 	return e
+}
+
+// FieldError is Error for a message that begins with detail.Field. The detail repeats the rest of the message,
+// so that a caller can give the field another name.
+func FieldError(code connect.Code, detail ErrorDetail, format string, args ...any) *connect.Error {
+	detail.Cause = fmt.Sprintf(format, args...)
+	return Error(code, detail, "%s: %s", detail.Field, detail.Cause)
+}
+
+// CauseOf returns the message of an error without the field that it begins with, or the "unknown metric" that
+// it ends with.
+func CauseOf(err error) string {
+	detail, _ := FromError(err)
+	if detail.GetCause() != "" {
+		return detail.GetCause()
+	}
+	return textmatch.Cause(MessageOf(err), detail.GetField())
 }
 
 // FromError returns the detail of an error that a member sent, or that Error
@@ -177,6 +198,16 @@ func MessageOf(err error) string {
 	return err.Error()
 }
 
+// IsPlainTimeout reports whether a request ran out of time while it waited for a response, rather than
+// while it retried after other errors.
+func IsPlainTimeout(err error) bool {
+	last, ok := errors.AsType[*connect.Error](err)
+	if ok && last.Code() != connect.CodeDeadlineExceeded {
+		return false
+	}
+	return errors.Is(err, context.DeadlineExceeded)
+}
+
 // InputError converts a validation error to a Connect error: out_of_range for too_old and too_new,
 // invalid_argument for everything else.
 func InputError(err *window.InputError) *connect.Error {
@@ -185,7 +216,7 @@ func InputError(err *window.InputError) *connect.Error {
 		code = connect.CodeOutOfRange
 	}
 	detail := ErrorDetail{Reason: err.Reason, Field: err.Field, Limit: err.Limit}
-	return Error(code, detail, "%s", err.Error())
+	return FieldError(code, detail, "%s", err.Message)
 }
 
 // sanitiseText returns s as valid UTF-8, truncated at a character boundary to at most limit bytes.

@@ -66,8 +66,8 @@ func (s *Server) findOrStartCompaction(run uint64) (*compaction, error) {
 	defer t.mu.Unlock()
 	if run != 0 {
 		if t.latest == nil || t.latest.runNumber != run {
-			return nil, api.Error(connect.CodeNotFound, api.Detail(api.ReasonUnknownRun, "run", ""),
-				"run: compaction %d is unknown: the member has restarted or has begun another compaction since", run)
+			return nil, api.FieldError(connect.CodeNotFound, api.Detail(api.ReasonUnknownRun, "run", ""),
+				"compaction %d is unknown: the member has restarted or has begun another compaction since", run)
 		}
 		return t.latest, nil
 	}

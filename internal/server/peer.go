@@ -20,7 +20,7 @@ type peerService struct{ *Server }
 func (p peerService) Hello(_ context.Context, req *connect.Request[dmtv1.HelloRequest]) (*connect.Response[dmtv1.HelloResponse], error) {
 	m := req.Msg
 	if n := len(m.GetJoinList()); n > maxJoinAddresses {
-		return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "join_list", fmt.Sprint(maxJoinAddresses)), "join_list: too many addresses (%d)", n)
+		return nil, api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "join_list", fmt.Sprint(maxJoinAddresses)), "too many addresses (%d)", n)
 	}
 	h := p.raftNode.HandleHello(raftfsm.Hello{
 		ID: m.GetId(), UUID: m.GetUuid(), Address: m.GetAddress(), ClusterID: m.GetClusterId(), Empty: m.GetEmpty(),

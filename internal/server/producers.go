@@ -21,14 +21,14 @@ const maxSettledProducers = 4096
 func (s *Server) Settled(ctx context.Context, req *connect.Request[dmtv1.SettledRequest]) (*connect.Response[dmtv1.SettledResponse], error) {
 	requested := req.Msg.GetProducers()
 	if n := len(requested); n > maxSettledProducers {
-		return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "producers", fmt.Sprint(maxSettledProducers)),
-			"producers: %d in one request, at most %d are accepted", n, maxSettledProducers)
+		return nil, api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "producers", fmt.Sprint(maxSettledProducers)),
+			"%d in one request, at most %d are accepted", n, maxSettledProducers)
 	}
 	ids := make([]storage.ProducerID, len(requested))
 	for i, id := range requested {
 		if len(id) != api.ProducerBytes {
 			field := fmt.Sprintf("producers[%d]", i)
-			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "16"), "%s: producer ID has %d bytes, want 16", field, len(id))
+			return nil, api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "16"), "producer ID has %d bytes, want 16", len(id))
 		}
 		ids[i] = storage.ProducerID(id)
 	}

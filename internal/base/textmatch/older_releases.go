@@ -13,3 +13,8 @@ func IsBelowFloorAlarm(text string) bool { return strings.HasSuffix(text, BelowF
 
 // StaleCause stands in for BeginResponse.stale_cause.
 func StaleCause(notice string) string { return strings.TrimPrefix(notice, "may be out of date: ") }
+
+// Cause stands in for ErrorDetail.cause.
+func Cause(message, field string) string {
+	return strings.TrimSuffix(strings.TrimPrefix(message, field+": "), ": unknown metric")
+}

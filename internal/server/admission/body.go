@@ -151,7 +151,7 @@ func bodyErrorToConnect(r *http.Request, err error) *connect.Error {
 		return api.Error(connect.CodeDeadlineExceeded, api.ErrorDetail{Reason: api.ReasonTimeout}, "the request did not arrive in time; send it in smaller parts")
 	}
 	// the body is malformed or truncated
-	return api.Error(connect.CodeInvalidArgument, api.ErrorDetail{Field: "body"}, "body: %v", err)
+	return api.FieldError(connect.CodeInvalidArgument, api.ErrorDetail{Field: "body"}, "%v", err)
 }
 
 // sizeAdviceOf returns the remedy for a request that is too large.

@@ -23,12 +23,14 @@ type clusterError struct {
 	wire  *connect.Error // nil unless a member has sent the error
 }
 
-func (e *clusterError) Error() string {
+func (e *clusterError) Error() string { return e.prefix() + e.text }
+
+func (e *clusterError) prefix() string {
 	switch e.state {
 	case api.ClusterUnavailable, api.ClusterOutdated:
-		return fmt.Sprintf("cluster %s is %s: %s", e.name, e.state, e.text)
+		return fmt.Sprintf("cluster %s is %s: ", e.name, e.state)
 	}
-	return fmt.Sprintf("cluster %s: %s", e.name, e.text)
+	return fmt.Sprintf("cluster %s: ", e.name)
 }
 
 // stateOf returns the state of a cluster after a call with this result.
@@ -108,9 +110,9 @@ func (c *cluster) classify(m *member, err error, timeout time.Duration) *cluster
 	return e
 }
 
-// relay returns the error of a member with another message. It omits the leader's address, at which a client
-// would send its further queries to that one cluster.
-func relay(wire *connect.Error, message string) *connect.Error {
+// relay returns the error of a member, with a prefix that may be empty. It omits the leader's address, at which
+// a client would send its further queries to that one cluster.
+func relay(wire *connect.Error, prefix string) *connect.Error {
 	d, _ := api.FromError(wire) // nil if there is no detail
 	detail := api.ErrorDetail{
 		Reason:       d.GetReason(),
@@ -118,7 +120,10 @@ func relay(wire *connect.Error, message string) *connect.Error {
 		Limit:        d.GetLimit(),
 		RetryAfterMs: d.GetRetryAfterMs(),
 	}
-	return api.Error(wire.Code(), detail, "%s", message)
+	if d.GetCause() != "" {
+		detail.Cause = prefix + d.GetCause()
+	}
+	return api.Error(wire.Code(), detail, "%s%s", prefix, wire.Message())
 }
 
 var reasonByState = map[string]string{
@@ -165,11 +170,11 @@ func joinFailures(errs ...error) error {
 
 		first := failed[0]
 		if state == stateRejected {
-			return relay(first.wire, first.text)
+			return relay(first.wire, "")
 		}
 		isExhausted := first.wire != nil && first.wire.Code() == connect.CodeResourceExhausted
 		if state == api.ClusterDenied || isExhausted {
-			return relay(first.wire, first.Error())
+			return relay(first.wire, first.prefix())
 		}
 
 		var names, texts []string

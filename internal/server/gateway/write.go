@@ -39,7 +39,7 @@ func (g *Clusters) writeError(err error) *connect.Error {
 	if wire, ok := errors.AsType[*connect.Error](err); ok && connect.IsWireError(err) {
 		_, hasDetail := api.FromError(err)
 		if hasDetail || wire.Code() != connect.CodeUnavailable {
-			return relay(wire, "cluster "+name+": "+wire.Message())
+			return relay(wire, "cluster "+name+": ")
 		}
 	}
 

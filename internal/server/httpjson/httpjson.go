@@ -69,13 +69,13 @@ func checkRPCRequest(r *http.Request) (err *connect.Error, status int) {
 	mediaType = strings.ToLower(strings.TrimSpace(mediaType))
 	switch {
 	case method == nil:
-		return api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "path", ""),
-			"path: there is no method %.80q; the methods are %s", name, strings.Join(trackerMethodNames(), ", ")), http.StatusNotFound
+		return api.FieldError(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "path", ""),
+			"there is no method %.80q; the methods are %s", name, strings.Join(trackerMethodNames(), ", ")), http.StatusNotFound
 	case r.Method == http.MethodGet && r.URL.Query().Has("message") && isReadOnly(method):
 		return nil, 0 // the Connect protocol allows GET for read-only RPCs
 	case r.Method != http.MethodPost:
-		return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonHTTPMethod, "method", http.MethodPost),
-			"method: %.20s is not allowed; send a POST with the request as JSON: curl -H 'Content-Type: application/json' -d '{}' %s", r.Method, shell.Quote("http://"+r.Host+r.URL.Path)), http.StatusMethodNotAllowed
+		return api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonHTTPMethod, "method", http.MethodPost),
+			"%.20s is not allowed; send a POST with the request as JSON: curl -H 'Content-Type: application/json' -d '{}' %s", r.Method, shell.Quote("http://"+r.Host+r.URL.Path)), http.StatusMethodNotAllowed
 	case mediaType == "application/json":
 		r.Header.Set("Content-Type", mediaType) // drop any charset: JSON is always UTF-8
 	case mediaType != "application/proto" || method.IsStreamingServer():
@@ -106,8 +106,8 @@ func trackerMethodNames() []string {
 
 // NotFound responds with 404 and the list of RPCs.
 func NotFound(w http.ResponseWriter, r *http.Request) {
-	rejectRequest(w, r, http.StatusNotFound, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "path", ""),
-		"path: nothing is served at %.80q; calls go to POST %sMETHOD, where METHOD is one of %s", r.Method+" "+r.URL.Path, trackerPathPrefix, strings.Join(trackerMethodNames(), ", ")))
+	rejectRequest(w, r, http.StatusNotFound, api.FieldError(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "path", ""),
+		"nothing is served at %.80q; calls go to POST %sMETHOD, where METHOD is one of %s", r.Method+" "+r.URL.Path, trackerPathPrefix, strings.Join(trackerMethodNames(), ", ")))
 }
 
 // RequirePost rejects methods other than POST. The argument payload describes the body that the
@@ -118,8 +118,8 @@ func RequirePost(payload string, next http.Handler) http.HandlerFunc {
 			next.ServeHTTP(w, r)
 			return
 		}
-		rejectRequest(w, r, http.StatusMethodNotAllowed, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonHTTPMethod, "method", http.MethodPost),
-			"method: %.20s is not allowed; send a POST with %s", r.Method, payload))
+		rejectRequest(w, r, http.StatusMethodNotAllowed, api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonHTTPMethod, "method", http.MethodPost),
+			"%.20s is not allowed; send a POST with %s", r.Method, payload))
 	}
 }
 

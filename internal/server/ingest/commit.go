@@ -173,7 +173,7 @@ func (in *Ingester) detectLostWrites(batches []*validate.Batch, outcomes []stora
 // rejected, or nil.
 func errorForOutcome(o storage.Outcome, field string) error {
 	fail := func(code connect.Code, reason, message string) error {
-		return api.Error(code, api.Detail(reason, field, ""), "%s: %s", field, message)
+		return api.FieldError(code, api.Detail(reason, field, ""), "%s", message)
 	}
 	switch o.Status {
 	case storage.Applied, storage.Duplicate:

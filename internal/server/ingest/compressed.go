@@ -46,8 +46,8 @@ func decompressForwarded(ctx context.Context, req *dmtv1.PeerExportRequest) (Pay
 		return Payload{Body: req.GetBody()}, nil
 	case gzipEncoding, snappyEncoding:
 	default:
-		return Payload{}, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonMemberTooOld, "encoding", ""),
-			"encoding: this member's release does not support the compression %.40q", encoding)
+		return Payload{}, api.FieldError(connect.CodeUnimplemented, api.Detail(api.ReasonMemberTooOld, "encoding", ""),
+			"this member's release does not support the compression %.40q", encoding)
 	}
 
 	body, err := admission.AdmitCompressed(ctx, encoding, req.GetBody())

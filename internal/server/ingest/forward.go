@@ -53,7 +53,7 @@ var errResultCount = connect.NewError(connect.CodeInternal, errors.New("the numb
 func (in *Ingester) IngestForwardedBatches(ctx context.Context, req *connect.Request[dmtv1.PeerIngestRequest]) (*connect.Response[dmtv1.PeerIngestResponse], error) {
 	reqs := req.Msg.GetRequests()
 	if n := len(reqs); n > maxGroupRequests {
-		return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "requests", fmt.Sprint(maxGroupRequests)), "requests: too many in one forwarded group (%d)", n)
+		return nil, api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "requests", fmt.Sprint(maxGroupRequests)), "too many in one forwarded group (%d)", n)
 	}
 	for _, r := range reqs {
 		if err := validate.CheckShape(r); err != nil {

@@ -160,8 +160,8 @@ const reasonMaxRequests = "max_requests"
 func errTooManyRequestIDs(source string, limit int) error {
 	d := api.Detail(reasonMaxRequests, "request_id", fmt.Sprint(limit))
 	d.RetryAfterMs = 10_000
-	return api.Error(connect.CodeResourceExhausted, d,
-		"request_id: more than %d new IDs from %s within %v; use caller and number instead", limit, source, storage.RequestMemory)
+	return api.FieldError(connect.CodeResourceExhausted, d,
+		"more than %d new IDs from %s within %v; use caller and number instead", limit, source, storage.RequestMemory)
 }
 
 // maxIDsPerNode limits how many new request IDs one node may use during the time for which IDs are
@@ -197,7 +197,7 @@ func (q *requestIDQuota) allow(node string, clockMs int64) bool {
 // It returns nil unless the batch was permanently rejected.
 func addValuesOutcomeError(o storage.Outcome, field string) error {
 	fail := func(code connect.Code, reason, message string) error {
-		return api.Error(code, api.Detail(reason, field, ""), "%s: %s", field, message)
+		return api.FieldError(code, api.Detail(reason, field, ""), "%s", message)
 	}
 	switch o.Status {
 	case storage.Conflict:

@@ -188,7 +188,7 @@ func (in *Ingester) commitPayload(ctx context.Context, req *dmtv1.PeerExportRequ
 	}
 	p, ok := in.protocolsByName[name]
 	if !ok {
-		return nil, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonMemberTooOld, "protocol", ""), "protocol: this member's release does not support the ingest protocol %.40q", name)
+		return nil, api.FieldError(connect.CodeUnimplemented, api.Detail(api.ReasonMemberTooOld, "protocol", ""), "this member's release does not support the ingest protocol %.40q", name)
 	}
 	// Wait until the leader has applied all committed entries, so that its checkpoints are current.
 	// A point that adds no values is acknowledged without a commit, so no compare-and-swap would

@@ -36,8 +36,8 @@ func (in *Ingester) IngestSalvagedStreams(ctx context.Context, req *connect.Requ
 		}
 	}
 	if n := len(streams); n > api.MaxSalvagedStreams {
-		return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "streams", fmt.Sprint(api.MaxSalvagedStreams)),
-			"streams: %d in one request, at most %d are accepted", n, api.MaxSalvagedStreams)
+		return nil, api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "streams", fmt.Sprint(api.MaxSalvagedStreams)),
+			"%d in one request, at most %d are accepted", n, api.MaxSalvagedStreams)
 	}
 	for i, e := range streams {
 		field := streamFieldPath(i)

@@ -3,7 +3,6 @@ package ingest
 import (
 	"context"
 	"crypto/rand"
-	"errors"
 	"fmt"
 	"math"
 	"strings"
@@ -62,8 +61,8 @@ func (in *Ingester) AddValues(ctx context.Context, req *connect.Request[dmtv1.Ad
 		received = resend.Body{SizeBytes: received.SizeBytes} // the received bytes lack the ID
 	}
 	if req.Msg.GetCaller() != "" && !in.raftNode.SharesRequests() {
-		return nil, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonMemberTooOld, "caller", ""),
-			"caller: a member runs a release without support for this field, and would ingest a repeated call twice; send a request_id, or upgrade that member first")
+		return nil, api.FieldError(connect.CodeFailedPrecondition, api.Detail(api.ReasonMemberTooOld, "caller", ""),
+			"a member runs a release without support for this field, and would ingest a repeated call twice; send a request_id, or upgrade that member first")
 	}
 	return forward.AtLeader(resend.NewContext(ctx, received), in.forwarder, req, in.addWithIdempotencyKey, dmtv1connect.TrackerClient.AddValues)
 }
@@ -94,8 +93,8 @@ func (in *Ingester) validateValues(req *dmtv1.AddValuesRequest) (*validatedValue
 	case n == 0:
 		return nil, &window.InputError{Field: "values", Reason: api.ReasonEmpty, Message: "the request has neither values nor floats"}
 	case n > api.MaxValues:
-		return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "values", fmt.Sprint(api.MaxValues)),
-			"values: %d numbers in one request, at most %d are accepted", n, api.MaxValues)
+		return nil, api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "values", fmt.Sprint(api.MaxValues)),
+			"%d numbers in one request, at most %d are accepted", n, api.MaxValues)
 	}
 	for i, f := range v.floats {
 		if math.IsNaN(f) || math.IsInf(f, 0) {
@@ -187,11 +186,12 @@ func rewordErrorForAddValues(err error) error {
 	if !ok || !strings.HasPrefix(d.GetField(), "batches") {
 		return err
 	}
-	var wire *connect.Error
-	errors.As(err, &wire) // always succeeds: api.FromError has just found a *connect.Error in err
-	message := strings.ReplaceAll(strings.TrimPrefix(wire.Message(), d.GetField()+": "), "producers", "clients")
-	return api.Error(wire.Code(), api.ErrorDetail{Reason: d.GetReason(), Field: "values", Limit: d.GetLimit(), Leader: d.GetLeader(), RetryAfterMs: d.GetRetryAfterMs()},
-		"values: %s", message)
+
+	detail := api.ErrorDetail{Reason: d.GetReason(), Field: "values", Limit: d.GetLimit(), Leader: d.GetLeader(), RetryAfterMs: d.GetRetryAfterMs()}
+	if d.GetReason() == validate.ReasonMaxProducers {
+		return api.FieldError(connect.CodeOf(err), detail, "%s", validate.DescribeProducerLimit("clients", d.GetLimit()))
+	}
+	return api.FieldError(connect.CodeOf(err), detail, "%s", api.CauseOf(err))
 }
 
 // rejectedValuesError returns the error for values whose sketch was rejected.

@@ -310,6 +310,11 @@ func (l *Limiter) takeValueRateTokens(n uint64) error {
 // ReasonMaxProducers is the reason for rejecting a new producer at the limit.
 const ReasonMaxProducers = "max_producers"
 
+// DescribeProducerLimit returns the message for ReasonMaxProducers. noun is the caller's word for producers.
+func DescribeProducerLimit(noun, limit string) string {
+	return fmt.Sprintf("the cluster has reached its limit on %s (%s: %s); existing ones are still accepted", noun, ReasonMaxProducers, limit)
+}
+
 const reasonValueRate = "max_value_rate"
 
 func (c limitCounts) plus(o limitCounts) limitCounts {
@@ -409,8 +414,7 @@ func (c *perEntryLimitCheck) checkProducer(b *Batch, field string) error {
 		}
 		d := api.Detail(ReasonMaxProducers, field, fmt.Sprint(c.limits[producerLimit]))
 		d.RetryAfterMs = 10_000
-		return api.Error(connect.CodeResourceExhausted, d,
-			"%s: the cluster has reached its limit on %s (%s: %d); existing ones are still accepted", field, noun, ReasonMaxProducers, c.limits[producerLimit])
+		return api.FieldError(connect.CodeResourceExhausted, d, "%s", DescribeProducerLimit(noun, d.Limit))
 	}
 	c.countTowardsLimit(producerLimit, "p"+string(id[:]))
 	return nil

@@ -77,34 +77,34 @@ func NewValidator(c storage.Cluster, clockMs int64) Validator {
 // Followers call it before forwarding.
 func CheckShape(req *dmtv1.IngestRequest) error {
 	if len(req.Batches) == 0 {
-		return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonEmpty, "batches", ""), "batches: no batch in the request")
+		return api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonEmpty, "batches", ""), "no batch in the request")
 	}
 	if n := len(req.Batches); n > api.MaxBatchesPerRequest {
-		return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "batches", fmt.Sprint(api.MaxBatchesPerRequest)),
-			"batches: %d in one request, at most %d are accepted", n, api.MaxBatchesPerRequest)
+		return api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "batches", fmt.Sprint(api.MaxBatchesPerRequest)),
+			"%d in one request, at most %d are accepted", n, api.MaxBatchesPerRequest)
 	}
 	for i, b := range req.Batches {
 		if n := len(b.GetProducer()); n != api.ProducerBytes {
 			field := BatchField(i) + ".producer"
-			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "16"), "%s: producer ID has %d bytes, want 16", field, n)
+			return api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "16"), "producer ID has %d bytes, want 16", n)
 		}
 		if b.GetSeq() == 0 {
 			field := BatchField(i) + ".seq"
-			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "1"), "%s: sequence number is 0, but batches are numbered from 1", field)
+			return api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "1"), "sequence number is 0, but batches are numbered from 1")
 		}
 		if n := len(b.GetEntries()); n > api.MaxBatchEntries {
 			field := BatchField(i) + ".entries"
-			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, field, fmt.Sprint(api.MaxBatchEntries)),
-				"%s: %d in one batch, at most %d are accepted", field, n, api.MaxBatchEntries)
+			return api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, field, fmt.Sprint(api.MaxBatchEntries)),
+				"%d in one batch, at most %d are accepted", n, api.MaxBatchEntries)
 		}
 		if before := b.GetBefore(); before != nil && len(before.GetProducer()) != api.ProducerBytes {
 			field := BatchField(i) + ".before.producer"
-			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "16"), "%s: producer ID has %d bytes, want 16", field, len(before.GetProducer()))
+			return api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "16"), "producer ID has %d bytes, want 16", len(before.GetProducer()))
 		}
 		if n, maxRejected := b.GetSalvaged().GetRefused(), api.MaxBatchEntries-len(b.GetEntries()); int64(n) > int64(maxRejected) {
 			field := BatchField(i) + ".salvaged.refused"
-			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, field, fmt.Sprint(maxRejected)),
-				"%s: %d rejected entries plus %d sent entries exceed the limit of %d per batch", field, n, len(b.GetEntries()), api.MaxBatchEntries)
+			return api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, field, fmt.Sprint(maxRejected)),
+				"%d rejected entries plus %d sent entries exceed the limit of %d per batch", n, len(b.GetEntries()), api.MaxBatchEntries)
 		}
 	}
 	return nil
@@ -119,8 +119,8 @@ func BatchField(i int) string { return fmt.Sprintf("batches[%d]", i) }
 func (v *Validator) Check(ctx context.Context, b *dmtv1.Batch, n int) (Batch, error) {
 	if id := b.GetClusterId(); id != "" && id != v.ClusterID {
 		field := BatchField(n) + ".cluster_id"
-		return Batch{}, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonClusterID, field, v.ClusterID),
-			"%s: batch is for cluster %s, this is cluster %s", field, id, v.ClusterID)
+		return Batch{}, api.FieldError(connect.CodeFailedPrecondition, api.Detail(api.ReasonClusterID, field, v.ClusterID),
+			"batch is for cluster %s, this is cluster %s", id, v.ClusterID)
 	}
 	entries := b.GetEntries()
 	deltas := make([]storage.Delta, len(entries))
@@ -239,7 +239,7 @@ func withEntryPath(err error, field string, i int) error {
 	if !errors.As(err, &fe) {
 		return fmt.Errorf("%s: %w", path, err)
 	}
-	return api.Error(fe.code, api.Detail(fe.errorReason, path+"."+fe.fieldName, fe.violatedLimit), "%s.%s: %v", path, fe.fieldName, fe.err)
+	return api.FieldError(fe.code, api.Detail(fe.errorReason, path+"."+fe.fieldName, fe.violatedLimit), "%v", fe.err)
 }
 
 // checkEntry validates one entry of a batch. A malformed entry causes an error. An entry that is

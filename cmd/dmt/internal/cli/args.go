@@ -73,11 +73,7 @@ func NameFlag(cmd *cobra.Command, err error) error {
 		in.Field = flag(in.Field)
 	}
 	if refused := (*client.RefusedError)(nil); errors.As(err, &refused) {
-		name := flag(refused.Field)
-		if rest, ok := strings.CutPrefix(refused.Message, refused.Field+":"); ok {
-			refused.Message = name + ":" + rest
-		}
-		refused.Field = name
+		refused.Field = flag(refused.Field)
 	}
 	return addFlagSourceToError(cmd, err)
 }

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/client"
@@ -108,7 +107,7 @@ func (c *Connection) withClient(ctx context.Context, f func(context.Context, *cl
 	}
 
 	err = errors.Join(err, cl.Close(ctx))
-	if c.memberResponded && c.Timeout != NoTimeout && isPlainTimeout(err) && !IsStall(err) {
+	if c.memberResponded && c.Timeout != NoTimeout && api.IsPlainTimeout(err) && !IsStall(err) {
 		err = timeoutError{err, c.Timeout}
 	}
 	return c.WithAddresses(err)
@@ -123,18 +122,7 @@ type timeoutError struct {
 func (e timeoutError) Unwrap() error { return e.error }
 
 func (e timeoutError) Error() string {
-	cause := "timed out after " + window.FormatDuration(e.timeout)
-	return strings.Replace(e.error.Error(), client.ErrUnavailable.Error(), cause, 1)
-}
-
-// isPlainTimeout reports whether a request ran out of time while it waited for a response, rather than
-// while it retried after other errors.
-func isPlainTimeout(err error) bool {
-	last, ok := errors.AsType[*connect.Error](err)
-	if ok && last.Code() != connect.CodeDeadlineExceeded {
-		return false
-	}
-	return errors.Is(err, context.DeadlineExceeded)
+	return fmt.Sprintf("timed out after %s: %v", window.FormatDuration(e.timeout), e.error)
 }
 
 // RequestTimeout is the default of --timeout. It also limits each short request within a long
