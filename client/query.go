@@ -12,7 +12,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
-	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -50,7 +49,7 @@ func (c *Client) Query(ctx context.Context, q window.Query) (window.Answer, erro
 	// Reject invalid queries without a round trip. The cluster validates again, using its actual
 	// bucket width.
 	if _, err := q.Check(time.Now(), 1); err != nil {
-		return window.Answer{}, newQueryError(err, q.Metric)
+		return window.Answer{}, newRefusedError(err, "")
 	}
 	request := api.QueryToProto(q)
 	request.Partial = c.allowPartial()
@@ -72,11 +71,6 @@ func (c *Client) Query(ctx context.Context, q window.Query) (window.Answer, erro
 		return ans, ErrNoData
 	}
 	return ans, nil
-}
-
-// newQueryError returns the error for an invalid query of metric.
-func newQueryError(err error, metric window.Metric) error {
-	return newRefusedError(translate.ExtendError(err, string(metric)), "")
 }
 
 // checkQueryFullySupported returns an error if the response shows that the member ignored part of
@@ -189,6 +183,9 @@ func callUnaryFunc[R any](ctx context.Context, c *Client, f func(context.Context
 		return nil, err
 	}
 	api.KeepRawResponse(ctx, res.Msg)
+	if m, ok := any(res.Msg).(interface{ GetHint() *dmtv1.Hint }); ok {
+		api.KeepHint(ctx, m.GetHint())
+	}
 	c.reportPartial(res.Msg)
 	return res.Msg, nil
 }
@@ -226,6 +223,8 @@ func callQueryOrCommand[R any](ctx context.Context, c *Client, f func(context.Co
 		return res, rejectOversizedResponse(err)
 	})
 	if err != nil {
+		detail, _ := api.FromError(err) // nil if there is none
+		api.KeepHint(ctx, detail.GetHint())
 		return zero, rpcErrorToClientError(err)
 	}
 	return res, nil
@@ -277,7 +276,7 @@ func rpcErrorToClientError(err error) error {
 // It ignores these fields of q: Zone, Quarantined and Method. If that can change the result, its Warnings say so.
 func (c *Client) Outliers(ctx context.Context, q window.OutliersQuery) (window.Outliers, error) {
 	if _, err := q.Check(time.Now(), 1); err != nil {
-		return window.Outliers{}, newQueryError(err, q.Metric)
+		return window.Outliers{}, newRefusedError(err, "")
 	}
 	request := api.OutliersToProto(q)
 	request.Partial = c.allowPartial()
@@ -340,7 +339,7 @@ func (c *Client) Changes(ctx context.Context, q window.ChangesQuery) (window.Cha
 // It ignores these fields of q: Zone, Quarantined, Align and Method. If that can change the result, its Warnings say so.
 func (c *Client) Explain(ctx context.Context, q window.ExplainQuery) (window.Explanation, error) {
 	if _, err := q.Check(time.Now(), 1); err != nil {
-		return window.Explanation{}, newQueryError(err, q.Metric)
+		return window.Explanation{}, newRefusedError(err, "")
 	}
 	request := api.ExplainToProto(q, time.Now())
 	request.Partial = c.allowPartial()

@@ -29,7 +29,7 @@ import (
 func (c *Client) QueryStream(ctx context.Context, q window.Query) iter.Seq2[window.Answer, error] {
 	return func(yield func(window.Answer, error) bool) {
 		if _, err := q.Check(time.Now(), 1); err != nil {
-			yield(window.Answer{}, newQueryError(err, q.Metric))
+			yield(window.Answer{}, newRefusedError(err, ""))
 			return
 		}
 		request := api.QueryToProto(q)
@@ -42,6 +42,7 @@ func (c *Client) QueryStream(ctx context.Context, q window.Query) iter.Seq2[wind
 			return
 		}
 		defer s.close()
+		api.KeepHint(ctx, s.firstMessage.GetHead().GetHint())
 		c.reportPartial(s.firstMessage.GetHead())
 		if !yield(s.header, nil) {
 			return
@@ -183,7 +184,7 @@ type StoredSketch struct {
 func (c *Client) Sketches(ctx context.Context, q window.Query) iter.Seq2[[]StoredSketch, error] {
 	return func(yield func([]StoredSketch, error) bool) {
 		if _, err := q.Check(time.Now(), 1); err != nil {
-			yield(nil, newQueryError(err, q.Metric))
+			yield(nil, newRefusedError(err, ""))
 			return
 		}
 		if q.Quarantined {
@@ -217,6 +218,7 @@ func (c *Client) Sketches(ctx context.Context, q window.Query) iter.Seq2[[]Store
 			}
 		}
 		api.KeepRawResponse(ctx, part)
+		api.KeepHint(ctx, part.GetHint())
 		if n == 0 {
 			yield(nil, ErrNoData)
 		}

@@ -13,7 +13,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -79,7 +78,7 @@ func (c *Client) Watch(ctx context.Context, q window.Query, o WatchOptions) iter
 
 func newWatchRequest(q window.Query, o WatchOptions) (*dmtv1.WatchRequest, error) {
 	if _, err := q.Check(time.Now(), 1); err != nil {
-		return nil, translate.ExtendError(err, string(q.Metric))
+		return nil, err
 	}
 	o.Every = cmp.Or(o.Every, api.WatchEveryDefault)
 	if err := api.CheckWatchEvery(o.Every); err != nil {

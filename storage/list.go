@@ -3,7 +3,6 @@ package storage
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"maps"
 	"math"
 	"slices"
@@ -319,7 +318,7 @@ func (db *DB) Nodes(ctx context.Context, name window.Metric) ([]NodeInfo, uint64
 	}
 	if !known {
 		// all values were deleted or have expired
-		return nil, 0, fmt.Errorf("%q: %w", name, window.ErrUnknownMetric)
+		return nil, 0, unknownMetricError(string(name), false)
 	}
 	return all.sorted(), v.index, nil
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -282,7 +283,7 @@ func (p *planner) checkMetricKnown() error {
 
 	quarantines, err := p.countQuarantines(allTime)
 	if quarantines > 0 {
-		return fmt.Errorf("%q: all of its values are quarantined: %w", c.selector, window.ErrUnknownMetric)
+		return unknownmetric.Error{Cause: fmt.Sprintf("%q: all of its values are quarantined", c.selector), AllQuarantined: true}
 	}
 	return cmp.Or(err, unknownMetricError(c.selector.String(), p.query.Quarantined))
 }

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv/dataset"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -137,20 +138,17 @@ func TestSelect_UnknownOnceItsNameIsDeleted(t *testing.T) {
 	}
 }
 
-// A query for the bare name of a labelled metric gets an error that suggests the right selector.
 func TestSelect_BareNameOfLabelledMetric(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 0, batch(1, 1, 0, newDelta(`m{a="1"}`, "b", 0, 7), newDelta("mm", "b", 0, 7))))
-	f := func(metric window.Metric, hint bool) {
-		t.Helper()
+
+	for _, metric := range []window.Metric{"m", "x", `m{a="2"}`} {
 		_, err := db.Query(ctx, checkedQuery(t, window.Query{Metric: metric}))
-		if !errors.Is(err, window.ErrUnknownMetric) || strings.Contains(err.Error(), string(metric)+"{*}") != hint {
-			t.Errorf("Query(%s) = %v, want an unknown metric, with a hint: %v", metric, err, hint)
+		want := unknownmetric.Error{Cause: fmt.Sprintf("%q", metric)}
+		if !errors.Is(err, window.ErrUnknownMetric) || !errors.Is(err, want) {
+			t.Errorf("Query(%s) = %v, want %v", metric, err, want)
 		}
 	}
-	f("m", true)
-	f("x", false)
-	f(`m{a="2"}`, false)
 }
 
 // Every result is compared with the sorted raw values. For random windows, the steps must add up,

@@ -13,6 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
+	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -195,31 +196,16 @@ func (v *view) checkVisible(ctx context.Context) error {
 	if isOpen(sel) {
 		return unknownMetricError(sel.Name(), quarantined)
 	}
-	if quarantined || sel.String() != sel.Name() {
-		return unknownMetricError(sel.String(), quarantined)
-	}
-
-	named, err := v.readFamily(ctx, sel.Name(), c.metricVisibility)
-	if err != nil {
-		return err
-	}
-	hasValues := func(m *metric) (bool, error) {
-		t, err := v.newMetricSnapshot(m)
-		return err == nil && t.hasValues(), err
-	}
-	if found, err := named.anyMetric(hasValues); !found {
-		return cmp.Or(err, unknownMetricError(sel.String(), quarantined))
-	}
-	return fmt.Errorf(`%q exists only with labels; query "%s{*}" to select all of them: %w`, sel, sel, window.ErrUnknownMetric)
+	return unknownMetricError(sel.String(), quarantined)
 }
 
 // unknownMetricError returns the error for a metric without values, or without quarantined values
 // if quarantined is set.
 func unknownMetricError(name string, quarantined bool) error {
 	if quarantined {
-		return fmt.Errorf("nothing of %q is quarantined: %w", name, window.ErrUnknownMetric)
+		return unknownmetric.Error{Cause: fmt.Sprintf("nothing of %q is quarantined", name)}
 	}
-	return fmt.Errorf("%q: %w", name, window.ErrUnknownMetric)
+	return unknownmetric.Error{Cause: fmt.Sprintf("%q", name)}
 }
 
 // metricSnapshot is a metric or total that a query reads, as of the snapshot.

@@ -102,11 +102,38 @@ func warnOfPromQLMeaning(ctx context.Context, s cli.Streams, c *client.Client, s
 		return
 	}
 
-	// warnOfOtherLabelSets covers a hint that only adds a star.
-	h, ok := cli.Catalogue(c).ForSelector(ctx, sel, window.All())
-	if ok && h.Query.Selector() != translate.FromSelector(sel).Selector() {
+	ctx = api.WithHints(ctx)
+	metrics, err := c.MetricsOf(ctx, sel.String(), window.Stale)
+	if err != nil {
+		return // the command itself reports a lasting failure
+	}
+
+	sent := api.KeptHint(ctx, sel.String())
+	if sent == nil && len(metrics) > 0 {
+		sent = nodeHintForOlderRelease(ctx, c, sel)
+	}
+
+	// warnOfOtherLabelSets covers a hint that only adds a star. One that omits conditions would select too much.
+	if h, ok := hint.FromProto(sent); ok && h.Reason != hint.FurtherLabels && h.Reason != hint.UnmetConditions {
 		cli.Notef(s.Err, "warning: %s", suggest.Sentence(h))
 	}
+}
+
+// nodeHintForOlderRelease stands in for the hint of a member up to 0.5.0, which sends none with a listing. This
+// hint is worth the effort, because x{instance!="a"} also deletes the values of the node a.
+func nodeHintForOlderRelease(ctx context.Context, c *client.Client, sel window.Selector) *dmtv1.Hint {
+	catalogue := hint.Catalogue(func(ctx context.Context, open window.Selector, _ window.Span) (labels []string, found bool, err error) {
+		metrics, err := c.MetricsOf(ctx, open.String(), window.Stale)
+		for _, m := range metrics {
+			for _, l := range m.Metric.Labels() {
+				if !slices.Contains(labels, l.Name) {
+					labels = append(labels, l.Name)
+				}
+			}
+		}
+		return labels, len(metrics) > 0, err
+	})
+	return catalogue.ForListing(ctx, sel, true)
 }
 
 // canConfirm reports whether the command can get the user's consent. That needs a terminal, unless

@@ -241,13 +241,14 @@ func queryFile(ctx context.Context, s cli.Streams, a *queryArgs) (err error) {
 		return err
 	}
 
+	ctx = api.WithHints(ctx)
 	source := func(q window.Query) iter.Seq2[window.Answer, error] { return onePart(queryBackup(ctx, db, q, now)) }
 	err = a.queryAndShow(s, q, source)
 	if q.Quarantined {
 		return backupError(a.backupFile, err)
 	}
 
-	hinted, ok := errors.AsType[cli.HintedError](cli.WithHints(ctx, hint.CatalogueOf(db), []string{a.request.Metric}, err))
+	hinted, ok := errors.AsType[cli.HintedError](cli.WithHints(ctx, []string{a.request.Metric}, err, hint.CatalogueOf(db).ForUnknown))
 	if !ok {
 		return backupError(a.backupFile, err)
 	}
@@ -255,15 +256,19 @@ func queryFile(ctx context.Context, s cli.Streams, a *queryArgs) (err error) {
 	return hinted
 }
 
-// queryBackup returns the result of q with the warnings that a member would add.
+// queryBackup returns the result of q with the warnings and hints that a member would add.
 func queryBackup(ctx context.Context, db *storage.DB, q window.Query, now time.Time) (window.Answer, error) {
 	hints := hint.CatalogueOf(db)
 	answer, err := db.Query(ctx, q)
 	if err != nil {
-		return answer, hints.ExtendError(ctx, q, err)
+		err = hints.ExtendError(ctx, q, err)
+		api.KeepHint(ctx, hint.OfError(err))
+		return answer, err
 	}
 
-	answer.Warnings = append(answer.Warnings, hints.Warnings(ctx, q, now, answer.Results)...)
+	advice := hints.Advise(ctx, q, now, answer.Results)
+	api.KeepHint(ctx, advice.Hint)
+	answer.Warnings = append(answer.Warnings, advice.Warnings...)
 	answer.Warnings = append(answer.Warnings, display.ExpiryWarnings(answer.Metric, answer.ExpiredBefore)...)
 	answer.Unmatched, err = db.UnmatchedNodes(ctx, q)
 	return answer, err

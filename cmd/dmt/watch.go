@@ -88,6 +88,8 @@ func (a *watchArgs) checkQuery(ctx context.Context, s cli.Streams, c *client.Cli
 	if err := a.WaitForMember(ctx, c); err != nil {
 		return err
 	}
+
+	ctx = api.WithHints(ctx)
 	answer, err := c.Query(ctx, q)
 	querycmd.WarnUnmatched(s.Err, answer.Unmatched)
 	if errors.Is(err, client.ErrNoData) || errors.Is(err, client.ErrUnknownMetric) {
@@ -105,7 +107,7 @@ func (a *watchArgs) noteUnknown(ctx context.Context, s cli.Streams, c *client.Cl
 	diagnosed := a.Diagnose(ctx, c, err)
 	if hinted, ok := errors.AsType[cli.HintedError](diagnosed); ok {
 		cli.Notef(s.Err, "warning: %s", suggest.Sentence(hinted.Hints[a.request.Metric]))
-	} else if diagnosed.Error() != err.Error() {
+	} else if cli.HasSimilarNames(diagnosed) {
 		cli.Notef(s.Err, "warning: %v", diagnosed)
 	}
 }

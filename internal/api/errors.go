@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
@@ -117,16 +118,20 @@ const (
 
 // ErrorDetail is the machine-readable part of an error, as in tracker.proto.
 type ErrorDetail struct {
-	Reason       string // one of the Reason constants
-	Field        string // path of the invalid field
-	Limit        string // the exceeded limit, or the accepted values
-	Leader       string // address of the leader, if the caller should retry there
-	RetryAfterMs int64  // minimum wait before a retry; 0 if unspecified
-	Cause        string // the message without its field; see FieldError
+	Reason       string      // one of the Reason constants
+	Field        string      // path of the invalid field
+	Limit        string      // the exceeded limit, or the accepted values
+	Leader       string      // address of the leader, if the caller should retry there
+	RetryAfterMs int64       // minimum wait before a retry; 0 if unspecified
+	Cause        string      // the message without its field; see FieldError
+	Hint         *dmtv1.Hint // the query to try instead; may be nil
 }
 
 // ShortRetryMs is the RetryAfterMs of transient errors, such as overload or an election.
 const ShortRetryMs = 250
+
+// maxHintBytes limits the hint of an error. gRPC sends it in the trailers, which some clients limit to 8 KiB.
+const maxHintBytes = 1 << 10
 
 // Detail returns an ErrorDetail without a leader or a retry delay.
 func Detail(reason, field, limit string) ErrorDetail {
@@ -137,6 +142,12 @@ func Detail(reason, field, limit string) ErrorDetail {
 // valid UTF-8 and truncated to 1 KiB.
 func Error(code connect.Code, detail ErrorDetail, format string, args ...any) *connect.Error {
 	e := connect.NewError(code, errors.New(sanitiseText(fmt.Sprintf(format, args...), maxErrorTextBytes)))
+
+	// A hint quotes user input too, but a part of one would mislead.
+	if b, err := proto.Marshal(detail.Hint); err != nil || len(b) > maxHintBytes {
+		detail.Hint = nil
+	}
+
 	d, err := connect.NewErrorDetail(&dmtv1.ErrorDetail{
 		Reason:       sanitiseText(detail.Reason, maxErrorTextBytes),
 		Field:        sanitiseText(detail.Field, maxErrorTextBytes),
@@ -144,6 +155,7 @@ func Error(code connect.Code, detail ErrorDetail, format string, args ...any) *c
 		Leader:       sanitiseText(detail.Leader, maxErrorTextBytes),
 		RetryAfterMs: detail.RetryAfterMs,
 		Cause:        sanitiseText(detail.Cause, maxErrorTextBytes),
+		Hint:         detail.Hint,
 	})
 	if err != nil { // fails only for invalid UTF-8, which sanitiseText has removed
 		panic("api: error detail: " + err.Error())
@@ -210,12 +222,15 @@ func IsPlainTimeout(err error) bool {
 
 // InputError converts a validation error to a Connect error: out_of_range for too_old and too_new,
 // invalid_argument for everything else.
-func InputError(err *window.InputError) *connect.Error {
+func InputError(err *window.InputError) *connect.Error { return HintedInputError(err, nil) }
+
+// HintedInputError is InputError with a hint, which may be nil.
+func HintedInputError(err *window.InputError, h *dmtv1.Hint) *connect.Error {
 	code := connect.CodeInvalidArgument
 	if err.Reason == ReasonTooOld || err.Reason == ReasonTooNew {
 		code = connect.CodeOutOfRange
 	}
-	detail := ErrorDetail{Reason: err.Reason, Field: err.Field, Limit: err.Limit}
+	detail := ErrorDetail{Reason: err.Reason, Field: err.Field, Limit: err.Limit, Hint: h}
 	return FieldError(code, detail, "%s", err.Message)
 }
 

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -71,7 +70,7 @@ func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone
 	// with the real width.
 	checked, err := q.Check(now, 1)
 	if err != nil {
-		return window.Query{}, translate.ExtendError(err, r.GetMetric())
+		return window.Query{}, withSelectorText(err, r.GetMetric())
 	}
 	checked.Span, checked.Offset = q.Span, q.Offset
 	return checked, nil

@@ -3,19 +3,34 @@ package api
 import (
 	"errors"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
+
+// SelectorError is the error for a text that is not a selector. It keeps the text, from which a server derives a
+// hint.
+type SelectorError struct {
+	*window.InputError
+	Text string
+}
+
+func (e SelectorError) Unwrap() error { return e.InputError }
+
+// withSelectorText returns a SelectorError if err rejects text as a selector, and other errors unchanged.
+func withSelectorText(err error, text string) error {
+	if in, ok := errors.AsType[*window.InputError](err); ok && in.Field == "metric" && in.Reason == window.ReasonBadMetric {
+		return SelectorError{in, text}
+	}
+	return err
+}
 
 // SelectorFromProto parses the selector of a list request. Errors are *window.InputErrors for the
 // field "selector".
 func SelectorFromProto(text string) (window.Selector, error) {
 	sel, err := window.ParseSelector(text)
-	err = translate.ExtendError(err, text)
-	if bad, ok := errors.AsType[*window.InputError](err); ok {
-		named := *bad
+	if in, ok := errors.AsType[*window.InputError](err); ok {
+		named := *in
 		named.Field = "selector"
-		err = &named
+		err = SelectorError{&named, text}
 	}
 	return sel, err
 }
@@ -23,5 +38,5 @@ func SelectorFromProto(text string) (window.Selector, error) {
 // CanonicalSelector returns the canonical text of a selector, in the type that requests use for it.
 func CanonicalSelector(text string) (window.Metric, error) {
 	sel, err := window.ParseSelector(text)
-	return window.Metric(sel.String()), translate.ExtendError(err, text)
+	return window.Metric(sel.String()), withSelectorText(err, text)
 }

@@ -1,7 +1,10 @@
 // Package hint finds the query that a user probably meant by one that selects nothing.
 //
-// It reads only listings, in the context of the request. A hint therefore reveals nothing outside the
-// scope of the caller's token. The command line uses the package too, with listings from the Go client.
+// A member or gateway computes the hint, and sends it as data beside a sentence. The commands and the web UI
+// only format it. A command that reads a backup takes the part of the server.
+//
+// The package reads only listings, in the context of the request. A hint therefore reveals nothing outside the
+// scope of the caller's token.
 package hint
 
 import (
@@ -19,18 +22,34 @@ import (
 // span. found is false if it matches none.
 type Catalogue func(ctx context.Context, open window.Selector, span window.Span) (labels []string, found bool, err error)
 
-// Hint is a query to try instead, with the reason why the user's query fails.
+// Hint is a query to try instead of the user's.
 type Hint struct {
-	Reason string
-	Query  translate.Query
+	Given   string // the user's selector, in canonical form if it is valid
+	Reason  Reason
+	Message string // the reason, for people
+	Query   translate.Query
 }
 
 // String returns the hint as a part of an error or a warning.
-func (h Hint) String() string { return h.Reason + "; query " + h.Query.String() }
+func (h Hint) String() string { return h.Message + "; query " + h.Query.String() }
+
+// Reason tells why the user's query fails. It is a part of the API.
+type Reason string
+
+// The reasons of hints.
+const (
+	FurtherLabels   Reason = "further_labels"   // the selector lacks a *
+	NodeLabel       Reason = "node_label"       // it treats the node as a label
+	HistogramSeries Reason = "histogram_series" // it names x_bucket, x_count or x_sum
+	QuantileLabel   Reason = "quantile_label"   // it treats the quantile as a label
+	PrometheusName  Reason = "prometheus_name"  // its name has the suffix of a unit
+	UnmetConditions Reason = "unmet_conditions" // no metric meets some of its conditions
+	PromQL          Reason = "promql"           // it is an expression
+)
 
 const (
-	exactReason = "a selector without * does not match metrics with further labels"
-	nodeReason  = "the node is not a label, and is selected with --node"
+	furtherLabelsMessage = "a selector without * does not match metrics with further labels"
+	nodeLabelMessage     = "the node is not a label, and is selected with --node"
 )
 
 // unitBySuffix maps the suffixes that Prometheus adds to the names of OpenTelemetry to their units.
@@ -38,9 +57,9 @@ var unitBySuffix = map[string]string{
 	"seconds": "s", "milliseconds": "ms", "microseconds": "us", "nanoseconds": "ns", "bytes": "By",
 }
 
-// ForSelector returns a query that selects metrics which sel misses in the span. Hints are optional, so a
+// forSelector returns a query that selects metrics which sel misses in the span. Hints are optional, so a
 // failed listing only results in false.
-func (c Catalogue) ForSelector(ctx context.Context, sel window.Selector, span window.Span) (Hint, bool) {
+func (c Catalogue) forSelector(ctx context.Context, sel window.Selector, span window.Span) (Hint, bool) {
 	for _, h := range readingsOf(sel) {
 		labels, found := c.list(ctx, h.Query.ResolveNodes(nil), span)
 		if !found {
@@ -57,9 +76,9 @@ func (c Catalogue) ForSelector(ctx context.Context, sel window.Selector, span wi
 			continue
 		case h.Reason != "":
 		case countNodeConditions(h.Query) < countNodeConditions(translate.FromSelector(sel)):
-			h.Reason = nodeReason
+			h.Reason, h.Message = NodeLabel, nodeLabelMessage
 		case slices.ContainsFunc(labels, func(label string) bool { return excludesLabel(sel, label) }):
-			h.Reason = exactReason
+			h.Reason, h.Message = FurtherLabels, furtherLabelsMessage
 		default:
 			return Hint{}, false
 		}
@@ -68,10 +87,10 @@ func (c Catalogue) ForSelector(ctx context.Context, sel window.Selector, span wi
 	return Hint{}, false
 }
 
-// ForUnknown is ForSelector for all time. If the conditions of sel have never matched a metric, it leaves out
-// those that prevent a match, and lists them in Query.Omitted.
+// ForUnknown returns a query that selects metrics which sel has always missed. If the conditions of sel have never
+// matched a metric, it leaves out those that prevent a match, and lists them in Query.Omitted.
 func (c Catalogue) ForUnknown(ctx context.Context, sel window.Selector) (Hint, bool) {
-	if h, ok := c.ForSelector(ctx, sel, window.All()); ok {
+	if h, ok := c.forSelector(ctx, sel, window.All()); ok {
 		return h, true
 	}
 
@@ -93,16 +112,49 @@ func (c Catalogue) ForUnknown(ctx context.Context, sel window.Selector) (Hint, b
 			continue
 		}
 
-		h.Query = c.OmitUnmetConditions(ctx, h.Query.ResolveNodes(labels))
-		h.Reason = fmt.Sprintf("%s exists, and has %s", h.Query.Name, describeLabels(labels))
+		h.Query = c.omitUnmetConditions(ctx, h.Query.ResolveNodes(labels))
+		h.Reason = UnmetConditions
+		h.Message = fmt.Sprintf("%s exists, and has %s", h.Query.Name, describeLabels(labels))
 		return h, len(h.Query.Omitted) > 0 && ctx.Err() == nil
 	}
 	return Hint{}, false
 }
 
-// OmitUnmetConditions keeps each condition of q that some metric meets together with those kept before it.
+// ForText is ForUnknown for a text that may also be an expression of PromQL.
+func (c Catalogue) ForText(ctx context.Context, text string) (Hint, bool) {
+	if sel, err := window.ParseSelector(text); err == nil {
+		return c.ForUnknown(ctx, sel)
+	}
+
+	// A name may end like a series of a histogram without being one, so the literal reading is tried first.
+	for _, h := range slices.Backward(translationsOf(text)) {
+		labels, found := c.list(ctx, translate.Query{Name: h.Query.Name}, window.All())
+		if found {
+			h.Query = c.omitUnmetConditions(ctx, h.Query.ResolveNodes(labels))
+			return h, ctx.Err() == nil
+		}
+	}
+	return Hint{}, false
+}
+
+// translationsOf returns the queries that an expression may stand for, with the likelier one first.
+func translationsOf(text string) []Hint {
+	q, ok := translate.PromQL(text)
+	if !ok {
+		return nil
+	}
+
+	hints := []Hint{{Given: text, Reason: PromQL, Message: "this looks like PromQL", Query: q}}
+	if literal, ok := translate.LiteralPromQL(text); ok && q.Suffix != "" {
+		message := "if " + literal.Name + " is a metric of its own"
+		hints = append(hints, Hint{Given: text, Reason: PromQL, Message: message, Query: literal})
+	}
+	return hints
+}
+
+// omitUnmetConditions keeps each condition of q that some metric meets together with those kept before it.
 // It always keeps the conditions on clusters.
-func (c Catalogue) OmitUnmetConditions(ctx context.Context, q translate.Query) translate.Query {
+func (c Catalogue) omitUnmetConditions(ctx context.Context, q translate.Query) translate.Query {
 	given := q.Conditions
 	q.Conditions = slices.DeleteFunc(slices.Clone(given), isLabelCondition)
 
@@ -126,16 +178,19 @@ func isLabelCondition(c translate.Condition) bool { return c.Label != api.Cluste
 
 // readingsOf returns the queries that sel may stand for in PromQL, with the literal one first.
 func readingsOf(sel window.Selector) []Hint {
-	readings := []Hint{{Query: translate.FromSelector(sel)}}
+	readings := []Hint{{Given: sel.String(), Query: translate.FromSelector(sel)}}
+	add := func(reason Reason, message string, q translate.Query) {
+		readings = append(readings, Hint{Given: sel.String(), Reason: reason, Message: message, Query: q})
+	}
 
 	if q, ok := translate.PromQL(sel.String()); ok && q.Suffix != "" {
-		reason := fmt.Sprintf("%s is a series of the histogram %s", sel.Name(), q.Name)
+		message := fmt.Sprintf("%s is a series of the histogram %s", sel.Name(), q.Name)
 		if q.Suffix == "_count" {
-			reason += ", whose every result has the count"
+			message += ", whose every result has the count"
 		}
-		readings = append(readings, Hint{reason, q})
+		add(HistogramSeries, message, q)
 	} else if ok && len(q.Quantiles) > 0 {
-		readings = append(readings, Hint{"a quantile is a part of the query, and not a label", q})
+		add(QuantileLabel, "a quantile is a part of the query, and not a label", q)
 	}
 
 	q := readings[len(readings)-1].Query
@@ -143,7 +198,7 @@ func readingsOf(sel window.Selector) []Hint {
 		unit := translate.Condition{Label: "unit", Op: "=", Value: unitBySuffix[q.Name[at+1:]]}
 		q.Name = q.Name[:at]
 		q.Conditions = append(slices.Clone(q.Conditions), unit)
-		readings = append(readings, Hint{sel.Name() + " is Prometheus' name for a series of " + q.Name, q})
+		add(PrometheusName, sel.Name()+" is Prometheus' name for a series of "+q.Name, q)
 	}
 	return readings
 }
@@ -158,8 +213,8 @@ func (c Catalogue) list(ctx context.Context, q translate.Query, span window.Span
 	return labels, found && err == nil
 }
 
-// MayMiss reports whether a selector of an existing name can differ from its meaning in PromQL.
-func MayMiss(sel window.Selector) bool {
+// mayMiss reports whether a selector of an existing name can differ from its meaning in PromQL.
+func mayMiss(sel window.Selector) bool {
 	_, isExact := sel.Metric()
 	return isExact || MentionsNode(sel)
 }

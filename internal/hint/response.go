@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
+	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -37,47 +39,107 @@ func CatalogueOf(l Lister) Catalogue {
 	}
 }
 
+// Error is the error of a query with its hint. Its text includes the hint.
+type Error struct {
+	Err  error
+	Hint Hint
+}
+
+func (e Error) Error() string { return e.Err.Error() }
+func (e Error) Unwrap() error { return e.Err }
+
+// OfError returns the hint of err for the API, or nil.
+func OfError(err error) *dmtv1.Hint {
+	if hinted, ok := errors.AsType[Error](err); ok {
+		return hinted.Hint.Proto()
+	}
+	return nil
+}
+
 // ExtendError adds a hint to the window.ErrUnknownMetric of q. It returns other errors unchanged.
 func (c Catalogue) ExtendError(ctx context.Context, q window.Query, err error) error {
-	if !errors.Is(err, window.ErrUnknownMetric) || q.Quarantined {
-		return err
-	}
-	sel, parseErr := window.ParseSelector(string(q.Metric))
-	if parseErr != nil {
+	unknown, isUnknown := unknownmetric.As(err)
+	if !isUnknown || q.Quarantined {
 		return err
 	}
 
-	// Storage itself offers name{*} for a name without labels.
-	h, ok := c.ForUnknown(ctx, sel)
-	if !ok || strings.Contains(err.Error(), `query "`+h.Query.Selector()) {
+	h, ok := c.ForText(ctx, string(q.Metric))
+	if !ok {
 		return err
 	}
-
-	// Clients expect the sentinel's text at the end.
-	subject := strings.TrimSuffix(err.Error(), ": "+window.ErrUnknownMetric.Error())
-	return fmt.Errorf("%s; %v: %w", subject, h, window.ErrUnknownMetric)
+	return Error{unknown.WithNote(h.String()), h}
 }
 
-// SelectorWarnings returns a warning if the selector of q has missed the data, or treats the node as a
-// label. It lists nothing for most queries that have data.
-func (c Catalogue) SelectorWarnings(ctx context.Context, q window.Query, now time.Time, hasData bool) []string {
+// ExtendSelectorError adds the translation of PromQL to an api.SelectorError. It reads no catalogue, because
+// the request has not begun. It returns other errors unchanged.
+func ExtendSelectorError(err error) error {
+	invalid, ok := errors.AsType[api.SelectorError](err)
+	if !ok || invalid.Reason != window.ReasonBadMetric {
+		return err
+	}
+	hints := translationsOf(invalid.Text)
+	if len(hints) == 0 {
+		return err
+	}
+
+	h := hints[0]
+	h.Query = h.Query.ResolveNodes(nil)
+
+	extended := *invalid.InputError
+	extended.Message += "; " + h.String()
+	if len(hints) > 1 && h.Query.Suffix != "_bucket" {
+		extended.Message += fmt.Sprintf("; %s, query %v", hints[1].Message, hints[1].Query.ResolveNodes(nil))
+	}
+	return Error{&extended, h}
+}
+
+// ForListing returns the hint on a listing of the metrics of sel, or nil.
+func (c Catalogue) ForListing(ctx context.Context, sel window.Selector, hasMetrics bool) *dmtv1.Hint {
+	if !hasMetrics {
+		if h, ok := c.ForUnknown(ctx, sel); ok {
+			return h.Proto()
+		}
+	} else if MentionsNode(sel) {
+		if h, ok := c.forSelector(ctx, sel, window.All()); ok && h.Reason == NodeLabel {
+			return h.Proto()
+		}
+	}
+	return nil
+}
+
+// Advice accompanies the result of a query.
+type Advice struct {
+	Warnings []string
+	Hint     *dmtv1.Hint // nil unless the result is empty; one of the warnings is its sentence
+}
+
+// AdviseOnSelector warns if the selector of q has missed the data, or treats the node as a label. It lists
+// nothing for most queries that have data.
+func (c Catalogue) AdviseOnSelector(ctx context.Context, q window.Query, now time.Time, hasData bool) Advice {
 	sel, span, ok := selectionOf(q, now)
-	if !ok || !MayMiss(sel) || hasData && !MentionsNode(sel) {
-		return nil
+	if !ok || !mayMiss(sel) || hasData && !MentionsNode(sel) {
+		return Advice{}
 	}
 
-	h, ok := c.ForSelector(ctx, sel, span)
-	if !ok || hasData && h.Reason != nodeReason {
-		return nil
+	h, ok := c.forSelector(ctx, sel, span)
+	switch {
+	case ok && !hasData:
+		return Advice{Warnings: []string{h.String()}, Hint: h.Proto()}
+	case ok && h.Reason == NodeLabel:
+		return Advice{Warnings: []string{h.String()}}
 	}
-	return []string{h.String()}
+	return Advice{}
 }
 
-// Warnings returns the SelectorWarnings of q, and one for each label in q.GroupBy that no selected metric
-// has. results may be the first part of a streamed result.
-func (c Catalogue) Warnings(ctx context.Context, q window.Query, now time.Time, results []window.Result) []string {
-	warnings := c.SelectorWarnings(ctx, q, now, len(results) > 0)
+// Advise is AdviseOnSelector, with a warning for each label in q.GroupBy that no selected metric has. results
+// may be the first part of a streamed result.
+func (c Catalogue) Advise(ctx context.Context, q window.Query, now time.Time, results []window.Result) Advice {
+	advice := c.AdviseOnSelector(ctx, q, now, len(results) > 0)
+	advice.Warnings = append(advice.Warnings, c.warnOfUnusedGroups(ctx, q, now, results)...)
+	return advice
+}
 
+func (c Catalogue) warnOfUnusedGroups(ctx context.Context, q window.Query, now time.Time, results []window.Result) (warnings []string) {
 	var unused []string
 	for i, label := range q.GroupBy {
 		hasValue := func(r window.Result) bool { return r.Labels[i].Value != "" }
@@ -86,24 +148,24 @@ func (c Catalogue) Warnings(ctx context.Context, q window.Query, now time.Time, 
 		}
 	}
 	if len(unused) == 0 {
-		return warnings
+		return nil
 	}
 
 	sel, span, ok := selectionOf(q, now)
 	if !ok {
-		return warnings
+		return nil
 	}
 	open := translate.FromSelector(sel)
 	labels, found := c.list(ctx, open, span)
 	if !found {
-		return warnings
+		return nil
 	}
 
 	for _, label := range unused {
 		text := fmt.Sprintf("no selected metric has the label %q to group by; ", label)
 		switch exists := slices.Contains(labels, label) || slices.Contains(labels, window.ResourcePrefix+label); {
 		case exists && excludesLabel(sel, label):
-			warnings = append(warnings, text+Hint{exactReason, open}.String())
+			warnings = append(warnings, text+Hint{Message: furtherLabelsMessage, Query: open}.String())
 		case exists:
 		case translate.IsNodeLabel(label):
 			warnings = append(warnings, text+"for one result per node, use --by node (by=node in the API)")
@@ -114,7 +176,7 @@ func (c Catalogue) Warnings(ctx context.Context, q window.Query, now time.Time, 
 	return warnings
 }
 
-// NeedsListing reports whether Warnings would read its catalogue. If not, there are no warnings.
+// NeedsListing reports whether Advise would read its catalogue. If not, there is no advice.
 func NeedsListing(ctx context.Context, q window.Query, now time.Time, results []window.Result) bool {
 	isRead := false
 	empty := Catalogue(func(context.Context, window.Selector, window.Span) ([]string, bool, error) {
@@ -122,7 +184,7 @@ func NeedsListing(ctx context.Context, q window.Query, now time.Time, results []
 		return nil, false, nil
 	})
 
-	empty.Warnings(ctx, q, now, results)
+	empty.Advise(ctx, q, now, results)
 	return isRead
 }
 

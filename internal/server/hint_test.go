@@ -35,7 +35,7 @@ func TestHints_AreTheSameOnMemberAndGateway(t *testing.T) {
 				f(method, `{"metric":"x{job=\"a\"}"}`, http.StatusNotFound, `query 'x{job=\"a\",*}'`)
 				f(method, `{"metric":"x[5m]"}`, http.StatusBadRequest, `query 'x{*}' with last=5m`)
 			}
-			f("Query", `{"metric":"x"}`, http.StatusNotFound, `to select all of them: unknown metric`)
+			f("Query", `{"metric":"x"}`, http.StatusNotFound, `; query 'x{*}': unknown metric`)
 			f("Query", `{"metric":"x_sum{instance=\"web-1\"}"}`, http.StatusNotFound, `'x{*}' with stats=sum, nodes=web-1`)
 			f("Query", `{"metric":"old","last":"1h"}`, http.StatusOK, `query 'old{*}'`)
 			f("Query", `{"metric":"x{*}","quantiles":[99.9]}`, http.StatusBadRequest, `p99.9 is the quantile 0.999`)

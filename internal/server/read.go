@@ -75,9 +75,13 @@ func (s *readService) Query(ctx context.Context, req *connect.Request[dmtv1.Quer
 			return nil, hints.ExtendError(ctx, q, err)
 		}
 
-		res.Warnings = append(res.Warnings, hints.Warnings(ctx, q, now, res.Results)...)
+		advice := hints.Advise(ctx, q, now, res.Results)
+		res.Warnings = append(res.Warnings, advice.Warnings...)
 		res.Warnings = append(res.Warnings, retentionWarnings(source, res.Metric, res.ExpiredBefore)...)
-		return api.AnswerToProto(res), nil
+
+		response := api.AnswerToProto(res)
+		response.Hint = advice.Hint
+		return response, nil
 	})
 }
 
@@ -100,9 +104,13 @@ func (s *readService) Outliers(ctx context.Context, req *connect.Request[dmtv1.O
 			return nil, hints.ExtendError(ctx, q.Query, err)
 		}
 
-		res.Warnings = append(res.Warnings, hints.SelectorWarnings(ctx, q.Query, now, res.Nodes > 0)...)
+		advice := hints.AdviseOnSelector(ctx, q.Query, now, res.Nodes > 0)
+		res.Warnings = append(res.Warnings, advice.Warnings...)
 		res.Warnings = append(res.Warnings, retentionWarnings(source, res.Metric, res.ExpiredBefore)...)
-		return api.OutliersAnswerToProto(res), nil
+
+		response := api.OutliersAnswerToProto(res)
+		response.Hint = advice.Hint
+		return response, nil
 	})
 }
 
@@ -126,9 +134,13 @@ func (s *readService) Explain(
 			return nil, hints.ExtendError(ctx, failedQueryOf(q, err), err)
 		}
 
-		res.Warnings = append(res.Warnings, hints.SelectorWarnings(ctx, q.Query, now, res.All.Current.Count > 0)...)
+		advice := hints.AdviseOnSelector(ctx, q.Query, now, res.All.Current.Count > 0)
+		res.Warnings = append(res.Warnings, advice.Warnings...)
 		res.Warnings = append(res.Warnings, source.Notices().Settings...)
-		return api.ExplanationToProto(res), nil
+
+		response := api.ExplanationToProto(res)
+		response.Hint = advice.Hint
+		return response, nil
 	})
 }
 
@@ -184,7 +196,7 @@ func streamQuery(
 		hints   = hint.CatalogueOf(source)
 		header  *window.Answer  // nil once it has been sent
 		first   []window.Result // the first results
-		hinted  []string        // the warnings of hints
+		advice  hint.Advice
 		results int
 	)
 	sendHeader := func() error {
@@ -194,8 +206,11 @@ func streamQuery(
 
 		part := *header
 		header = nil
-		part.Warnings = slices.Concat(part.Warnings, hinted, retentionWarnings(source, part.Metric, part.ExpiredBefore))
-		return api.PartToProto(part, q.Estimates(), send)
+		part.Warnings = slices.Concat(part.Warnings, advice.Warnings, retentionWarnings(source, part.Metric, part.ExpiredBefore))
+
+		head := api.AnswerToProto(part)
+		head.Hint = advice.Hint
+		return send(&dmtv1.QueryStreamResponse{Head: head})
 	}
 
 	onPart := func(valid window.Query, part window.Answer) error {
@@ -208,7 +223,7 @@ func streamQuery(
 			first = part.Results
 			switch {
 			case !q.ByNode: // the query has ended
-				hinted = hints.Warnings(ctx, q, now, first)
+				advice = hints.Advise(ctx, q, now, first)
 			case hint.NeedsListing(ctx, q, now, first):
 				return errNeedsHints
 			}
@@ -225,7 +240,7 @@ func streamQuery(
 	// flush that must map the file again, so it runs between two attempts. Few queries need one.
 	err := source.QueryStream(ctx, q, now, onPart)
 	if errors.Is(err, errNeedsHints) {
-		hinted = hints.Warnings(ctx, q, now, first)
+		advice = hints.Advise(ctx, q, now, first)
 		err = source.QueryStream(ctx, q, now, onPart)
 	}
 	if err != nil {
@@ -233,7 +248,7 @@ func streamQuery(
 	}
 
 	if results == 0 {
-		hinted = hints.Warnings(ctx, q, now, nil)
+		advice = hints.Advise(ctx, q, now, nil)
 	}
 	if err := sendHeader(); err != nil {
 		return err
@@ -295,10 +310,12 @@ func (s *readService) Sketches(ctx context.Context, req *connect.Request[dmtv1.S
 			return err
 		}
 
+		advice := hints.AdviseOnSelector(ctx, q, now, hasData)
 		warnings := query.SpellingWarnings(ctx, source, q)
-		warnings = slices.Concat(warnings, hints.SelectorWarnings(ctx, q, now, hasData), retentionWarnings(source, q.Metric, end.ExpiredBefore))
+		warnings = slices.Concat(warnings, advice.Warnings, retentionWarnings(source, q.Metric, end.ExpiredBefore))
 		return send(&dmtv1.SketchesResponse{
 			AppliedIndex: end.AppliedIndex, Unmatched: api.NodeMatchesToProto(unmatched), Warnings: api.StringsToProto(warnings),
+			Hint: advice.Hint,
 		})
 	})
 }
@@ -376,6 +393,10 @@ func (s *readService) Metrics(ctx context.Context, req *connect.Request[dmtv1.Me
 			if m.NodesUpperBound {
 				res.Metrics[i].NodesUpperBound = new(true)
 			}
+		}
+
+		if err == nil && selector != nil {
+			res.Hint = hint.CatalogueOf(source).ForListing(ctx, *selector, len(infos) > 0)
 		}
 		return res, err
 	})

@@ -18,3 +18,10 @@ func StaleCause(notice string) string { return strings.TrimPrefix(notice, "may b
 func Cause(message, field string) string {
 	return strings.TrimSuffix(strings.TrimPrefix(message, field+": "), ": unknown metric")
 }
+
+// UnknownMetric stands in for ReadHead.all_quarantined. It also removes the member's advice from ReadHead.unknown,
+// because the gateway gives the hint.
+func UnknownMetric(text string) (cause string, allQuarantined bool) {
+	cause, _, _ = strings.Cut(text, ` exists only with labels; query "`)
+	return cause, strings.HasSuffix(text, ": all of its values are quarantined")
+}

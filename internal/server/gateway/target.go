@@ -2,14 +2,15 @@ package gateway
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
+	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -179,21 +180,21 @@ func groupKey(labels []window.Label) string {
 
 // unknownMetricError returns an error if no cluster knows the metric, unless a missing one might.
 func (s *session) unknownMetricError(f *fanOut, metric window.Metric) error {
-	subject := ""
-	for _, st := range f.streams {
-		text := st.head.GetUnknown()
-		if text == "" || len(s.notices.MissingClusters) > 0 {
+	var unknown unknownmetric.Error
+	for i, st := range f.streams {
+		if st.head.GetUnknown() == "" || len(s.notices.MissingClusters) > 0 {
 			return nil
 		}
-		if len(text) > len(subject) { // a longer text has advice
-			subject = text
+
+		own := unknownmetric.Error{Cause: st.head.GetUnknown(), AllQuarantined: st.head.GetAllQuarantined()}
+		if st.head.AllQuarantined == nil {
+			own.Cause, own.AllQuarantined = textmatch.UnknownMetric(own.Cause)
+		}
+		if i == 0 || own.AllQuarantined {
+			unknown = own
 		}
 	}
-
-	if quote := f.notesOn(metric.Name()).GetExplanation(); quote != "" {
-		subject += "; " + quote
-	}
-	return fmt.Errorf("%s: %w", subject, window.ErrUnknownMetric)
+	return unknown.WithNote(f.notesOn(metric.Name()).GetExplanation())
 }
 
 // unmatched returns the node names and patterns that match nothing in any cluster.

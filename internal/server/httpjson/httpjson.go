@@ -17,6 +17,7 @@ import (
 	"strings"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/descriptorpb"
@@ -134,6 +135,7 @@ type jsonError struct {
 	Limit        string            `json:"limit,omitempty"`
 	Leader       string            `json:"leader,omitempty"`
 	RetryAfterMs int64             `json:"retry_after_ms,omitempty"`
+	Hint         json.RawMessage   `json:"hint,omitempty"`
 	Details      []jsonErrorDetail `json:"details,omitempty"`
 }
 
@@ -159,6 +161,9 @@ func (e *jsonError) copyDetailToTopLevel() {
 		b, err := base64.RawStdEncoding.DecodeString(detail.Value)
 		if err == nil && detail.Type == string(d.ProtoReflect().Descriptor().FullName()) && proto.Unmarshal(b, d) == nil {
 			e.Reason, e.Field, e.Limit, e.Leader, e.RetryAfterMs = d.GetReason(), d.GetField(), d.GetLimit(), d.GetLeader(), d.GetRetryAfterMs()
+			if h := d.GetHint(); h != nil {
+				e.Hint, _ = protojson.MarshalOptions{UseProtoNames: true}.Marshal(h) // it has just been decoded, so it is valid
+			}
 		}
 	}
 	// Connect reports an oversized body of unknown length without a detail.

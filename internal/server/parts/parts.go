@@ -19,6 +19,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
+	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
@@ -317,16 +318,20 @@ func (s *Service) readQuery(ctx context.Context, req *dmtv1.ReadRequest, w *resp
 	}
 
 	// Another cluster may know the metric, so the gateway decides whether this is an error.
-	if errors.Is(err, window.ErrUnknownMetric) {
-		w.head.Unknown = unknownSubject(err)
+	if reportUnknown(w.head, err) {
 		return nil
 	}
 	return err
 }
 
-// unknownSubject returns the text of a window.ErrUnknownMetric without that of the sentinel.
-func unknownSubject(err error) string {
-	return strings.TrimSuffix(err.Error(), ": "+window.ErrUnknownMetric.Error())
+// reportUnknown reports whether err is about an unknown metric, and if so describes it in head.
+func reportUnknown(head *dmtv1.ReadHead, err error) bool {
+	unknown, ok := unknownmetric.As(err)
+	if ok {
+		head.Unknown = unknown.Cause
+		head.AllQuarantined = &unknown.AllQuarantined
+	}
+	return ok
 }
 
 func unknownKindError(req *dmtv1.ReadRequest) error {
@@ -373,9 +378,7 @@ func (s *Service) readPartials(ctx context.Context, req *dmtv1.ReadRequest, q wi
 			head := headToProto(h)
 			head.Unmatched = w.head.Unmatched
 			head.Notes = w.head.Notes
-			if h.Unknown != nil {
-				head.Unknown = unknownSubject(h.Unknown)
-			}
+			reportUnknown(head, h.Unknown)
 			w.head = head
 			merged = h.RowsMerged
 		}

@@ -9,15 +9,14 @@ package query
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"math"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
+	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
@@ -138,16 +137,10 @@ func runStreamingQuery[P any](
 
 // quoteOutcomes adds the outcomes of the metric's points to an "unknown metric" error.
 func (r *Reader) quoteOutcomes(ctx context.Context, metric window.Metric, err error) error {
-	if !errors.Is(err, window.ErrUnknownMetric) {
-		return err
+	if unknown, ok := unknownmetric.As(err); ok {
+		return unknown.WithNote(r.ExplainUnknown(ctx, metric.Name()))
 	}
-	quote := r.ExplainUnknown(ctx, metric.Name())
-	if quote == "" {
-		return err
-	}
-	// Clients expect the sentinel's text at the end.
-	subject := strings.TrimSuffix(err.Error(), ": "+window.ErrUnknownMetric.Error())
-	return fmt.Errorf("%s; %s: %w", subject, quote, window.ErrUnknownMetric)
+	return err
 }
 
 // Query evaluates q. Relative times in q are relative to now.

@@ -16,7 +16,9 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/hint"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -41,6 +43,8 @@ var packagePrefixRemover = strings.NewReplacer("raftfsm: ", "", "storage: ", "",
 // Map converts err to a *connect.Error with a code and a detail. It returns nil for
 // nil.
 func (m *Mapper) Map(err error) error {
+	err = hint.ExtendSelectorError(err)
+
 	var (
 		wire      *connect.Error
 		remote    *remoteError
@@ -69,9 +73,11 @@ func (m *Mapper) Map(err error) error {
 	case errors.As(err, &wire):
 		return wire
 	case errors.As(err, &input):
-		return api.InputError(input)
+		return api.HintedInputError(input, hint.OfError(err))
 	case errors.Is(err, window.ErrUnknownMetric):
-		return api.Error(connect.CodeNotFound, api.Detail(api.ReasonUnknownMetric, "metric", ""), "%s", Message(err))
+		unknown, _ := unknownmetric.As(err) // a bare sentinel has no cause
+		detail := api.ErrorDetail{Reason: api.ReasonUnknownMetric, Field: "metric", Cause: unknown.Cause, Hint: hint.OfError(err)}
+		return api.Error(connect.CodeNotFound, detail, "%s", Message(err))
 	case errors.As(err, new(*raftfsm.ClockError)):
 		return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonClock, "time", ""), "%s", Message(err))
 	case errors.As(err, &notLeader), errors.Is(err, ErrNotLeader), errors.Is(err, raftfsm.ErrNoLeader), errors.Is(err, storage.ErrNotInitialised):

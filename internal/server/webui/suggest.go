@@ -8,35 +8,23 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/hint"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
-	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// suggestPage returns a link to the values that a user probably meant by a text that selects nothing. It
-// reads the text as PromQL, in which a selector allows further labels. It leaves out the conditions
-// that prevent a match. It returns nil if the name has no values either.
-//
-// The link keeps the parameters in form.
+// suggestPage returns a link to the hint for a text that selects nothing, or nil if there is none. The link
+// keeps the parameters in form.
 func (ui *UI) suggestPage(ctx context.Context, form url.Values, text string) *pageLink {
-	q, ok := translate.PromQL(text)
+	// After an invalid search, nothing has been read yet. A page is useful without a suggestion.
+	if err := ui.Reader.Await(ctx, query.Stale); err != nil {
+		return nil
+	}
+
+	h, ok := hint.CatalogueOf(ui.Reader).ForText(ctx, strings.TrimSpace(text))
 	if !ok {
 		return nil
 	}
 
-	// A name may end like a series of a classic histogram without being one.
-	if literal := q.Name + q.Suffix; q.Suffix != "" && ui.hasValues(ctx, literal) {
-		q.Name, q.Suffix = literal, ""
-	} else if !ui.hasValues(ctx, q.Name) {
-		return nil
-	}
-
-	labels, err := ui.Reader.LabelNames(ctx, storage.Filter{Names: []string{q.Name}})
-	if err != nil {
-		return nil
-	}
-	q = hint.CatalogueOf(ui.Reader).OmitUnmetConditions(ctx, q.ResolveNodes(labels))
-
-	selector := q.Selector()
-	return &pageLink{Text: selector, Link: metricLink(withTranslation(form, q), "metric", selector)}
+	selector := h.Query.Selector()
+	return &pageLink{Text: selector, Link: metricLink(withTranslation(form, h.Query), "metric", selector)}
 }
 
 // withTranslation returns a copy of form with the statistic, the groups and the nodes of q.
@@ -59,11 +47,4 @@ func withTranslation(form url.Values, q translate.Query) url.Values {
 		form["node"] = q.Nodes
 	}
 	return form
-}
-
-// hasValues reports whether a name has a metric that the caller may see. It is false after an error,
-// because a page is useful without a suggestion.
-func (ui *UI) hasValues(ctx context.Context, name string) bool {
-	_, names, err := ui.Reader.SearchMetrics(ctx, query.Search{Name: name}, 1)
-	return err == nil && len(names) > 0
 }

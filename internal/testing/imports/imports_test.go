@@ -74,7 +74,7 @@ func TestImports_StayInTheirPackages(t *testing.T) {
 		}
 	}
 	for pkg := range deps(t, "-deps", "./client") {
-		if matches(pkg, []string{"storage", "raftfsm", "internal/server", "go.etcd.io/bbolt", "golang.org/x/", "github.com/hashicorp/", "github.com/prometheus/"}) {
+		if matches(pkg, []string{"storage", "raftfsm", "internal/server", "internal/query/translate", "go.etcd.io/bbolt", "golang.org/x/", "github.com/hashicorp/", "github.com/prometheus/"}) {
 			t.Errorf("client reaches %s", pkg)
 		}
 	}

@@ -150,6 +150,9 @@ func (s suggestionError) Error() string {
 	return fmt.Sprintf("%v; did you mean %s?", s.error, strings.Join(s.names, " or "))
 }
 
+// HasSimilarNames reports whether err suggests names.
+func HasSimilarNames(err error) bool { return errors.As(err, new(suggestionError)) }
+
 // withSuggestions wraps err with up to three suggestions: the names that resemble the text that the
 // user typed.
 func withSuggestions(err error, typed string, names []string) error {

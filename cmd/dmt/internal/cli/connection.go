@@ -13,6 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/hint"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -103,6 +104,7 @@ func (c *Connection) withClient(ctx context.Context, f func(context.Context, *cl
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
 	if err = c.WaitForMember(ctx, cl); err == nil {
+		ctx := api.WithHints(ctx)
 		err = outcome(c.Diagnose(ctx, cl, f(ctx, cl)))
 	}
 
@@ -206,13 +208,16 @@ func (c *Connection) RemoveDefaultTimeout(cmd *cobra.Command) {
 	flag.Usage = "limit on the total time, even with progress (default: none)"
 }
 
-// Diagnose adds hints or similar names to an error that reports missing data.
+// Diagnose adds hints or similar names to an error that reports missing data. The failed call must have had
+// the context ctx, from api.WithHints.
 func (c *Connection) Diagnose(ctx context.Context, cl *client.Client, err error) error {
 	if ExitCode(err) != ExitNoData {
 		return err
 	}
 	if f := c.cmd.Flags().Lookup("quarantined"); f == nil || !f.Changed { // listings omit quarantined values
-		err = WithHints(ctx, Catalogue(cl), c.cmd.Flags().Args(), err)
+		err = WithHints(ctx, c.cmd.Flags().Args(), err, func(ctx context.Context, sel window.Selector) (hint.Hint, bool) {
+			return AskForHint(ctx, cl, sel)
+		})
 	}
 
 	if errors.As(err, new(HintedError)) {

@@ -7,14 +7,12 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/flagerr"
 	"github.com/distributed-median-tracker/dmt/internal/api"
-	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -149,9 +147,7 @@ func (o ExitError) Unwrap() error { return o.Err }
 
 // ReportError prints the error of cmd to w, followed by a suggested next step if there is one.
 func ReportError(w io.Writer, cmd *cobra.Command, err error) {
-	// The translation of PromQL has the fields of the API. Package suggest prints it as a command.
-	text, _, _ := strings.Cut(err.Error(), translate.AdviceStart)
-	Notef(w, "dmt: %s", shortenLines(text))
+	Notef(w, "dmt: %s", shortenLines(err.Error()))
 
 	var leaderless leaderlessError
 	switch {

@@ -3,10 +3,9 @@ package cli
 import (
 	"context"
 	"errors"
-	"slices"
-	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/hint"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -39,6 +38,9 @@ func (e NoMatchError) Is(target error) bool { return target == client.ErrNoData 
 type HintedError struct {
 	Err   error
 	Hints map[string]hint.Hint // by argument
+
+	// IsExplained reports that the error, or a warning before it, has the sentence of a hint.
+	IsExplained bool
 }
 
 func (e HintedError) Error() string { return e.Err.Error() }
@@ -46,65 +48,53 @@ func (e HintedError) Unwrap() error { return e.Err }
 
 // WithHints returns a HintedError if err reports missing data, and one of the arguments has a hint. It
 // returns other errors unchanged.
-func WithHints(ctx context.Context, catalogue hint.Catalogue, args []string, err error) error {
+//
+// It takes the hints from the command's responses; see api.WithHints. Where those cannot have one, it calls
+// ask, which returns the hint for a selector that matches no metric.
+func WithHints(ctx context.Context, args []string, err error, ask func(context.Context, window.Selector) (hint.Hint, bool)) error {
 	empty, isEmpty := errors.AsType[EmptyWindowError](err)
-	isUnknown := errors.Is(err, window.ErrUnknownMetric) || errors.As(err, new(NoMatchError))
-	if !isEmpty && !isUnknown {
+	isUnknown := errors.Is(err, window.ErrUnknownMetric)
+	isUnlisted := errors.As(err, new(NoMatchError))
+	if !isEmpty && !isUnknown && !isUnlisted {
 		return err
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, diagnoseTimeout)
 	defer cancel()
 
-	hints := make(map[string]hint.Hint)
+	hinted := HintedError{Err: err, Hints: make(map[string]hint.Hint)}
 	for _, arg := range args {
 		sel, parseErr := window.ParseSelector(arg)
-		if parseErr != nil {
+		if parseErr != nil || isEmpty && sel.String() != string(empty.Metric) {
 			continue
 		}
 
-		var h hint.Hint
-		ok := false
+		h, ok := hint.FromProto(api.KeptHint(ctx, sel.String()))
 		switch {
-		case isUnknown:
-			h, ok = catalogue.ForUnknown(ctx, sel)
-		case sel.String() != string(empty.Metric):
-		case hint.MayMiss(sel):
-			span, _ := empty.Span.At(time.Now()) // the query has validated it
-			h, ok = catalogue.ForSelector(ctx, sel, span)
-		case len(sel.Conditions()) > 0:
-			h, ok = catalogue.ForUnknown(ctx, sel)
+		case ok:
+			hinted.IsExplained = !isUnlisted
+		case isUnlisted, isUnknown && len(args) > 1: // the command may have failed before it read this argument
+			h, ok = ask(ctx, sel)
+		case isEmpty && len(sel.Conditions()) > 0: // a server does not search all time for every empty window
+			h, ok = ask(ctx, sel)
 		}
 		if ok {
-			hints[arg] = h
+			hinted.Hints[arg] = h
 		}
 	}
 
-	if len(hints) == 0 {
+	if len(hinted.Hints) == 0 {
 		return err
 	}
-	return HintedError{err, hints}
+	return hinted
 }
 
-// Catalogue returns the catalogue of the cluster behind cl.
-func Catalogue(cl *client.Client) hint.Catalogue {
-	return func(ctx context.Context, open window.Selector, span window.Span) (labels []string, found bool, err error) {
-		metrics, err := cl.MetricsOf(ctx, open.String(), window.Stale)
-		for _, m := range MetricsIn(metrics, span) {
-			found = true
-			for _, l := range m.Metric.Labels() {
-				if !slices.Contains(labels, l.Name) {
-					labels = append(labels, l.Name)
-				}
-			}
-		}
-		return labels, found, err
+// AskForHint returns the cluster's hint for a selector that matches no metric. Hints are optional, so a failed
+// request only results in false.
+func AskForHint(ctx context.Context, cl *client.Client, sel window.Selector) (hint.Hint, bool) {
+	ctx = api.WithHints(ctx)
+	if metrics, err := cl.MetricsOf(ctx, sel.String(), window.Stale); err != nil || len(metrics) > 0 {
+		return hint.Hint{}, false
 	}
-}
-
-// MetricsIn returns the metrics whose time range overlaps an absolute span.
-func MetricsIn(metrics []client.MetricInfo, span window.Span) []client.MetricInfo {
-	return slices.DeleteFunc(slices.Clone(metrics), func(m client.MetricInfo) bool {
-		return !span.IsAll() && !span.Overlaps(window.Between(m.First, m.Last))
-	})
+	return hint.FromProto(api.KeptHint(ctx, sel.String()))
 }

@@ -29,11 +29,7 @@ func (l *commandLine) findHint(ctx context.Context, sel window.Selector) (h hint
 		return hint.Hint{}, false
 	}
 
-	l.withClient(ctx, func(c *client.Client) {
-		if metrics, err := c.MetricsOf(ctx, sel.String(), window.Stale); err == nil && len(metrics) == 0 {
-			h, ok = cli.Catalogue(c).ForUnknown(ctx, sel)
-		}
-	})
+	l.withClient(ctx, func(c *client.Client) { h, ok = cli.AskForHint(ctx, c, sel) })
 	return h, ok
 }
 

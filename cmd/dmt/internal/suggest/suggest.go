@@ -59,7 +59,7 @@ func Report(ctx context.Context, w io.Writer, cmd *cobra.Command, words []string
 // Sentence returns a hint for a command that continues, with a selector and nodes for the shell.
 func Sentence(h hint.Hint) string {
 	if h.Query.Approximate || len(h.Query.Exclude) > 0 || h.Query.AtMost != "" {
-		return h.Reason // the selector and the nodes would select more than was meant
+		return h.Message // the selector and the nodes would select more than was meant
 	}
 
 	words := []string{h.Query.Selector()}
@@ -67,7 +67,7 @@ func Sentence(h hint.Hint) string {
 		words = append(words, "--node", node)
 	}
 
-	text := h.Reason + "; write " + shell.Join(words...)
+	text := h.Message + "; write " + shell.Join(words...)
 	if omissions := h.Query.Omissions(); len(omissions) > 0 {
 		text += ", which leaves out " + strings.Join(omissions, " and ")
 	}
@@ -76,7 +76,6 @@ func Sentence(h hint.Hint) string {
 
 // applyHints replaces the arguments that have a hint.
 func (l *commandLine) applyHints(err cli.HintedError) {
-	isExplained := false
 	for i, arg := range l.args {
 		h, ok := err.Hints[arg]
 		if !ok {
@@ -84,16 +83,9 @@ func (l *commandLine) applyHints(err cli.HintedError) {
 		}
 
 		l.setQuery(i, h.Query)
-		l.reason = h.Reason
-
-		// The cluster gives the reason in its error, or in a warning if the window is empty.
-		sel, _ := window.ParseSelector(arg) // it has a hint
-		hasWarning := errors.As(err, new(cli.EmptyWindowError)) && hint.MayMiss(sel)
-		isExplained = isExplained || hasWarning || strings.Contains(err.Error(), h.Query.Selector())
-	}
-
-	if isExplained {
-		l.reason = ""
+		if !err.IsExplained {
+			l.reason = h.Message
+		}
 	}
 }
 
@@ -136,7 +128,7 @@ func (l *commandLine) correctSelector(ctx context.Context, i int, sel window.Sel
 
 	if h, ok := l.findHint(ctx, sel); ok {
 		l.setQuery(i, h.Query)
-		l.reason = cmp.Or(l.reason, h.Reason)
+		l.reason = cmp.Or(l.reason, h.Message)
 	} else if _, isExact := sel.Metric(); isExact && l.has("group-by") {
 		l.args[i] = translate.FromSelector(sel).Selector() // one metric has only one group
 	}

@@ -1,0 +1,81 @@
+package hint
+
+import (
+	"time"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/query/translate"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Proto returns the hint for the API, which has no fields for Query.Suffix and Query.Top.
+func (h Hint) Proto() *dmtv1.Hint {
+	q := h.Query
+	m := &dmtv1.Hint{
+		Given:     h.Given,
+		Reason:    string(h.Reason),
+		Message:   h.Message,
+		Metric:    q.Selector(),
+		Quantiles: q.Quantiles,
+		GroupBy:   q.GroupBy,
+		Nodes:     q.Nodes,
+		Exclude:   q.Exclude,
+	}
+
+	if q.Stat != "" {
+		m.Stat = new(q.Stat)
+	}
+	if q.AtMost != "" {
+		m.AtMost = new(q.AtMost)
+	}
+	if q.ByNode {
+		m.By = new("node")
+	}
+	if q.Last > 0 {
+		m.Last = new(window.FormatDuration(q.Last))
+	}
+	if q.Offset > 0 {
+		m.Offset = new(window.FormatDuration(q.Offset))
+	}
+
+	for _, c := range q.Omitted {
+		m.Omitted = append(m.Omitted, &dmtv1.HintCondition{Label: c.Label, Op: c.Op, Value: c.Value})
+	}
+	if q.Approximate {
+		m.Approximate = new(true)
+	}
+	return m
+}
+
+// FromProto is the inverse of Hint.Proto. It returns false if m is nil or invalid.
+func FromProto(m *dmtv1.Hint) (Hint, bool) {
+	sel, selectorErr := window.ParseSelector(m.GetMetric())
+	last, lastErr := parseOptionalDuration(m.GetLast())
+	offset, offsetErr := parseOptionalDuration(m.GetOffset())
+	if selectorErr != nil || lastErr != nil || offsetErr != nil {
+		return Hint{}, false
+	}
+
+	q := translate.FromSelector(sel)
+	q.Quantiles = m.GetQuantiles()
+	q.Stat = m.GetStat()
+	q.AtMost = m.GetAtMost()
+	q.GroupBy = m.GetGroupBy()
+	q.ByNode = m.GetBy() != ""
+	q.Nodes, q.Exclude = m.GetNodes(), m.GetExclude()
+	q.Last, q.Offset = last, offset
+
+	for _, c := range m.GetOmitted() {
+		q.Omitted = append(q.Omitted, translate.Condition{Label: c.GetLabel(), Op: c.GetOp(), Value: c.GetValue()})
+	}
+	q.Approximate = m.GetApproximate()
+
+	return Hint{Given: m.GetGiven(), Reason: Reason(m.GetReason()), Message: m.GetMessage(), Query: q}, true
+}
+
+func parseOptionalDuration(text string) (time.Duration, error) {
+	if text == "" {
+		return 0, nil
+	}
+	return window.ParseDuration(text)
+}
