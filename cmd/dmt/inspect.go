@@ -21,6 +21,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/hint"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -179,11 +180,12 @@ func inspectMetric(ctx context.Context, s cli.Streams, a *inspectArgs, db *stora
 	if err != nil {
 		return err
 	}
-	unmatched, err := db.UnmatchedNodes(ctx, window.Query{Metric: metric, Nodes: a.nodes, NodeSyntax: syntax})
+	check, err := hint.CheckNodes(ctx, db, window.Query{Metric: window.Metric(sel.String()), Nodes: a.nodes, NodeSyntax: syntax}, false)
 	if err != nil {
 		return err
 	}
-	querycmd.WarnUnmatched(s.Err, unmatched)
+	querycmd.WarnUnmatched(s.Err, check.Unmatched)
+	querycmd.WarnSenders(s.Err, check.Warnings)
 	buffered := bufio.NewWriter(s.Out)
 	w := cli.PartWriter{Output: &a.Output, To: buffered, Name: "sketches"}
 	found := false

@@ -270,7 +270,10 @@ func queryBackup(ctx context.Context, db *storage.DB, q window.Query, now time.T
 	api.KeepHint(ctx, advice.Hint)
 	answer.Warnings = append(answer.Warnings, advice.Warnings...)
 	answer.Warnings = append(answer.Warnings, display.ExpiryWarnings(answer.Metric, answer.ExpiredBefore)...)
-	answer.Unmatched, err = db.UnmatchedNodes(ctx, q)
+
+	nodes, err := hint.CheckNodes(ctx, db, q, false)
+	answer.Unmatched = nodes.Unmatched
+	answer.Warnings = append(answer.Warnings, nodes.Warnings...)
 	return answer, err
 }
 

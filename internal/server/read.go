@@ -305,16 +305,16 @@ func (s *readService) Sketches(ctx context.Context, req *connect.Request[dmtv1.S
 		if err != nil {
 			return hints.ExtendError(ctx, q, err)
 		}
-		unmatched, err := source.Unmatched(ctx, q, false)
+		nodes, err := source.CheckNodes(ctx, q, false)
 		if err != nil {
 			return err
 		}
 
 		advice := hints.AdviseOnSelector(ctx, q, now, hasData)
 		warnings := query.SpellingWarnings(ctx, source, q)
-		warnings = slices.Concat(warnings, advice.Warnings, retentionWarnings(source, q.Metric, end.ExpiredBefore))
+		warnings = slices.Concat(warnings, nodes.Warnings, advice.Warnings, retentionWarnings(source, q.Metric, end.ExpiredBefore))
 		return send(&dmtv1.SketchesResponse{
-			AppliedIndex: end.AppliedIndex, Unmatched: api.NodeMatchesToProto(unmatched), Warnings: api.StringsToProto(warnings),
+			AppliedIndex: end.AppliedIndex, Unmatched: api.NodeMatchesToProto(nodes.Unmatched), Warnings: api.StringsToProto(warnings),
 			Hint: advice.Hint,
 		})
 	})

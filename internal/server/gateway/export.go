@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -189,14 +190,15 @@ func (s *session) EachSeries(
 	}
 	s.gateway.cfg.ObserveQuery(q.Read, merged, time.Since(began))
 
+	nodes := t.checkNodes(f)
 	notes := f.notesOn(t.sent.Metric.Name())
 	return window.Answer{
 		Metric:          t.query.Metric,
 		Asked:           t.query.Span,
 		Span:            parts.SpanFromProto(f.plan().GetResultSpan()),
 		ExpiredBefore:   f.expiredBefore(t.query.Span),
-		Unmatched:       f.unmatched(),
-		Warnings:        append(t.warnings, notes.GetWarnings()...),
+		Unmatched:       nodes.Unmatched,
+		Warnings:        slices.Concat(t.warnings, notes.GetWarnings(), nodes.Warnings),
 		MissingClusters: s.notices.MissingClusters,
 	}, nil
 }

@@ -49,9 +49,10 @@ func (s *session) startQuery(
 
 	answer := func() window.Answer {
 		a := r.answer()
-		a.Unmatched = r.unmatched()
+		nodes := t.checkNodes(r.fanOut)
+		a.Unmatched = nodes.Unmatched
 		notes := r.notesOn(t.sent.Metric.Name())
-		a.Warnings = slices.Concat(t.warnings, a.Warnings, notes.GetWarnings())
+		a.Warnings = slices.Concat(t.warnings, a.Warnings, notes.GetWarnings(), nodes.Warnings)
 
 		// A streamed query also asks for its metadata before it is complete.
 		if r.partials.peek() == nil {

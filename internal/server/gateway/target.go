@@ -9,6 +9,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
+	"github.com/distributed-median-tracker/dmt/internal/hint"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
@@ -215,21 +216,26 @@ func (f *fanOut) unmatched() (list []window.NodeMatch) {
 	return list
 }
 
-// Unmatched implements query.Source.
-func (s *session) Unmatched(ctx context.Context, q window.Query, _ bool) ([]window.NodeMatch, error) {
+// checkNodes checks the node names and patterns of t, for which f has read.
+func (t *target) checkNodes(f *fanOut) hint.NodeCheck {
+	return hint.NewNodeCheck(t.query, slices.Concat(t.sent.Nodes, t.sent.Exclude), f.unmatched())
+}
+
+// CheckNodes implements query.Source.
+func (s *session) CheckNodes(ctx context.Context, q window.Query, _ bool) (hint.NodeCheck, error) {
 	if len(q.Nodes)+len(q.Exclude) == 0 {
-		return nil, nil
+		return hint.NodeCheck{}, nil
 	}
 
 	t, err := s.resolve(ctx, q, s.Now())
 	if err != nil {
-		return nil, err
+		return hint.NodeCheck{}, err
 	}
 	f, err := s.read(ctx, t.clusters, t.request(dmtv1.ReadRequest_UNMATCHED))
 	if err != nil {
-		return nil, err
+		return hint.NodeCheck{}, err
 	}
 	defer f.close()
 
-	return f.unmatched(), nil
+	return t.checkNodes(f), nil
 }

@@ -136,7 +136,11 @@ func (r *Reader) EachSeries(ctx context.Context, q window.Query, now time.Time, 
 		return a, err
 	}
 	a.Warnings = append(a.Warnings, r.Warnings(ctx, q.Metric.Name())...)
-	a.Unmatched, err = r.Unmatched(ctx, q, false)
+
+	nodes, err := r.CheckNodes(ctx, q, false)
+	a.Unmatched = nodes.Unmatched
+	a.Warnings = append(a.Warnings, nodes.Warnings...)
+
 	r.observeQuery(q.Read, a.BucketsMerged, time.Since(began))
 	return a, err
 }

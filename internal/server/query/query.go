@@ -16,6 +16,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
+	"github.com/distributed-median-tracker/dmt/internal/hint"
 	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
@@ -153,20 +154,19 @@ func (r *Reader) Query(ctx context.Context, q window.Query, now time.Time) (wind
 	}
 	res.Warnings = slices.Concat(warnings, res.Warnings, r.Warnings(ctx, q.Metric.Name()))
 	RestoreGroupNames(res.Results, groupBy)
-	res.Unmatched, err = r.Unmatched(ctx, q, len(res.Results) > 0)
+
+	nodes, err := r.CheckNodes(ctx, q, len(res.Results) > 0)
+	res.Unmatched = nodes.Unmatched
+	res.Warnings = append(res.Warnings, nodes.Warnings...)
+
 	r.observeQuery(q.Read, res.BucketsMerged, time.Since(began))
 	return res, err
 }
 
-// Unmatched returns the node names and patterns in q that match no node on this member. If the
-// caller knows that q has results, passing true for hasData can avoid the search.
-func (r *Reader) Unmatched(ctx context.Context, q window.Query, hasData bool) ([]window.NodeMatch, error) {
-	if hasData && len(q.Nodes) == 1 {
-		// The query has results and only one node pattern, so that pattern must match.
-		q.Nodes = nil
-	}
+// CheckNodes checks the node names and patterns in q on this member; see hint.CheckNodes.
+func (r *Reader) CheckNodes(ctx context.Context, q window.Query, hasData bool) (hint.NodeCheck, error) {
 	r.resolveOldSpellings(ctx, &q, r.Now())
-	return r.raftNode.Store().UnmatchedNodes(ctx, q)
+	return hint.CheckNodes(ctx, r.raftNode.Store(), q, hasData)
 }
 
 // QueryStream evaluates q and streams the result. It calls the function send with the validated
@@ -176,12 +176,12 @@ func (r *Reader) QueryStream(ctx context.Context, q window.Query, now time.Time,
 	began, merged, groupBy := time.Now(), 0, q.GroupBy
 	warnings := r.resolveOldSpellings(ctx, &q, now)
 
-	var unmatched []window.NodeMatch
+	var nodes hint.NodeCheck
 	read := func(ctx context.Context, q window.Query, send func(window.Answer) error) (err error) {
 		if err := r.catchUpFor(ctx, q); err != nil {
 			return err
 		}
-		if unmatched, err = r.Unmatched(ctx, q, false); err != nil {
+		if nodes, err = r.CheckNodes(ctx, q, false); err != nil {
 			return err
 		}
 		return r.raftNode.Store().QueryStream(ctx, q, send)
@@ -191,8 +191,8 @@ func (r *Reader) QueryStream(ctx context.Context, q window.Query, now time.Time,
 		merged = part.BucketsMerged
 		// A part without results is the header of the response, which lists the unmatched nodes.
 		if len(part.Results) == 0 {
-			part.Warnings = slices.Concat(warnings, part.Warnings, r.Warnings(ctx, q.Metric.Name()))
-			part.Unmatched = unmatched
+			part.Warnings = slices.Concat(warnings, part.Warnings, r.Warnings(ctx, q.Metric.Name()), nodes.Warnings)
+			part.Unmatched = nodes.Unmatched
 		}
 		RestoreGroupNames(part.Results, groupBy)
 		return send(q, part)
@@ -292,7 +292,11 @@ func (r *Reader) queryOutliers(ctx context.Context, q window.OutliersQuery, now 
 		return res, r.quoteOutcomes(ctx, q.Metric, err)
 	}
 	res.Warnings = append(warnings, r.Warnings(ctx, q.Metric.Name())...)
-	res.Unmatched, err = r.Unmatched(ctx, q.Query, res.Nodes > 0)
+
+	nodes, err := r.CheckNodes(ctx, q.Query, res.Nodes > 0)
+	res.Unmatched = nodes.Unmatched
+	res.Warnings = append(res.Warnings, nodes.Warnings...)
+
 	r.observeQuery(q.Read, res.BucketsMerged, time.Since(began))
 	return res, err
 }

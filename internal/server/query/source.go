@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/hint"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/query/explain"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -77,7 +78,7 @@ type Source interface {
 	RankNodes(context.Context, window.OutliersQuery, time.Time) (window.Outliers, error)
 	Sketches(context.Context, window.Query, time.Time, func([]storage.Row) error) (ExportEnd, error)
 	EachSeries(context.Context, window.Query, time.Time, func(explain.Series) error) (window.Answer, error)
-	Unmatched(ctx context.Context, q window.Query, hasData bool) ([]window.NodeMatch, error)
+	CheckNodes(ctx context.Context, q window.Query, hasData bool) (hint.NodeCheck, error)
 
 	Metrics(context.Context, Freshness, *window.Selector) ([]MetricInfo, uint64, error)
 	SearchMetrics(ctx context.Context, s Search, limit int) ([]MetricInfo, map[string]int, error)

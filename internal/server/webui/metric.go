@@ -228,9 +228,15 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	if span.From != window.MinTime {
 		v.PanAndZoom = panAndZoomLinks(form, span, marked, now.Unix())
 	}
-	if v.Unmatched, err = ui.Reader.Unmatched(ctx, parsed, false); err != nil {
+
+	// An empty window has no result that would carry the warnings.
+	nodes, err := ui.Reader.CheckNodes(ctx, parsed, false)
+	if err != nil {
 		return err
 	}
+	v.Unmatched = nodes.Unmatched
+	v.Warnings = slices.Concat(v.Warnings, nodes.Warnings)
+
 	v.Filters = ui.buildFilterMenus(ctx, form, span, v.filterMenuSearch)
 	g, err := ui.queryGraphs(ctx, form, true)
 	v.Expiry = display.ExpiryWarnings(parsed.Metric, g.expiredBefore)
