@@ -206,6 +206,27 @@ func TestFullDisk_VoterAtTheStartOfTheLogNeedsNoSnapshot(t *testing.T) {
 	})
 }
 
+func TestFullDisk_VoterBelowItsFloorDoesNotCatchUp(t *testing.T) {
+	runFullDiskTest(t, 1, func(t *testing.T, f *fullDiskTest) {
+		n := f.leader().running()
+		for free, want := range map[int64]bool{smallReserve * 3 / 4: false, smallReserve/4 - 1: true} {
+			f.disks.set(free, f.members...)
+			if got := n.HandleHeartbeat().BelowDiskFloor; got != want {
+				t.Errorf("BelowDiskFloor with %d bytes free = %t, want %t", free, got, want)
+			}
+		}
+
+		// The voter's reserve, and so its floor, is larger than the leader's.
+		h := Heartbeat{AppliedIndex: appliedIndex(n.db), FreeDiskBytes: 2 * smallReserve, MinFreeDisk: 3 * smallReserve}
+		for isBelow, want := range map[bool]string{false: freeDataAdvice, true: addDiskAdvice} {
+			h.BelowDiskFloor = isBelow
+			if got := n.findDiskShortage(n.localID, h); got.advice != want || isBelow && got.mayCatchUp {
+				t.Errorf("findDiskShortage with BelowDiskFloor %t = %+v, want the advice %q", isBelow, got, want)
+			}
+		}
+	})
+}
+
 func TestFullDisk_SnapshotMustFit(t *testing.T) {
 	runFullDiskTest(t, 3, func(t *testing.T, f *fullDiskTest) {
 		m, leader := f.followers()[0], f.leader().running()
