@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -49,8 +50,9 @@ func NewNodeCheck(q window.Query, patterns []string, unmatched []window.NodeMatc
 			continue
 		}
 
-		warning := fmt.Sprintf("%s is not the name of a known node, so it was read as a pattern; "+
-			"to choose, use --node-syntax literal or pattern (node_syntax in the API)", text)
+		// Unlike a flag, an escaped name works in commands, in the API and on the page.
+		warning := fmt.Sprintf("%s is not the name of a known node, so it was read as a pattern; for only that name, write %s",
+			text, shell.Quote(window.EscapeNode(text)))
 		if !slices.Contains(check.Warnings, warning) {
 			check.Warnings = append(check.Warnings, warning)
 		}

@@ -37,3 +37,14 @@ func TestSuggestion_LeadsToTheValues(t *testing.T) {
 		wantPage(t, get, "/metric?metric=lat{*}&last=soon", "!Did you mean")
 	})
 }
+
+func TestPlot_HasHintAndWarning(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t)
+		nodetest.Add(t, node, `lat{route="/pay"}`, "worker1", 1)
+
+		wantPage(t, get, "/plot.svg?metric=lat", "query 'lat{*}'")
+		wantPage(t, get, "/plot.svg?metric=lat{*}&node=worker[1]", "node read as a pattern")
+		wantPage(t, get, "/plot.svg?metric=lat{*}&node=worker1", "<svg", "!pattern:")
+	})
+}

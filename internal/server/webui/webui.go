@@ -22,6 +22,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/hint"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
@@ -265,9 +266,20 @@ func (ui *UI) plotPage(ctx context.Context, form url.Values) (*renderedPage, err
 	if notice != "" { // the data may be outdated, and an image has no place for that notice, so fail
 		return nil, connect.NewError(connect.CodeUnavailable, errors.New(notice+`; add "&read=stale" to the address to plot this data anyway`))
 	}
+
+	q := window.Query{Metric: window.Metric(form.Get("metric")), Nodes: queryFromForm(form).GetNodes(), Read: window.Stale}
 	g, err := ui.queryGraphs(ctx, form, false)
 	if err != nil {
+		return nil, hint.CatalogueOf(ui.Reader).ExtendError(ctx, q, err)
+	}
+
+	// An image has only its title for a warning.
+	nodes, err := ui.Reader.CheckNodes(ctx, q, false)
+	if err != nil {
 		return nil, err
+	}
+	if len(nodes.Warnings) > 0 {
+		g.series.Metric = "node read as a pattern: " + g.series.Metric
 	}
 	if missing := ui.Reader.Notices().MissingClusters; len(missing) > 0 {
 		g.series.Metric = "partial, without " + strings.Join(missing, ", ") + ": " + g.series.Metric
