@@ -292,3 +292,10 @@ func TestErrors_WrapNotLeaderError(t *testing.T) {
 		t.Errorf("toPublicError = %v, want ErrUnavailable with a NotLeaderError", err)
 	}
 }
+
+func TestClient_TimeoutDoesNotBlameTheCluster(t *testing.T) {
+	err := rpcErrorToClientError(fmt.Errorf("%w: %w", errOutcomeUnknown, context.DeadlineExceeded))
+	if !errors.Is(err, ErrUnavailable) || !errors.Is(err, context.DeadlineExceeded) || strings.Contains(err.Error(), "unavailable") {
+		t.Errorf("rpcErrorToClientError = %v, want an ErrUnavailable that reports only the timeout", err)
+	}
+}

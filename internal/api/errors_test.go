@@ -55,3 +55,19 @@ func TestInputError_Codes(t *testing.T) {
 	f(ReasonTooOld, connect.CodeOutOfRange)
 	f(ReasonTooNew, connect.CodeOutOfRange)
 }
+
+func TestCauseOf_IsTheMessageWithoutTheField(t *testing.T) {
+	detail := Detail(ReasonRange, "step", "")
+	withCause := detail
+	withCause.Cause = "is zero"
+
+	for _, err := range []error{
+		FieldError(connect.CodeInvalidArgument, detail, "is %s", "zero"),
+		Error(connect.CodeInvalidArgument, withCause, "any other wording"),
+		Error(connect.CodeInvalidArgument, detail, "step: is zero"), // as from 0.5.0
+	} {
+		if got := CauseOf(err); got != "is zero" {
+			t.Errorf("CauseOf(%v) = %q, want %q", err, got, "is zero")
+		}
+	}
+}

@@ -3,10 +3,12 @@ package server_test
 import (
 	"context"
 	"crypto/tls"
+	"encoding/base64"
 	"fmt"
 	"io"
 	"net/http"
 	"net/url"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -244,12 +246,28 @@ func TestToken_ScopeLimitsReadsAndWrites(t *testing.T) {
 			{"Quarantines", `{}`}, {"Status", `{}`}, {"Outliers", `{"metric":"salary"}`}, {"Sketches", `{"metric":"salary"}`}, {"Sketches", `{"metric":"salary{*}"}`},
 			{"Explain", `{"metric":"salary{*}","last":"1h"}`}, {"Explain", `{"metric":"latency{*}","base_metric":"salary{*}"}`},
 		} {
-			got := call(reader, request[0], request[1])
-			same := strings.ReplaceAll(call(reader, request[0], strings.Replace(request[1], "salary", "absent", 1)), "absent", "salary")
+			got := decodeDetails(t, call(reader, request[0], request[1]))
+			absent := decodeDetails(t, call(reader, request[0], strings.Replace(request[1], "salary", "absent", 1)))
+			same := strings.ReplaceAll(absent, "absent", "salary")
 			if strings.Contains(got, "secret-host") || strings.Contains(got, "hush") || strings.Contains(request[1], "salary") && got != same || !strings.Contains(request[1], "salary") && strings.Contains(got, "salary") {
 				t.Errorf("%s %s: %s, and for a metric that is not there %s", request[0], request[1], got, same)
 			}
 		}
+	})
+}
+
+var encodedDetail = regexp.MustCompile(`("type":"dmt\.v1\.ErrorDetail","value":")([^"]*)`)
+
+// decodeDetails replaces the base64 in a JSON error by its bytes, so that a search finds the names in it.
+func decodeDetails(t *testing.T, response string) string {
+	t.Helper()
+	return encodedDetail.ReplaceAllStringFunc(response, func(match string) string {
+		parts := encodedDetail.FindStringSubmatch(match)
+		detail, err := base64.RawStdEncoding.DecodeString(parts[2])
+		if err != nil {
+			t.Fatalf("decode %s: %v", match, err)
+		}
+		return parts[1] + string(detail)
 	})
 }
 
