@@ -76,7 +76,7 @@ func (a *clockAcceptArgs) listExpiry(ctx context.Context, s cli.Streams, c *clie
 	for _, k := range kept {
 		described = append(described, k.Tier)
 	}
-	tiers, err := parseTiers(described)
+	tiers, err := cli.ParseTiers(described)
 	if err != nil {
 		return err
 	}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"encoding/hex"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -152,18 +153,6 @@ func TestLoad_AgainJudgesAllInvalidRows(t *testing.T) {
 	wantExit(t, addr, cli.ExitFailure, append(load, "--again"))
 }
 
-// A rejection whose response was lost shows only as doubt, and --judge-new-rows must report it once.
-func TestSettlePart_DoubtIsNewUntilItIsRecorded(t *testing.T) {
-	record := loadRecord{isTracked: true}
-	for _, want := range []uint64{10, 0} {
-		var tally valueTally
-		record, tally = settlePart(record, client.LoadStats{InDoubt: 10}, 0)
-		if tally.inDoubt != 10 || tally.newlyInDoubt != want {
-			t.Errorf("settlePart = %+v, want 10 values in doubt, %d of them newly", tally, want)
-		}
-	}
-}
-
 // Earlier releases sent the same batches and done markers, but wrote no record.
 func TestLoad_AfterLoadWithoutRecord(t *testing.T) {
 	t.Parallel()
@@ -174,17 +163,22 @@ func TestLoad_AfterLoadWithoutRecord(t *testing.T) {
 	}
 	defer c.Close(t.Context())
 
-	f := func(metric string, nodes []string, isDone bool, code int, want string) {
+	// The IDs are those that the earlier releases derive from each file.
+	parseID := func(text string) [16]byte {
+		id, err := hex.DecodeString(text)
+		cli.Must(err)
+		return [16]byte(id)
+	}
+	f := func(metric string, nodes []string, loadID, doneID string, code int, want string) {
 		t.Helper()
-		sum, text := newContentHash(metric), "time,node,value\n"
+		text := "time,node,value\n"
 		for _, node := range nodes {
-			sum.add(datafile.Row{Unix: 1795428000, Node: node, Value: sketch.Int(7)})
 			text += fmt.Sprintf("1795428000,%s,7\n", node)
 		}
 		name := filepath.Join(t.TempDir(), "rows.csv")
 		cli.Must(os.WriteFile(name, []byte(text), 0o600))
 
-		load, err := c.Load(t.Context(), sum.id(), client.LoadOptions{})
+		load, err := c.Load(t.Context(), parseID(loadID), client.LoadOptions{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -192,20 +186,22 @@ func TestLoad_AfterLoadWithoutRecord(t *testing.T) {
 			cli.Must(load.AddInt(t.Context(), metric, node, time.Unix(1795428000, 0), 7))
 		}
 		cli.Must(load.Finish(t.Context()))
-		if isDone {
-			cli.Must(load.Mark(t.Context(), deriveProducerID(doneID, sum.id())))
+		if doneID != "" {
+			cli.Must(load.Mark(t.Context(), parseID(doneID)))
 		}
 
 		for range 2 {
 			wantExit(t, addrs, code, []string{"load", name, "--metric", metric}, `"values":"0"`, want)
 		}
 	}
-	f("complete", []string{"a", "a"}, false, cli.ExitOK, "all of it was loaded before")
-	f("partial", []string{"a", "b"}, false, cli.ExitRefused, `"loaded_before":"0","refused_before":"0","in_doubt":"2"`)
-	f("done", []string{"a", "b"}, true, cli.ExitRefused, "the file has 2 values, and the cluster has 1")
+	f("complete", []string{"a", "a"}, "e975a73da7b35ca898f99203a2cb024b", "", cli.ExitOK, "all of it was loaded before")
+	f("partial", []string{"a", "b"}, "eaf44c08b8933c4cbfa0aaa4c3baeba1", "",
+		cli.ExitRefused, `"loaded_before":"0","refused_before":"0","in_doubt":"2"`)
+	f("done", []string{"a", "b"}, "f27fad802a75b3acd995ca2371469d38", "2708956dfdf41f09011b33d162a3494a",
+		cli.ExitRefused, "the file has 2 values, and the cluster has 1")
 
 	// The values of an earlier file hide the shortfall, but the last batch shows the rejection.
-	f("complete", []string{"a", "b"}, false, cli.ExitRefused, `"in_doubt":"2"`)
+	f("complete", []string{"a", "b"}, "ebf30bce0d54539d910031c9f65f8847", "", cli.ExitRefused, `"in_doubt":"2"`)
 
 	// An export is compared by the metrics in its lines.
 	var values sketch.Sketch
@@ -216,37 +212,11 @@ func TestLoad_AfterLoadWithoutRecord(t *testing.T) {
 	name := filepath.Join(t.TempDir(), "export.jsonl")
 	cli.Must(os.WriteFile(name, line, 0o600))
 
-	sum := newContentHash("")
-	sum.add(exported)
-	marker, err := c.Load(t.Context(), sum.id(), client.LoadOptions{})
+	marker, err := c.Load(t.Context(), parseID("f3ac119179b5d81363724f516f5ec9ac"), client.LoadOptions{})
 	cli.Must(err)
-	cli.Must(marker.Mark(t.Context(), deriveProducerID(doneID, sum.id())))
+	cli.Must(marker.Mark(t.Context(), parseID("ee12747f95379e453d0468944351097f")))
 
 	wantExit(t, addrs, cli.ExitRefused, []string{"load", name}, "the file has 3 values, and the cluster has 0")
 	wantExit(t, addrs, cli.ExitOK, []string{"add", "exported", "7", "7", "7", "--node", "a", "--at", "1795428000"})
 	wantExit(t, addrs, cli.ExitOK, []string{"load", name}, `"loaded_before":"3"`)
-}
-
-func TestLoadRecord_SumIsExactOnlyIfBothAre(t *testing.T) {
-	f := func(a, b, want loadRecord) {
-		t.Helper()
-		if got := a.plus(b); got != want {
-			t.Errorf("%+v plus %+v = %+v, want %+v", a, b, got, want)
-		}
-	}
-	clean, unknown := loadRecord{isTracked: true}, loadRecord{}
-	some := loadRecord{isTracked: true, hasRejections: true}
-	three := loadRecord{isTracked: true, hasRejections: true, rejectedValues: 3}
-
-	f(clean, three, three)
-	f(some, three, some)
-	f(unknown, three, loadRecord{hasRejections: true})
-	f(unknown, clean, unknown)
-}
-
-func TestLoad_ChangedFileIsNotToBeResumed(t *testing.T) {
-	l := &loader{args: &loadArgs{}}
-	if got := l.adviseAfterFailure(errChanged); !strings.Contains(got, "twice") {
-		t.Errorf("adviseAfterFailure(errChanged) = %q, want a warning about counting twice", got)
-	}
 }

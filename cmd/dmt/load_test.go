@@ -12,24 +12,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
-	"github.com/distributed-median-tracker/dmt/window"
 )
-
-func TestDescribeTargetTiers(t *testing.T) {
-	const now, hour, day = 1_800_000_000, 3600, 86400
-	f := func(tiers window.Tiers, first, last int64, want string) {
-		t.Helper()
-		if got := describeTargetTiers(tiers, now-first, now-last, now); got != want {
-			t.Errorf("describeTargetTiers of %d to %d s ago = %q, want %q", first, last, got, want)
-		}
-	}
-	f(window.ForeverTiers(), 9000*day, 0, "stored in the 10s tier, kept forever")
-	f(window.StandardTiers(), hour, 0, "stored in the 10s tier, kept 6h")
-	f(window.StandardTiers(), 60*day, 30*day, "stored in the 1h tier, kept 90d")
-	f(window.StandardTiers(), 9000*day, 0, "stored in the 10s to 1d tiers, kept 6h to 730d")
-	f(window.StandardTiers(), 9000*day, 8000*day, "older than all retention")
-	f(window.ForeverTiers(), 730*day, 8000*day, "older than all retention")
-}
 
 func TestLoad_ResumesAfterInterrupt(t *testing.T) {
 	t.Parallel()

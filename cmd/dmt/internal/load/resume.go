@@ -1,4 +1,4 @@
-package main
+package load
 
 import (
 	"context"
@@ -87,7 +87,7 @@ func loadIDForDuplicateFile(id [16]byte) [16]byte {
 //	derive(doneID, n)       done marker: rows 1 to n have been sent
 //	derive(blockID, n)      resume hint: a load ends within blockRows rows after row n
 //
-// Further markers record whether the cluster accepted the rows; see load_record.go.
+// Further markers record whether the cluster accepted the rows; see record.go.
 //
 // Looking up the IDs of every row would be slow, so the rows are grouped into blocks. A load first
 // looks up the resume hint of each block. It then searches only the blocks with a hint, and the

@@ -1,4 +1,4 @@
-package main
+package load
 
 import (
 	"errors"
@@ -28,4 +28,11 @@ func TestReportLoadWait_WritesALineEveryFewSeconds(t *testing.T) {
 			t.Errorf("stderr = %q, want %q", out.String(), want)
 		}
 	})
+}
+
+func TestLoad_ChangedFileIsNotToBeResumed(t *testing.T) {
+	l := &loader{args: &Args{}}
+	if got := l.adviseAfterFailure(errChanged); !strings.Contains(got, "twice") {
+		t.Errorf("adviseAfterFailure(errChanged) = %q, want a warning about counting twice", got)
+	}
 }

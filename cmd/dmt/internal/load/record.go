@@ -1,4 +1,4 @@
-package main
+package load
 
 import (
 	"context"
@@ -11,7 +11,7 @@ import (
 // The cluster remembers that it has processed a batch, even if it rejected values of that batch. So
 // that a repeated load does not report those values as loaded, each load keeps a record of its
 // rejections. The record consists of markers, derived from the producer ID of the load or from a
-// done marker (see load_resume.go). It describes the rows that this ID stands for:
+// done marker (see resume.go). It describes the rows that this ID stands for:
 //
 //	derive(trackedID, id)     the record is reliable; earlier releases wrote none
 //	derive(rejectedID, id)    the cluster rejected values
