@@ -5,6 +5,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -48,10 +49,10 @@ func TestUpstream_IsMeasuredAndClosed(t *testing.T) {
 	})
 }
 
-func TestProbeUpstream_ReportsWarningsButNotInfos(t *testing.T) {
+func TestProbeUpstream_ReportsPartialResponses(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		field := strings.TrimPrefix(r.URL.Path, "/api/v1/")
-		io.WriteString(w, `{"status":"success","data":[],"`+field+`":["note"]}`)
+		field := r.FormValue("field")
+		io.WriteString(w, `{"status":"success","data":[],`+field+`}`)
 	}))
 	defer server.Close()
 	client, err := upstream.New(upstream.Config{URL: server.URL})
@@ -61,8 +62,13 @@ func TestProbeUpstream_ReportsWarningsButNotInfos(t *testing.T) {
 	defer client.Close()
 
 	f := &frontend{upstream: client}
-	for field, want := range map[string]error{"warnings": coverage.ErrPartial, "infos": nil} {
-		if data, err := f.probeUpstream(t.Context(), field, nil); string(data) != "[]" || !errors.Is(err, want) {
+	for field, want := range map[string]error{
+		`"warnings":["note"]`: coverage.ErrPartial,
+		`"isPartial":true`:    coverage.ErrPartial,
+		`"isPartial":false`:   nil,
+		`"infos":["note"]`:    nil,
+	} {
+		if data, err := f.probeUpstream(t.Context(), "query", url.Values{"field": {field}}); string(data) != "[]" || !errors.Is(err, want) {
 			t.Errorf("probeUpstream with %s = %s, %v, want [], %v", field, data, err, want)
 		}
 	}

@@ -26,6 +26,8 @@ const (
 	errorTypeTimeout     = "timeout"
 )
 
+const partialWarning = "the upstream has marked its response as partial: check that all its storage nodes are available"
+
 func badDataError(message string) *Error { return &Error{http.StatusBadRequest, "bad_data", message} }
 
 func executionError(message string) *Error {
@@ -46,6 +48,7 @@ type responseEnvelope struct {
 	Data      json.RawMessage `json:"data"`
 	ErrorType string          `json:"errorType"`
 	Error     string          `json:"error"`
+	IsPartial bool            `json:"isPartial"` // set by a cluster of VictoriaMetrics, which sends no warning
 
 	// These are arrays so that the decoder drops elements beyond maxNotes without allocating them.
 	Warnings [maxNotes]string `json:"warnings"`
@@ -76,6 +79,12 @@ func decodeResponse(status int, header http.Header, body []byte, redact func(str
 		return Response{}, nonAPIError(status, statusText+describeBody(header, body, redact))
 	case e.Data == nil:
 		e.Data = json.RawMessage("null")
+	}
+
+	// Callers and users know a partial response by its warning.
+	if e.IsPartial {
+		copy(e.Warnings[1:], e.Warnings[:])
+		e.Warnings[0] = partialWarning
 	}
 	return Response{Data: e.Data, Warnings: sanitiseMessages(e.Warnings[:], redact), Infos: sanitiseMessages(e.Infos[:], redact)}, nil
 }

@@ -13,6 +13,7 @@ import (
 func FuzzDecode(f *testing.F) {
 	f.Add(uint16(200), "application/json", `{"status":"success","data":{"result":[]},"warnings":["HUNTER2"],"infos":[]}`)
 	f.Add(uint16(200), "", `{"status":"success","warnings":[`+strings.Repeat(`"w",`, 100)+`"w"]}`)
+	f.Add(uint16(200), "", `{"status":"success","isPartial":true,"warnings":[`+strings.Repeat(`"w",`, 100)+`"w"]}`)
 	f.Add(uint16(422), "", `{"status":"error","errorType":"execution","error":"`+strings.Repeat("ä", 2000)+`"}`)
 	f.Add(uint16(302), "http://u:HUNTER2@h/HUNTER2?HUNTER2", "")
 	f.Add(uint16(502), "text/plain", "\xff HUNTER2\nmore")

@@ -56,6 +56,7 @@ const loopHeader = "Dmt-Upstream-Request"
 func IsForwarded(r *http.Request) bool { return r.Header.Get(loopHeader) != "" }
 
 // Response is a successful response. Data is valid JSON, and is null if the response had no data.
+// A response that is marked as partial has a warning.
 type Response struct {
 	Data            json.RawMessage
 	Warnings, Infos []string
