@@ -75,6 +75,9 @@ func (v *evaluation) chooseSources(root parser.Expr, at Instants) (s stepSources
 		if r.coverage.IsPresumed && r.coverage.Err != nil {
 			v.addInfo("%s was not compared with the upstream's series: %v", r.nameAsWritten, r.coverage.Err)
 		}
+		if err := r.coverage.PartialErr; err != nil {
+			v.addInfo("a loss of %s in dmt can go unnoticed: %v", r.nameAsWritten, err)
+		}
 		if err := r.coverage.QuestionErr; err != nil && len(r.coverage.Missing)+len(r.coverage.Behind) > 0 {
 			v.addInfo("gaps of %s count as missing data, because they could not be checked: %v", r.nameAsWritten, err)
 		}
@@ -250,13 +253,12 @@ func (v *evaluation) fetchUpstreamEdges(r *sketchQuery) bool {
 	selector := parser.VectorSelector{Name: r.selector.Name}
 	selector.LabelMatchers = slices.DeleteFunc(v.upstreamMatchers(r), func(m *labels.Matcher) bool { return m.Name == LeLabel })
 	var edges []string
-	if err := Optionally(v.ctx, func(ctx context.Context) (err error) {
+	err := Optionally(v.ctx, func(ctx context.Context) (err error) {
 		edges, err = v.Coverage.Edges(ctx, selector.String(), r.dataSpan)
 		return err
-	}); err != nil {
-		v.Warn("the buckets of %s in the upstream are unknown: %v", r.nameAsWritten, err)
-		return false
-	}
+	})
+
+	hasAll := true
 	for _, b := range r.leFilter.listedBuckets {
 		n := len(r.upstreamEdges)
 		for _, edge := range edges {
@@ -264,11 +266,15 @@ func (v *evaluation) fetchUpstreamEdges(r *sketchQuery) bool {
 				r.upstreamEdges = append(r.upstreamEdges, edge)
 			}
 		}
-		if len(edges) > 0 && len(r.upstreamEdges) == n {
-			return false
-		}
+		hasAll = hasAll && len(r.upstreamEdges) > n
 	}
-	return true
+
+	// A partial list suffices if it has all edges.
+	if err != nil && !hasAll {
+		v.Warn("the buckets of %s in the upstream are unknown: %v", r.nameAsWritten, err)
+		return false
+	}
+	return hasAll || len(edges) == 0
 }
 
 // spellEdge returns a value of le as dmt writes it, for example 1 for 1.0.

@@ -36,6 +36,8 @@ func (p *referencePrometheus) probe(_ context.Context, path string, form url.Val
 	}
 	at := Instants{millis("start"), millis("end"), millis("step")}
 	switch {
+	case path == "query":
+		return p.evalToJSON(form.Get("query"), Instants{From: millis("time"), To: millis("time")})
 	case path == "query_range":
 		return p.evalToJSON(form.Get("query"), at)
 	case path == "status/config" && p.config == "":
@@ -68,6 +70,7 @@ type twoSources struct {
 	calls      atomic.Int64
 	fault      func(ctx context.Context, query string) error // fails a call of the upstream, if set
 	warning    error                                         // accompanies the data of each call for a comparison, if set
+	probe      coverage.API                                  // answers the calls for a comparison
 }
 
 const (
@@ -79,6 +82,7 @@ const (
 func withTwoSources(t *testing.T, rules remotewrite.Options, test func(*twoSources)) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &twoSources{testStore: newStore(t, window.ForeverTiers()), prometheus: &referencePrometheus{Querier: promstorage.NoopQuerier()}}
+		s.probe = s.prometheus.probe
 		admit := func(ctx context.Context, query string) error {
 			s.calls.Add(1)
 			if s.fault != nil {
@@ -97,7 +101,7 @@ func withTwoSources(t *testing.T, rules remotewrite.Options, test func(*twoSourc
 			if err := admit(ctx, form.Get("query")); err != nil {
 				return nil, err
 			}
-			data, err := s.prometheus.probe(ctx, path, form)
+			data, err := s.probe(ctx, path, form)
 			return data, cmp.Or(err, s.warning)
 		}, rules)
 		defer s.coverage.Close()

@@ -22,6 +22,11 @@ const maxForwardedRanges = 4
 // the upstream hangs. With a smaller one, slow queries lose these steps.
 const maxForwardWait = 20 * time.Second
 
+// upstreamLatency is how long before the present the upstream may withhold results. VictoriaMetrics does so
+// for 30 s by default, in graphs whose steps are shorter than a minute. A larger value allows for a higher
+// setting, and makes the upstream evaluate more steps that dmt answers.
+const upstreamLatency = 2 * time.Minute
+
 // evaluateOnBothSources evaluates a planned expression of which some steps are forwarded. If the
 // upstream fails, dmt answers these steps too, and warns.
 func (v *evaluation) evaluateOnBothSources(root *parser.Expr, expression string, at Instants, s stepSources) (*Result, error) {
@@ -82,12 +87,28 @@ func rangesOf(at Instants, flags []bool, want bool, limit int) (ranges []Instant
 	return ranges
 }
 
+// stepsToRequest returns the forwarded steps, and those that the upstream needs to answer them. VictoriaMetrics
+// fills the most recent steps with the result of an earlier one, and leaves them empty if a request has none.
+func stepsToRequest(at Instants, isForwarded []bool, now time.Time) []bool {
+	if at.Step >= time.Minute.Milliseconds() {
+		return isForwarded
+	}
+
+	isRequested := slices.Clone(isForwarded)
+	settled := now.Add(-upstreamLatency).UnixMilli()
+	for i := len(isRequested) - 1; i > 0 && at.At(i) > settled; i-- {
+		isRequested[i-1] = isRequested[i-1] || isRequested[i]
+	}
+	return isRequested
+}
+
 // forwardSteps evaluates some steps on the upstream. relabel, unless nil, is applied to float series.
 func (v *evaluation) forwardSteps(ctx context.Context, text string, at Instants, isForwarded []bool,
 	relabel func(labels.Labels) labels.Labels,
 ) (*Result, error) {
 	all := new(Result)
-	for _, piece := range rangesOf(at, isForwarded, true, maxForwardedRanges) {
+	isRequested := stepsToRequest(at, isForwarded, v.Now)
+	for _, piece := range rangesOf(at, isRequested, true, maxForwardedRanges) {
 		part, err := v.forwardToUpstream(ctx, text, piece)
 		if err == nil {
 			part, err = v.decodeForwarded(part.Raw, piece, relabel)

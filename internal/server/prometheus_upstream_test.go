@@ -26,10 +26,16 @@ type fakePrometheus struct {
 	*httptest.Server
 	mu          sync.Mutex
 	lastRequest string
+
+	isPartial atomic.Bool
 }
 
 func (p *fakePrometheus) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	r.ParseForm()
+	if strings.Contains(r.Form.Get("query"), "dmt_proof") {
+		fmt.Fprint(w, `{"status":"success","data":{"result":[{"metric":{"dmt_proof":"time"},"values":[[1,"1"]]}]}}`)
+		return
+	}
 	if strings.Contains(r.Form.Encode(), "__name__") || strings.HasSuffix(r.URL.Path, "/config") {
 		fmt.Fprint(w, `{"status":"success"}`)
 		return
@@ -43,7 +49,7 @@ func (p *fakePrometheus) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprint(w, `{"status":"error","errorType":"execution","error":"many-to-many"}`)
 		return
 	}
-	fmt.Fprintf(w, `{"status":"success","data":%s}`, map[string]string{
+	fmt.Fprintf(w, `{"status":"success","isPartial":%t,"data":%s}`, p.isPartial.Load(), map[string]string{
 		"query":             `{"resultType":"vector","result":[{"metric":{"instance":"web-1"},"value":[` + r.Form.Get("time") + `,"4"]}]}`,
 		"labels":            `["__name__","cpu"]`,
 		"label/job/values":  `["node"]`,
@@ -126,6 +132,14 @@ func TestPrometheus_Upstream(t *testing.T) {
 		f("series", "match[]=lat_count", 200, `"data":[{"__name__":"lat_count","instance":"web-1"}]`, "match%5B%5D=lat_count")
 		f("metadata", "", 200, `"Cores.","unit":""}],"lat":[`, "")
 		f("rules", "type=alert", 200, "theirs", "type=alert")
+
+		prometheus.isPartial.Store(true)
+		const partial = `"warnings":["the upstream has marked its response as partial`
+		f("query", "query=cores&time=1", 200, partial, "query=cores&time=1")
+		f("query", mixed, 200, partial, "query=cores"+now)
+		f("label/job/values", "start=1", 200, partial, "start=1")
+		f("series", "match[]=lat_count", 200, partial, "match%5B%5D=lat_count")
+		prometheus.isPartial.Store(false)
 
 		caller = all.withToken(admin.createToken(t, &dmtv1.Token{Name: "reader", Role: "read", Metrics: []string{"lat", "cores"}}))
 		f("query", own, 200, `"2"]`, "")

@@ -204,6 +204,8 @@ func (c *Cache) refresh(
 	interval := key.refresh
 	if req.Fresh || hasFailed {
 		interval = minAge
+	} else if e.survey != nil && e.survey.partialErr != nil {
+		interval = levels[0].refresh // a coarse level would outlast the upstream's fault by hours
 	}
 	rest := min(restFactor*e.took, maxAge/2)
 	interval = max(interval, rest)

@@ -294,7 +294,7 @@ func (s *surveyor) resolveUnproven() error {
 	earlier := window.Span{From: first - s.steps*s.stepSeconds, To: first + livenessSlackSeconds}
 	names, err := c.upstream.listValues(c.ctx, "__name__", s.selector(), earlier)
 	if err != nil || len(names) > 0 {
-		return err
+		return ignorePartial(err) // a partial listing is no evidence of own time
 	}
 
 	expired := window.Span{From: first, To: window.MaxTime}

@@ -82,6 +82,7 @@ type Report struct {
 	HasNoTargets bool  // the time includes the present, and no selected target has recently sent the name
 	IsPresumed   bool  // part of the time could not be compared
 	Err          error // the reason for IsPresumed, or for an outdated comparison
+	PartialErr   error // the reason why Missing and Behind may lack times
 	QuestionErr  error // the reason why Missing or Behind may include times without samples
 
 	isMirrored map[string]bool // of the finest survey
@@ -90,7 +91,7 @@ type Report struct {
 // HasAllOf reports whether the upstream scrapes or has scraped a node, and dmt lacks none of its samples
 // in span. If dmt has no values of such a node, the target was down or removed.
 func (r *Report) HasAllOf(node string, span window.Span) bool {
-	if r.Err != nil || r.IsPresumed || !r.isMirrored[node] {
+	if r.Err != nil || r.PartialErr != nil || r.IsPresumed || !r.isMirrored[node] {
 		return false
 	}
 	return !spanset.Overlaps(r.Missing, span) && !spanset.Overlaps(r.Behind, span)
@@ -128,6 +129,7 @@ func (c *Cache) Compare(ctx context.Context, req Request) (*Report, error) {
 
 		upstream := spanset.Intersect(s.upstream, spanset.Add(nil, within))
 		r.Upstream = spanset.AddAll(r.Upstream, upstream)
+		r.PartialErr = cmp.Or(r.PartialErr, s.partialErr)
 		r.QuestionErr = cmp.Or(r.QuestionErr, s.questionErr)
 	}
 	r.IsPresumed = !rest.Empty()

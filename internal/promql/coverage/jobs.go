@@ -5,6 +5,7 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/prometheus/prometheus/model/labels"
@@ -74,26 +75,12 @@ func (s *surveyor) locateJobs() error {
 		starts = starts[:maxRefinedSteps]
 	}
 
-	c := s.cache
-	fineStep := s.fineStepSeconds()
 	for _, from := range starts {
 		step := window.Span{From: from, To: from + s.stepSeconds}
-		onJobs := MatchOneOf(jobLabel, jobsByStep[from]...)
-		ages := fmt.Sprintf("min by (job) (%s)", s.scrapeAges(onJobs.String()))
-		list, err := c.upstream.sample(c.ctx, ages, step.From, step.To, fineStep)
-		if err != nil {
-			return err
-		}
-
-		for _, sampled := range list {
-			j := s.findOrAddJob(sampled.Metric[jobLabel])
-			for _, p := range sampled.Values {
-				at := scrapeTime(p)
-				around := window.Span{From: at - fineStep, To: at + s.marginSeconds()}
-				j.present = spanset.Add(j.present, around)
+		for _, onJobs := range splitMatcher(jobLabel, jobsByStep[from]) {
+			if err := s.refineStep(step, onJobs); err != nil {
+				return err
 			}
-			j.absent = spanset.Add(j.absent, step)
-			j.absent = spanset.Subtract(j.absent, j.present)
 		}
 	}
 
@@ -102,6 +89,30 @@ func (s *surveyor) locateJobs() error {
 		series.possible = spanset.Subtract(series.possible, series.job.absent)
 	}
 	return nil
+}
+
+// refineStep records when the selected jobs were present and absent within a step.
+func (s *surveyor) refineStep(step window.Span, onJobs string) error {
+	c := s.cache
+	fineStep := s.fineStepSeconds()
+	ages := fmt.Sprintf("min by (job) (%s)", s.scrapeAges(onJobs))
+	list, err := c.upstream.sample(c.ctx, ages, step.From, step.To, fineStep)
+
+	for _, sampled := range list {
+		j := s.findOrAddJob(sampled.Metric[jobLabel])
+		for _, p := range sampled.Values {
+			at := scrapeTime(p)
+			around := window.Span{From: at - fineStep, To: at + s.marginSeconds()}
+			j.present = spanset.Add(j.present, around)
+		}
+
+		// After a partial response, the job remains possible in the whole step.
+		if err == nil {
+			j.absent = spanset.Add(j.absent, step)
+		}
+		j.absent = spanset.Subtract(j.absent, j.present)
+	}
+	return ignorePartial(err)
 }
 
 // MatchOneOf returns a matcher for a list of values. It can only be printed.
@@ -119,6 +130,25 @@ func MatchOneOf(label string, values ...string) *labels.Matcher {
 	}
 }
 
+// patternBytes returns the size that a value adds to the text of MatchOneOf, at most.
+func patternBytes(value string) int {
+	return len(strconv.Quote(regexp.QuoteMeta(value))) - len(`""`) + len("|")
+}
+
+// splitMatcher returns matchers that together select the values, and of which each fits into an expression.
+func splitMatcher(label string, values []string) (matchers []string) {
+	values = slices.Compact(slices.Sorted(slices.Values(values)))
+	first, size := 0, 0
+	for i, value := range values {
+		size += patternBytes(value)
+		if i+1 == len(values) || size+patternBytes(values[i+1]) > maxExpressionBytes {
+			matchers = append(matchers, MatchOneOf(label, values[first:i+1]...).String())
+			first, size = i+1, 0
+		}
+	}
+	return matchers
+}
+
 // readIntervals reads the scrape interval of each job. Only the finest survey needs it.
 func (s *surveyor) readIntervals() error {
 	if s.level != levels[0] || len(s.scraped) == 0 {
@@ -128,14 +158,12 @@ func (s *surveyor) readIntervals() error {
 	c := s.cache
 	now := s.until + settleSeconds
 	counts := fmt.Sprintf("max by (job) (count_over_time(%s[%ds]))", s.selector(), maxIntervalSeconds)
-	list, err := c.upstream.sample(c.ctx, counts, now, now, 1)
+	list, err := c.upstream.sampleAt(c.ctx, counts, now)
 
 	for _, sampled := range list {
-		for _, p := range sampled.Values {
-			scrapes := max(1, int64(p.Value))
-			j := s.findOrAddJob(sampled.Metric[jobLabel])
-			j.intervalSeconds = max(minIntervalSeconds, maxIntervalSeconds/scrapes)
-		}
+		scrapes := max(1, int64(sampled.Value.Value))
+		j := s.findOrAddJob(sampled.Metric[jobLabel])
+		j.intervalSeconds = max(minIntervalSeconds, maxIntervalSeconds/scrapes)
 	}
-	return err
+	return s.acceptPartial(err)
 }

@@ -1,11 +1,13 @@
 package coverage
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/url"
+	"slices"
 	"strconv"
 	"sync/atomic"
 	"time"
@@ -17,7 +19,7 @@ import (
 )
 
 // API calls /api/v1/<path> of the upstream, and returns the field "data" of the response. If that has
-// warnings, API returns the data together with an error that wraps ErrPartial.
+// warnings or is marked as partial, API returns the data together with an error that wraps ErrPartial.
 type API func(ctx context.Context, path string, form url.Values) (json.RawMessage, error)
 
 // ErrTooLarge means that a call or a survey has too many series.
@@ -26,17 +28,33 @@ var ErrTooLarge = errors.New("too many series to compare")
 // ErrHanging means that the API has given up a call, and fails further ones at once until the upstream is back.
 var ErrHanging = errors.New("the upstream Prometheus does not respond")
 
-// ErrPartial means that a response may lack series, as when a store of Thanos is unavailable.
-var ErrPartial = errors.New("the response of the upstream Prometheus has a warning")
+// ErrPartial means that a response may lack series, as when a store of Thanos is unavailable. It accompanies
+// the data of the response, which shows that samples exist, but not that others do not.
+var ErrPartial = errors.New("the response of the upstream Prometheus may be partial")
 
-// ignorePartial accepts a partial response. An upstream may warn for days, and a survey of the data that
-// it still has is better than none.
+var errNoProof = fmt.Errorf("%w: it was not evaluated at the requested time; "+
+	"any proxy in front of VictoriaMetrics must pass on the parameter nocache", ErrPartial)
+
+// ignorePartial returns err, unless it still comes with data.
 func ignorePartial(err error) error {
 	if errors.Is(err, ErrPartial) {
 		return nil
 	}
 	return err
 }
+
+const (
+	// proofTerm is part of every query. Its result must be the evaluation time, and shows that the other
+	// terms were evaluated then too. A constant would not: VictoriaMetrics replaces the results of the last
+	// 30 s with earlier ones, and drops them only if there are none.
+	proofTerm  = `label_replace(vector(time()), "` + proofLabel + `", "time", "", "")`
+	proofLabel = "dmt_proof"
+
+	// maxExpressionBytes limits the parts of an expression that grow with the series. That is about 70
+	// questions with different times. VictoriaMetrics rejects expressions above 16 KiB, and a smaller value
+	// needs more calls.
+	maxExpressionBytes = 12 << 10
+)
 
 // configTTL is how long the upstream's external labels, or a failure to read them, are cached.
 const configTTL = time.Minute
@@ -54,10 +72,11 @@ type upstreamConfig struct {
 	readAt time.Time
 }
 
-// sampledSeries is an element of the result of a range query.
+// sampledSeries is an element of the result of a query.
 type sampledSeries struct {
 	Metric map[string]string
-	Values []model.SamplePair
+	Value  model.SamplePair   // of an instant query
+	Values []model.SamplePair // of a range query
 }
 
 func fetch[T any](ctx context.Context, call API, path string, span window.Span, form url.Values) (result T, err error) {
@@ -76,35 +95,58 @@ func fetch[T any](ctx context.Context, call API, path string, span window.Span, 
 	return result, err
 }
 
-// sample evaluates an expression at from, and at every step up to and including until.
+// sample evaluates an expression at from, and at every step up to and including until. VictoriaMetrics
+// hides the present from such a query, so that needs sampleAt.
 func (p *prober) sample(ctx context.Context, expression string, from, until, step int64) ([]sampledSeries, error) {
-	list, err := p.sampleStrictly(ctx, expression, from, until, step)
-	return list, ignorePartial(err)
+	form := url.Values{"step": {strconv.FormatInt(step, 10)}}
+	return p.query(ctx, "query_range", expression, window.Span{From: from, To: until + 1}, form)
 }
 
-// sampleStrictly is like sample, but returns ErrPartial with the series of a partial response.
-func (p *prober) sampleStrictly(ctx context.Context, expression string, from, until, step int64) ([]sampledSeries, error) {
-	form := url.Values{
-		"query":   {expression},
-		"step":    {strconv.FormatInt(step, 10)},
-		"nocache": {"1"}, // VictoriaMetrics would move the steps
-	}
-	span := window.Span{From: from, To: until + 1}
+// sampleAt evaluates an expression at one time.
+func (p *prober) sampleAt(ctx context.Context, expression string, at int64) ([]sampledSeries, error) {
+	form := url.Values{"time": {strconv.FormatInt(at, 10)}}
+	return p.query(ctx, "query", expression, window.Span{}, form)
+}
 
-	data, err := fetch[struct{ Result []sampledSeries }](ctx, p.call, "query_range", span, form)
-	return data.Result, err
+// query evaluates an expression beside proofTerm. Without a valid proof, the result is partial.
+func (p *prober) query(ctx context.Context, path, expression string, span window.Span, form url.Values) ([]sampledSeries, error) {
+	form.Set("query", expression+" or "+proofTerm)
+	form.Set("nocache", "1") // VictoriaMetrics would move the steps, and a recent instant query by 30 s
+
+	data, err := fetch[struct{ Result []sampledSeries }](ctx, p.call, path, span, form)
+	if ignorePartial(err) != nil {
+		return nil, err
+	}
+
+	i := slices.IndexFunc(data.Result, func(s sampledSeries) bool { return s.Metric[proofLabel] != "" })
+	if i < 0 {
+		return data.Result, cmp.Or(err, errNoProof)
+	}
+	if !data.Result[i].isProof() {
+		err = cmp.Or(err, errNoProof)
+	}
+	return slices.Delete(data.Result, i, i+1), err
+}
+
+// isProof reports whether the value of each point is its own time.
+func (s sampledSeries) isProof() bool {
+	points := s.Values
+	if len(points) == 0 {
+		points = []model.SamplePair{s.Value}
+	}
+	return !slices.ContainsFunc(points, func(p model.SamplePair) bool {
+		return p.Timestamp == 0 || float64(p.Value) != float64(p.Timestamp.Unix())
+	})
 }
 
 func (p *prober) listSeries(ctx context.Context, selector string, span window.Span) ([]map[string]string, error) {
 	form := url.Values{"match[]": {selector}}
-	list, err := fetch[[]map[string]string](ctx, p.call, "series", span, form)
-	return list, ignorePartial(err)
+	return fetch[[]map[string]string](ctx, p.call, "series", span, form)
 }
 
 func (p *prober) listValues(ctx context.Context, label, selector string, span window.Span) ([]string, error) {
 	form := url.Values{"match[]": {selector}}
-	values, err := fetch[[]string](ctx, p.call, "label/"+label+"/values", span, form)
-	return values, ignorePartial(err)
+	return fetch[[]string](ctx, p.call, "label/"+label+"/values", span, form)
 }
 
 // externalLabels returns the last known external labels. Many upstreams do not serve their
@@ -132,6 +174,7 @@ func (p *prober) externalLabels(ctx context.Context, now time.Time) map[string]s
 }
 
 // Edges returns the values of the label le in the upstream's series. They are not cached.
+// An error that wraps ErrPartial comes with some of them.
 func (c *Cache) Edges(ctx context.Context, selector string, span window.Span) ([]string, error) {
 	return c.upstream.listValues(ctx, "le", selector, span)
 }

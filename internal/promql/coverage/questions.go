@@ -22,10 +22,6 @@ const (
 	// label values, so a larger value reads more unrelated series. A smaller one needs more terms.
 	maxTermQuestions = 200
 
-	// maxExpressionBytes is the size from which a call takes no further term. That is about 70 terms of
-	// one series each. VictoriaMetrics rejects expressions above 16 KiB, and a smaller value needs more calls.
-	maxExpressionBytes = 12 << 10
-
 	// termLabel holds the index of a term in its results.
 	termLabel = "dmt_term"
 )
@@ -60,18 +56,27 @@ func labelNames(l labels.Labels) (names []string) {
 	return names
 }
 
-// groupQuestions returns the terms in the order of their first questions.
+// groupQuestions returns the terms in the order of their first questions. Each fits into an expression,
+// unless a single question does not.
 func groupQuestions(questions []*question) (terms []term) {
 	indexByKey := make(map[string]int)
+	var termBytes []int
 	for _, q := range questions {
+		size := 0
+		q.labels.Range(func(l labels.Label) {
+			size += patternBytes(l.Value)
+		})
+
 		key := fmt.Sprint(q.span.From, q.span.To, labelNames(q.labels))
 		i, ok := indexByKey[key]
-		if !ok || len(terms[i]) == maxTermQuestions {
+		if !ok || len(terms[i]) == maxTermQuestions || termBytes[i]+size > maxExpressionBytes {
 			i = len(terms)
 			indexByKey[key] = i
 			terms = append(terms, nil)
+			termBytes = append(termBytes, 0)
 		}
 		terms[i] = append(terms[i], q)
+		termBytes[i] += size
 	}
 	return terms
 }
@@ -112,13 +117,17 @@ func (p *prober) ask(ctx context.Context, name Name, questions []*question, now 
 	terms := groupQuestions(questions)
 	for calls := 0; calls < maxCalls && len(terms) > 0; calls++ {
 		var expressions []string
-		for size := 0; size < maxExpressionBytes && len(expressions) < len(terms); {
-			i := len(expressions)
-			expressions = append(expressions, terms[i].expression(name, i, now))
-			size += len(expressions[i])
+		size := 0
+		for i, t := range terms {
+			next := t.expression(name, i, now)
+			size += len(next)
+			if i > 0 && size > maxExpressionBytes {
+				break
+			}
+			expressions = append(expressions, next)
 		}
 
-		list, err := p.sampleStrictly(ctx, strings.Join(expressions, " or "), now, now, 1)
+		list, err := p.sampleAt(ctx, strings.Join(expressions, " or "), now)
 		firstErr = cmp.Or(firstErr, err)
 		if ignorePartial(err) == nil {
 			setAnswers(terms[:len(expressions)], list, now, err == nil)

@@ -49,6 +49,8 @@ type survey struct {
 	targets    map[string]target // by node
 	isMirrored map[string]bool   // by node: dmt has its series from the upstream, and nothing more
 
+	partialErr error // the first partial response, which may have hidden a difference
+
 	answers     map[questionKey]datedAnswer // for the next survey
 	questionErr error                       // the first failure of a question
 	lag         *lagAnswers
@@ -178,6 +180,16 @@ func (c *Cache) takeSurvey(
 	return s.survey, nil
 }
 
+// acceptPartial continues the survey after a partial response, and records it for the reports. An upstream
+// may warn for days, and a survey of the data that it still has is better than none.
+func (s *surveyor) acceptPartial(err error) error {
+	if errors.Is(err, ErrPartial) {
+		s.partialErr = cmp.Or(s.partialErr, err)
+		return nil
+	}
+	return err
+}
+
 // scrapeAges returns an expression for the time since each series' last scrape.
 func (s *surveyor) scrapeAges(matchers ...string) string {
 	return fmt.Sprintf("time() - timestamp(%s) < %d", s.selector(matchers...), lookbackSeconds)
@@ -215,7 +227,7 @@ func (s *surveyor) readUpstream(span window.Span) error {
 	}
 
 	list, err := c.upstream.sample(c.ctx, ages, s.from, s.until, s.stepSeconds)
-	if err != nil {
+	if err := s.acceptPartial(err); err != nil {
 		return err
 	}
 	for _, sampled := range list {
@@ -229,6 +241,10 @@ func (s *surveyor) readUpstream(span window.Span) error {
 	if len(listed) > maxSeries {
 		return ErrTooLarge
 	}
+	// A listing has no term that must have a result, but it must have the series that were just sampled.
+	if err == nil && len(listed) == 0 && len(list) > 0 {
+		err = fmt.Errorf("%w: it lists no series of %s, although it has samples", ErrPartial, s.Upstream)
+	}
 	for _, metric := range listed {
 		s.findOrAddScraped(metric)
 	}
@@ -237,7 +253,7 @@ func (s *surveyor) readUpstream(span window.Span) error {
 		// All of dmt's series are its own, so there is no need to tell them apart.
 		s.keepsLabel = func(string) bool { return false }
 	}
-	return err
+	return s.acceptPartial(err)
 }
 
 func (s *surveyor) addSamples(sampled sampledSeries) {
@@ -394,28 +410,29 @@ func (s *surveyor) locateShortSeries(pairs map[string]*pair) error {
 			}
 		}
 	}
-	if len(isShort) == 0 {
-		return nil
-	}
 
 	c := s.cache
 	step := s.stepSeconds
-	onNodes := MatchOneOf(c.rules.NodeLabel, nodes...)
-	counts := fmt.Sprintf("count_over_time(%s[%ds])", s.selector(onNodes.String()), step)
-	list, err := c.upstream.sample(c.ctx, counts, s.from+step, s.until, step)
-
-	for _, sampled := range list {
-		series := s.findOrAddScraped(sampled.Metric)
-		if !isShort[series] {
-			continue
+	for _, onNodes := range splitMatcher(c.rules.NodeLabel, nodes) {
+		counts := fmt.Sprintf("count_over_time(%s[%ds])", s.selector(onNodes), step)
+		list, err := c.upstream.sample(c.ctx, counts, s.from+step, s.until, step)
+		if err := s.acceptPartial(err); err != nil {
+			return err
 		}
 
-		for _, p := range sampled.Values {
-			at := p.Timestamp.Unix()
-			series.likely = spanset.Add(series.likely, window.Span{From: at - step, To: at})
+		for _, sampled := range list {
+			series := s.findOrAddScraped(sampled.Metric)
+			if !isShort[series] {
+				continue
+			}
+
+			for _, p := range sampled.Values {
+				at := p.Timestamp.Unix()
+				series.likely = spanset.Add(series.likely, window.Span{From: at - step, To: at})
+			}
+			series.sampled = series.likely
+			series.possible = series.likely
 		}
-		series.sampled = series.likely
-		series.possible = series.likely
 	}
-	return err
+	return nil
 }

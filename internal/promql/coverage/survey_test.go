@@ -41,7 +41,8 @@ func (oneSeries) LiveUntil(context.Context, storage.Filter, int64) (map[string]i
 
 func fixedAPI(samples, series, config string) API {
 	return func(_ context.Context, path string, _ url.Values) (json.RawMessage, error) {
-		return json.RawMessage(map[string]string{"query_range": samples, "series": series, "status/config": config}[path]), nil
+		dataByPath := map[string]string{"query": samples, "query_range": samples, "series": series, "status/config": config}
+		return json.RawMessage(dataByPath[path]), nil
 	}
 }
 
