@@ -45,18 +45,20 @@ const numIncidentAlerts = 2*4 + 1
 func TestStack_AlertsFireOnTheFirstDay(t *testing.T) {
 	t.Parallel()
 	s := startStack(t)
-	s.compareAlerts(func() {
-		waitFor(t, "the first values", func() error {
-			if now := time.Now(); len(s.backend.Load().queryGraph(firstValues, now, now).Data.Result) == 0 {
-				return fmt.Errorf("%s is empty", firstValues)
-			}
-			return nil
-		})
-	})
+	s.compareAlerts(s.waitForFirstValues)
 }
 
-// firstValues has a result once dmt has values of its own, because only dmt has bounds.
-const firstValues = `increase(shop_seconds_count{dmt_bound="lower"}[1m]) > 0`
+// waitForFirstValues waits until dmt has values of its own. Only dmt has bounds.
+func (s *stack) waitForFirstValues() {
+	s.t.Helper()
+	const firstValues = `increase(shop_seconds_count{dmt_bound="lower"}[1m]) > 0`
+	waitFor(s.t, "the first values", func() error {
+		if now := time.Now(); len(s.backend.Load().queryGraph(firstValues, now, now).Data.Result) == 0 {
+			return fmt.Errorf("%s is empty", firstValues)
+		}
+		return nil
+	})
+}
 
 func TestStack_AlertsFireWhileRemoteWriteIsStopped(t *testing.T) {
 	t.Parallel()

@@ -1,7 +1,7 @@
 //go:build stack && linux
 
-// Package stacktest tests dmt together with real programs: Prometheus, Alertmanager, vmagent, vmalert and etcd.
-// Run it with ".ci/run stack", which puts these programs and dmt on the PATH.
+// Package stacktest tests dmt together with real programs: Prometheus, Alertmanager, VictoriaMetrics, vmagent,
+// vmalert and etcd. Run it with ".ci/run stack", which puts these programs and dmt on the PATH.
 package stacktest
 
 import (
@@ -120,7 +120,7 @@ func (p *process) kill() {
 	p.cmd = nil
 }
 
-// call sends an HTTP request to the process, and returns the body of a response with status 200.
+// call sends an HTTP request to the process, and returns the body of a successful response.
 func (p *process) call(method, path, body string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(p.t.Context(), 20*time.Second)
 	defer cancel()
@@ -134,7 +134,7 @@ func (p *process) call(method, path, body string) ([]byte, error) {
 	}
 	defer res.Body.Close()
 	text, err := io.ReadAll(res.Body)
-	if err == nil && res.StatusCode != http.StatusOK {
+	if err == nil && res.StatusCode != http.StatusOK && res.StatusCode != http.StatusNoContent {
 		err = fmt.Errorf("%s %s of %s: %s: %.200s", method, path, p.name, res.Status, text)
 	}
 	return text, err

@@ -68,17 +68,22 @@ func (s *shop) writeSamples(w io.Writer, at time.Time, labels, suffix string, ha
 	write("shop_build_info", `version="7"`, 1)
 }
 
-// createHistory returns a data directory for Prometheus with the shop's samples up to the present.
-func (s *shop) createHistory(t *testing.T) string {
-	t.Helper()
+// formatHistory returns the shop's samples up to the present, with timestamps in seconds. The labels end in a comma.
+func (s *shop) formatHistory(externalLabels string) string {
 	var text strings.Builder
 	for at := s.startedAt; at.Before(time.Now()); at = at.Add(scrapeInterval) {
 		for _, target := range shopTargets {
-			labels := fmt.Sprintf("job=%q,instance=%q,", target.job, target.instance)
+			labels := fmt.Sprintf("%sjob=%q,instance=%q,", externalLabels, target.job, target.instance)
 			s.writeSamples(&text, at, labels, fmt.Sprintf(" %.3f", float64(at.UnixMilli())/1000), target.job != "bucketless")
 		}
 	}
-	dir, input := t.TempDir(), writeConfig(t, text.String()+"# EOF\n")
+	return text.String()
+}
+
+// createHistory returns a data directory for Prometheus with the shop's samples up to the present.
+func (s *shop) createHistory(t *testing.T) string {
+	t.Helper()
+	dir, input := t.TempDir(), writeConfig(t, s.formatHistory("")+"# EOF\n")
 	cmd := exec.CommandContext(t.Context(), "promtool", "tsdb", "create-blocks-from", "openmetrics", input, dir)
 	if output, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("promtool: %v: %s", err, output)

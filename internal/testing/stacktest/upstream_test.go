@@ -41,11 +41,11 @@ scrape_configs:
       - {source_labels: [job, __name__], regex: "bucketless;.*_bucket", action: drop}
 `
 
-// stack is a new cluster in front of a Prometheus that has a history.
+// stack is a new cluster in front of an upstream that has a history.
 type stack struct {
 	*cluster
 	shop *shop
-	prom prometheus
+	prom prometheus // or VictoriaMetrics, which has the same API
 
 	// Remote write and alert rules reach one member through a load balancer.
 	balancerURL   string
@@ -53,22 +53,29 @@ type stack struct {
 	rejectsWrites atomic.Bool
 }
 
-// startStack returns once Prometheus has scraped the shop and the given etcd servers.
-func startStack(t *testing.T, etcds ...etcd) *stack {
+// startStackWithoutUpstream starts the cluster, its load balancer and the shop.
+func startStackWithoutUpstream(t *testing.T, upstreamAddr string) *stack {
 	t.Helper()
-	promAddr := freeAddrs(t, 1)[0]
-	s := &stack{cluster: startCluster(t, "--prometheus-upstream", "http://"+promAddr), shop: startShop(t)}
+	s := &stack{cluster: startCluster(t, "--prometheus-upstream", "http://"+upstreamAddr), shop: startShop(t)}
 	_, follower := s.waitForLeader(1)
 	s.backend.Store(follower)
 	balancer := httptest.NewServer(http.HandlerFunc(s.forwardRequest))
 	t.Cleanup(balancer.Close)
 	s.balancerURL = balancer.URL
+	return s
+}
+
+// startStack returns once Prometheus has scraped the shop and the given etcd servers.
+func startStack(t *testing.T, etcds ...etcd) *stack {
+	t.Helper()
+	promAddr := freeAddrs(t, 1)[0]
+	s := startStackWithoutUpstream(t, promAddr)
 
 	targets := s.shop.staticConfigs()
 	for _, e := range etcds {
 		targets += fmt.Sprintf(", {targets: [%q], labels: {job: etcd}}", e.addr)
 	}
-	s.prom = startPrometheus(t, promAddr, fmt.Sprintf(upstreamConfig, scrapeInterval, balancer.URL, targets), s.shop.createHistory(t))
+	s.prom = startPrometheus(t, promAddr, fmt.Sprintf(upstreamConfig, scrapeInterval, s.balancerURL, targets), s.shop.createHistory(t))
 	s.prom.waitUntilTrue(fmt.Sprint("sum(up) == ", len(shopTargets)+len(etcds)))
 	return s
 }
