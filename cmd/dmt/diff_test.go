@@ -74,6 +74,22 @@ func TestRatio_NeedsNonZeroBase(t *testing.T) {
 	f(between(1, 1), between(3, 3), 1.0/3, math.Nextafter(1.0/3, 1))
 }
 
+func TestDiffVerdict_NeighbouringBucketsDiffer(t *testing.T) {
+	median := func(counts ...uint64) sketch.Estimate {
+		s, err := sketch.Explicit{Edges: []float64{0.25, 0.5, 1}, Counts: counts}.Sketch(sketch.DefaultPrecision)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return s.Median()
+	}
+	fast, slow := median(0, 9, 0, 0), median(0, 0, 9, 0)
+
+	got := []string{diffVerdict(slow, fast), diffVerdict(fast, slow), diffVerdict(slow, slow)}
+	if want := []string{"up", "down", "undecided"}; !slices.Equal(got, want) {
+		t.Errorf("the verdicts on (0.25, 0.5] and (0.5, 1] are %q, want %q", got, want)
+	}
+}
+
 // For any two true values within their intervals, the printed intervals contain their difference
 // and ratio.
 func TestDifferenceAndRatio_ContainTheTrueValue(t *testing.T) {

@@ -28,8 +28,9 @@ type Estimate struct {
 	// ∓math.MaxFloat64, and MaxRelativeError is +Inf.
 	OpenBelow, OpenAbove bool
 
-	// AboveLower is set only with OpenAbove. It means that the true value is strictly greater than
-	// Lower: "above 10" rather than "at least 10".
+	// AboveLower means that the true value is strictly greater than Lower: "above 10" rather than
+	// "at least 10". The bucket (10, 25] of an explicit histogram excludes its lower edge in this
+	// way. So a quantile is certainly above x if Lower exceeds x, or equals x and AboveLower is set.
 	AboveLower bool
 }
 
@@ -86,12 +87,12 @@ type orderStat struct {
 func exactOrderStat(n Number) orderStat { return orderStat{lower: n, upper: n, value: n.Float64()} }
 
 func (a orderStat) estimate() Estimate {
-	if !a.openBelow && !a.openAbove {
-		return newEstimate(a.value, a.lower, a.upper)
-	}
 	e := newEstimate(a.value, a.lower, a.upper)
-	e.OpenBelow, e.OpenAbove, e.MaxRelativeError = a.openBelow, a.openAbove, math.Inf(1)
-	e.AboveLower = a.openAbove && a.lowerIsExclusive
+	e.AboveLower = a.lowerIsExclusive
+	if a.openBelow || a.openAbove {
+		e.OpenBelow, e.OpenAbove = a.openBelow, a.openAbove
+		e.MaxRelativeError = math.Inf(1)
+	}
 	return e
 }
 

@@ -50,6 +50,18 @@ func TestExplicit_EstimateMatchesPrometheus(t *testing.T) {
 	}
 }
 
+func TestExplicit_BucketExcludesItsLowerEdge(t *testing.T) {
+	s := mustSketch(t, Explicit{Edges: []float64{1, 10}, Counts: []uint64{0, 3, 0}})
+	if e := s.Median(); e.Lower != Int(1) || !e.AboveLower {
+		t.Errorf("Median() = %+v, want above 1", e)
+	}
+
+	s.AddIntN(1, 4)
+	if e := s.Median(); e.Lower != Int(1) || e.AboveLower {
+		t.Errorf("Median() with values on the edge = %+v, want at least 1", e)
+	}
+}
+
 func TestExplicit_OpenEnds(t *testing.T) {
 	h := Explicit{Edges: []float64{1, 10}, Counts: []uint64{10, 80, 10}}
 	s, most := mustSketch(t, h), finiteNumber(math.MaxFloat64)

@@ -3387,7 +3387,7 @@ type QuantileEstimate struct {
 	// binary protobuf it is the largest finite float64, for clients that predate these fields.
 	OpenBelow *bool `protobuf:"varint,7,opt,name=open_below,json=openBelow,proto3,oneof" json:"open_below,omitempty"`
 	OpenAbove *bool `protobuf:"varint,8,opt,name=open_above,json=openAbove,proto3,oneof" json:"open_above,omitempty"`
-	// Set together with open_above if the true value is strictly greater than lower.
+	// Set if the true value is strictly greater than lower, as in a bucket that excludes that edge.
 	AboveLower    *bool `protobuf:"varint,9,opt,name=above_lower,json=aboveLower,proto3,oneof" json:"above_lower,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
