@@ -44,6 +44,8 @@ func (b Bound) of(e *sketch.Estimate) float64 {
 type Numbers struct {
 	Bound    Bound
 	Extremes bool // adds a lower bound of the minimum and an upper bound of the maximum
+	// ExcludeEdges moves a quantile or its lower bound from an excluded bucket edge to the next float.
+	ExcludeEdges bool
 	// InnerWindows adds the whole buckets within each window that has to be widened.
 	InnerWindows bool
 	// SumIfWide is for a query whose only statistic is the sum. The sum may then be NaN unless a quantile has a wide
@@ -91,7 +93,7 @@ func (n *Numbers) DistinctWindows(count int, at func(int) (outer, inner window.S
 func (n *Numbers) Append(values []float64, r *window.Result) []float64 {
 	values = append(values, float64(r.Count))
 	for i := range r.Estimates {
-		values = append(values, n.Bound.of(&r.Estimates[i].Estimate))
+		values = append(values, n.pickQuantile(&r.Estimates[i].Estimate))
 	}
 	for _, c := range r.Counts {
 		values = append(values, n.Bound.Pick(float64(c.Lower), float64(c.Value), float64(c.Upper)))
@@ -152,6 +154,7 @@ func (e *Evaluator) describeForNumbers(r *window.Result, acc *sketch.Accumulator
 		e.query.Describe(r, values)
 	}
 
+	e.confirmExcludedEdges(r, acc)
 	if e.numbers.Bound == Estimate {
 		dropUnfoundedQuantiles(r, acc, e.merger.precision)
 	}

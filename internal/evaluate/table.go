@@ -234,7 +234,11 @@ func (t *Table) appendSelected(values []float64, open *OpenBuckets, v *sketch.Ve
 		if e, ok = v.Quantile(t.query.Quantiles[i]); window.IsWide(e, t.merger.precision) {
 			t.resolutions = append(t.resolutions[:0], sketch.Resolution{Explicit: true, Count: count})
 		}
-		plain = append(plain, t.numbers.Bound.of(&e))
+		if t.numbers.isOnExcludedEdge(&e) {
+			atMostEdge, isEdge := v.AtMost(e.Lower.Float64())
+			e.AboveLower = isEdge && atMostEdge <= lowerNeighbour(count, t.query.Quantiles[i])
+		}
+		plain = append(plain, t.numbers.pickQuantile(&e))
 	}
 	for i := 0; ok && i < len(t.edges); i++ {
 		count, ok = v.AtMost(t.edges[i])

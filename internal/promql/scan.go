@@ -127,7 +127,7 @@ func (s *scan) fetch() error {
 	}
 	var last evaluate.Series
 	r := s.first
-	n := evaluate.Numbers{Bound: r.estimateOrBound, Extremes: s.extremes, InnerWindows: s.needsFullyCoveredBuckets}
+	n := evaluate.Numbers{Bound: r.estimateOrBound, ExcludeEdges: true, Extremes: s.extremes, InnerWindows: s.needsFullyCoveredBuckets}
 	n.OnResult, n.OnSeries = s.wideIntervals.Add, func(numbers evaluate.Series) error {
 		series := seriesOf(numbers.Labels, numbers.Node)
 		if series.numbers.Windows != nil {

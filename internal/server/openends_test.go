@@ -88,7 +88,7 @@ func TestOpenEnds_InEveryAPI(t *testing.T) {
 		}
 		promql(`histogram_quantile(0.4, sum by (le) (rate(lat_bucket[1m])))`, `"3.333333333333333`, "100 % came in explicit buckets")
 		promql(`histogram_quantile(0.05, sum(rate(lat[1m])))`, `"1"]`)
-		promql(`histogram_quantile(0.99, sum(rate(lat[1m])))`, `"10"]`)
+		promql(`histogram_quantile(0.99, sum(rate(lat[1m])))`, `"10.000000000000002"]`)
 		promql(`histogram_quantile(0.99, sum(rate(lat{dmt_bound="upper"}[1m])))`, `"+Inf"]`)
 		promql(`histogram_quantile(0.01, sum(rate(lat{dmt_bound="lower"}[1m])))`, `"-Inf"]`)
 		promql(`sum(increase(lat_sum[1m]))`, `"1200"]`)
