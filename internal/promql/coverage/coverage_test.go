@@ -53,3 +53,12 @@ func TestCheckTargets_AllowsTenSecondsForDelivery(t *testing.T) {
 		}
 	}
 }
+
+func TestHasAllOf_NeedsCompleteResponses(t *testing.T) {
+	for partialErr, want := range map[error]bool{nil: true, ErrPartial: false} {
+		r := &Report{PartialErr: partialErr, isMirrored: map[string]bool{"a": true}}
+		if got := r.HasAllOf("a", testSpan); got != want {
+			t.Errorf("HasAllOf with the error %v = %v, want %v", partialErr, got, want)
+		}
+	}
+}
