@@ -99,9 +99,9 @@ func runExplain(ctx context.Context, s cli.Streams, a *cli.RequestFlags, r *dmtv
 		case werr != nil:
 			return werr
 		case e.All.Current.Count == 0:
-			return querycmd.NoData(window.Answer{Metric: e.Current.Metric, Asked: e.Current.Asked})
+			return querycmd.NoData(window.Answer{Metric: e.Current.Metric, Asked: e.Current.Asked, ExpiredBefore: e.Current.ExpiredBefore})
 		case e.All.Base.Count == 0:
-			return fmt.Errorf("base: %w", querycmd.NoData(window.Answer{Metric: e.Base.Metric, Asked: e.Base.Asked}))
+			return fmt.Errorf("base: %w", querycmd.NoData(window.Answer{Metric: e.Base.Metric, Asked: e.Base.Asked, ExpiredBefore: e.Base.ExpiredBefore}))
 		}
 		return nil
 	})

@@ -92,7 +92,7 @@ func runOutliers(ctx context.Context, s cli.Streams, a *outliersArgs) error {
 		widths.Add(o.Resolutions)
 		querycmd.ExplainWideIntervals(s.Err, &a.Output, &widths)
 		if err != nil {
-			return querycmd.NoData(window.Answer{Metric: o.Metric, Asked: o.Asked})
+			return querycmd.NoData(window.Answer{Metric: o.Metric, Asked: o.Asked, ExpiredBefore: o.ExpiredBefore})
 		}
 		return nil
 	})

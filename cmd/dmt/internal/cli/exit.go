@@ -150,6 +150,7 @@ func ReportError(w io.Writer, cmd *cobra.Command, err error) {
 	Notef(w, "dmt: %s", shortenLines(err.Error()))
 
 	var leaderless leaderlessError
+	empty, _ := errors.AsType[EmptyWindowError](err)
 	switch {
 	case errors.As(err, new(ExitError)), errors.As(err, new(HintedError)):
 	case unavailableClusters(err) != "":
@@ -164,6 +165,8 @@ func ReportError(w io.Writer, cmd *cobra.Command, err error) {
 		Notef(w, "%s", denialAdvice[authFailureReason(err)])
 	case errors.Is(err, client.ErrUnknownMetric):
 		Notef(w, `Run "dmt metrics" to list the metrics.`)
+	case empty.HasExpired:
+		Notef(w, `"dmt retention" and "dmt retention rules" show how long values are kept.`)
 	case errors.Is(err, client.ErrNoData):
 		Notef(w, `"dmt metrics" shows the time range of each metric, and "dmt nodes METRIC" that of each node.`)
 	case errors.Is(err, http.ErrSchemeMismatch):

@@ -14,6 +14,8 @@ import (
 type EmptyWindowError struct {
 	Metric window.Metric
 	Span   window.Span
+
+	HasExpired bool // the span had values that are no longer kept
 }
 
 func (e EmptyWindowError) Error() string {

@@ -39,7 +39,7 @@ func WarnSenders(to io.Writer, warnings []string) {
 
 // NoData returns an error that matches client.ErrNoData and names the queried metric and span.
 func NoData(answer window.Answer) error {
-	return cli.EmptyWindowError{Metric: answer.Metric, Span: answer.Asked}
+	return cli.EmptyWindowError{Metric: answer.Metric, Span: answer.Asked, HasExpired: answer.ExpiredBefore != 0}
 }
 
 // Table returns a table with one row for each quantile, count and statistic of each result.
