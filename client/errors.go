@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"strings"
@@ -66,12 +67,14 @@ type RefusedError struct {
 	Reason  string // machine-readable cause, such as "too_old"
 	Field   string // the invalid field: "node", "metric", "batches[0].entries[3].sketch"
 	Limit   string // the accepted range or limit, if there is one
-	Message string // human-readable explanation, without the field
+	Message string // human-readable explanation
 
 	// Sketches is the number of rejected sketches, and Values is the number of values in them. Both
 	// are 0 for a query or command. Values is also 0 if it is unknown which sketches of a batch
 	// were rejected.
 	Sketches, Values uint64
+
+	cause string // Message without the field that a cluster's message begins with, or empty
 }
 
 // Error returns the number of rejected values, the field, the message and the reason.
@@ -86,8 +89,8 @@ func (e *RefusedError) Error() string {
 	if e.Field != "" {
 		b.WriteString(": " + e.Field)
 	}
-	if e.Message != "" {
-		b.WriteString(": " + e.Message)
+	if text := cmp.Or(e.cause, e.Message); text != "" {
+		b.WriteString(": " + text)
 	}
 	if e.Reason != "" {
 		b.WriteString(" (" + e.Reason + ")")

@@ -252,10 +252,10 @@ func rpcErrorToClientError(err error) error {
 		return fmt.Errorf("%w: %w", ErrUnavailable, wrapNoLeader(err))
 	}
 	decision := classifyError(err)
-	message := api.CauseOf(err)
+	message, cause := api.MessageOf(err), api.CauseOf(err)
 	switch decision.reason {
 	case api.ReasonUnknownMetric:
-		return fmt.Errorf("%w: %s", ErrUnknownMetric, message)
+		return fmt.Errorf("%w: %s", ErrUnknownMetric, cause)
 	case api.ReasonNoData:
 		return ErrNoData
 	case api.ReasonUnknownMethod: // the member's list of its methods is for callers who type a path
@@ -264,10 +264,11 @@ func rpcErrorToClientError(err error) error {
 	if decision.reason == "" {
 		decision.reason = connect.CodeOf(err).String()
 		if connect.CodeOf(err) == connect.CodeUnimplemented {
-			message += ": the member is too old for this request, upgrade it first"
+			const advice = ": the member is too old for this request, upgrade it first"
+			message, cause = message+advice, cause+advice
 		}
 	}
-	return &RefusedError{Reason: decision.reason, Field: decision.invalidField, Limit: decision.exceededLimit, Message: message}
+	return &RefusedError{Reason: decision.reason, Field: decision.invalidField, Limit: decision.exceededLimit, Message: message, cause: cause}
 }
 
 // Outliers ranks nodes by how much they shift the overall median, and returns the median without
