@@ -54,7 +54,7 @@ var stringFieldsAcceptingNumbers = map[protoreflect.Name]bool{
 	"at_most": true, "below": true, "edges": true, "max_share": true,
 }
 
-// checkObject validates the value of a field whose type is a message. Timestamp, Value and Struct
+// checkObject validates the value of a field whose type is a message. Timestamp, Value, ListValue and Struct
 // have special JSON forms.
 func (w *jsonValidator) checkObject(token json.Token, d protoreflect.MessageDescriptor) error {
 	switch d.FullName() {
@@ -75,6 +75,11 @@ func (w *jsonValidator) checkObject(token json.Token, d protoreflect.MessageDesc
 			return w.checkDouble(token)
 		}
 		return w.typeError(token, "a number, a string or null")
+	case "google.protobuf.ListValue":
+		if token != json.Delim('[') {
+			return w.typeError(token, "a list")
+		}
+		return w.checkList(d.Fields().ByName("values"))
 	}
 	if token != json.Delim('{') {
 		return w.typeError(token, "an object")
