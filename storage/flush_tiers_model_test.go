@@ -240,6 +240,7 @@ func (m *tierModel) expectedResult(q window.Query) (window.Answer, error) {
 		a.Span.From = spans[0].From
 	}
 	a.Units = mixedUnits(groups, a.Span)
+	a.ExpiredBefore = expiredBefore(q, groups, covered, cutoffs[len(cutoffs)-1])
 	match, err := q.NodeMatcher()
 	if err != nil {
 		return a, err
@@ -254,7 +255,7 @@ func (m *tierModel) expectedResult(q window.Query) (window.Answer, error) {
 		}
 		slices.SortStableFunc(results, func(x, y window.Result) int { return strings.Compare(x.Node, y.Node) })
 		for _, r := range results {
-			r.Labels = labels[key]
+			r.Labels, r.Units = labels[key], unitsIn(groups[key], a.Span)
 			a.Results = append(a.Results, r)
 		}
 	}
@@ -274,6 +275,45 @@ func (m *tierModel) expired(metric, node string, fleet bool) bool {
 	return !slices.ContainsFunc(m.facts, func(f modelDelta) bool {
 		return f.metric == metric && (node == "" || f.node == node) && f.start >= oldest
 	})
+}
+
+// expiredBefore returns the cutoff if a series, or without node patterns a metric, has values before the end and after the start
+// of the expired part of the query's windows.
+func expiredBefore(q window.Query, groups map[string][]modelDelta, covered window.Span, cutoff int64) int64 {
+	from, to := q.Span.From, min(q.Span.To, cutoff)
+	if q.Range > 0 && !covered.Empty() {
+		firstEnd := min(window.Width(q.Step/time.Second).Ceil(covered.From+1), covered.To)
+		from = min(from, firstEnd-int64(q.Range/time.Second))
+	}
+	if q.Span.IsAll() || q.Span.From == window.MinTime && cutoff < q.Span.To || from >= to {
+		return 0
+	}
+
+	hasEarlier, hasLater := make(map[string]bool), make(map[string]bool)
+	for _, f := range slices.Concat(slices.Collect(maps.Values(groups))...) {
+		key := f.metric
+		if len(q.Nodes)+len(q.Exclude) > 0 {
+			key += " " + f.node
+		}
+
+		hasEarlier[key] = hasEarlier[key] || f.start < to
+		hasLater[key] = hasLater[key] || f.start+10 > from
+		if hasEarlier[key] && hasLater[key] {
+			return cutoff
+		}
+	}
+	return 0
+}
+
+// unitsIn returns the units of the values in a span.
+func unitsIn(facts []modelDelta, span window.Span) []string {
+	units := make(map[string]bool)
+	for _, f := range facts {
+		if span.Contains(f.start) {
+			units[window.Metric(f.metric).Unit()] = true
+		}
+	}
+	return slices.Sorted(maps.Keys(units))
 }
 
 // mixedUnits returns the conflicting units within a group in a span.

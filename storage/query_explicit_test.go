@@ -90,6 +90,11 @@ func sameWindows(t fataler, db *DB, q window.Query) {
 	for i, w := range x.Windows {
 		stored, want := got.Windows[i], query(q, w)
 		results := slices.DeleteFunc(slices.Clone(got.Results), func(r window.Result) bool { return r.Span != stored.Outer })
+		for k := range min(len(results), len(want.Results)) { // the units of got are those of all windows
+			if isSubset(want.Results[k].Units, results[k].Units) {
+				results[k].Units = want.Results[k].Units
+			}
+		}
 		if stored.Outer != want.Span && !want.Span.Empty() || len(results)+len(want.Results) > 0 && !reflect.DeepEqual(results, want.Results) {
 			t.Fatalf("QueryWindows(%+v) has %+v in %+v, want %+v", x, results, stored, want)
 		}
@@ -112,7 +117,7 @@ func sameWindows(t fataler, db *DB, q window.Query) {
 		got, want.Completeness = queryWindows(t, db, x), nil
 	}
 	for i, r := range want.Results {
-		want.Results[i] = window.Result{Labels: r.Labels, Node: r.Node, Span: r.Span, Count: r.Count, Nodes: r.Nodes}
+		want.Results[i] = window.Result{Labels: r.Labels, Node: r.Node, Span: r.Span, Count: r.Count, Nodes: r.Nodes, Units: r.Units}
 	}
 	if len(got.Results)+len(want.Results) > 0 && !reflect.DeepEqual(got.Results, want.Results) {
 		t.Fatalf("QueryWindows(%+v) of the nodes of %+v counts %+v, want %+v", x, q, got.Results, want.Results)
@@ -120,6 +125,10 @@ func sameWindows(t fataler, db *DB, q window.Query) {
 	if g, w := got.Completeness, want.Completeness; w != nil && (g == nil || g.Before == w.Before && toBriefCompleteness(g) != toBriefCompleteness(w)) {
 		t.Fatalf("QueryWindows(%+v) has the completeness %+v, want %+v", x, g, w)
 	}
+}
+
+func isSubset(some, all []string) bool {
+	return !slices.ContainsFunc(some, func(s string) bool { return !slices.Contains(all, s) })
 }
 
 type briefCompleteness struct {
