@@ -30,6 +30,37 @@ func (db *DB) KeptFromOf(name string) int64 {
 	return db.appliedState.forName(name).oldestRetainedTime(nodeRows)
 }
 
+// ExpiredNames returns the sorted names that may have lost values of an absolute span, because their fleet rows have
+// expired. Unlike other listings, it includes names without any values left.
+func (db *DB) ExpiredNames(ctx context.Context, span window.Span) (names []string, _ error) {
+	err := db.withListingEvaluator(ctx, Filter{Span: span}, func(l *listingEvaluator) error {
+		if s := l.snapshotState; span.From >= max(s.oldestRetainedTime(fleetRows), s.retentionRules.LatestCutoff()) {
+			return nil
+		}
+
+		return l.eachReader(overlapping(span), func(r *familyReader) error {
+			expired := span.Intersect(window.Span{From: window.MinTime, To: l.snapshotState.oldestRetainedTime(fleetRows)})
+			if expired.Empty() {
+				return nil
+			}
+
+			// As in a query, the replicated counters decide.
+			isFound, err := wasFound(r.eachIn(expired, nil, forEachMetric(func(m *metric) error {
+				row, err := l.metricRow(m)
+				if err == nil && row.Count > 0 && row.Span(l.cluster.Tiers.Base()).Overlaps(expired) {
+					return errFound
+				}
+				return err
+			})))
+			if isFound {
+				names = append(names, r.name)
+			}
+			return cmp.Or(err, l.needEntries(len(names)))
+		})
+	})
+	return names, err
+}
+
 // Older reports whether any node selected by d ever had a value before t. It returns false if a retention
 // rule has expired all such values.
 func (db *DB) Older(ctx context.Context, d *Deletion, t int64) (bool, error) {

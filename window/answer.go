@@ -20,7 +20,7 @@ type Answer struct {
 	// For a query of all time, Span reaches from the first ingested bucket to the end of the last.
 	// With Query.Range, it starts where the first sliding window starts.
 	Span Span
-	// ExpiredBefore is 0, unless the results lack values that have expired. It is then the Unix time
+	// ExpiredBefore is 0, unless the results may lack values that have expired. It is then the Unix time
 	// before which they have, and a cluster adds a sentence to Warnings. It is 0 for a query without a
 	// start, unless its whole span has expired, and if the selected series had no values that early.
 	ExpiredBefore int64

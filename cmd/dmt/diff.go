@@ -20,6 +20,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -136,6 +137,7 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 		}
 		d.warnUnmatchedNodes(s.Err)
 		d.warnUnequalClusters(s.Err)
+		d.warnUnequalUnits(s.Err)
 		querycmd.WarnSenders(s.Err, d.current.result.Warnings)
 		if !slices.Equal(d.base.result.Warnings, d.current.result.Warnings) {
 			querycmd.WarnSenders(s.Err, d.base.result.Warnings)
@@ -182,6 +184,15 @@ func (c *diffResult) warnUnequalClusters(to io.Writer) {
 	if current != base {
 		cli.Notef(to, "warning: the sides lack different clusters, which alone can explain a difference (current: %s; base: %s)",
 			cmp.Or(current, "none"), cmp.Or(base, "none"))
+	}
+}
+
+// warnUnequalUnits reports that the sides have different units, which the comparison ignores.
+func (c *diffResult) warnUnequalUnits(to io.Writer) {
+	current := plot.CommonUnit(c.current.result.Metric.Name(), c.current.result.AllUnits()).String()
+	base := plot.CommonUnit(c.base.result.Metric.Name(), c.base.result.AllUnits()).String()
+	if current != "" && base != "" && current != base {
+		cli.Notef(to, "warning: the sides are compared as plain numbers, although their units differ (current: %s; base: %s)", current, base)
 	}
 }
 

@@ -85,12 +85,13 @@ func exportQuery(ctx context.Context, s cli.Streams, op *cli.Operation, a *expor
 		} else {
 			err = writeFileAtomic(a.savePath, func(f *os.File) error { return exportTo(op, f, q.Metric, c.Sketches(ctx, q)) })
 		}
-		if end, ok := (*last).(*dmtv1.SketchesResponse); ok {
+		end, ok := (*last).(*dmtv1.SketchesResponse)
+		if ok {
 			querycmd.WarnUnmatched(s.Err, api.NodeMatchesFromProto(end.GetUnmatched()))
 			querycmd.WarnSenders(s.Err, api.StringsFromProto(end.GetWarnings()))
 		}
 		if errors.Is(err, client.ErrNoData) {
-			return querycmd.NoData(window.Answer{Metric: q.Metric, Asked: q.Span})
+			return querycmd.NoData(window.Answer{Metric: q.Metric, Asked: q.Span, ExpiredBefore: end.GetExpiredBefore().GetSeconds()})
 		}
 		if connect.IsWireError(err) && connect.CodeOf(err) == connect.CodeDeadlineExceeded {
 			// The member has aborted the export and said why. The advice for an unreachable one would mislead.

@@ -113,7 +113,7 @@ func runHistogram(ctx context.Context, s cli.Streams, a *histogramArgs) error {
 			return serr
 		}
 		if a.Format == "table" && a.Save == "" && err == nil {
-			unit := querycmd.UnitOf(answer)
+			unit := querycmd.UnitFinder(c.Query).Unit(ctx, answer.Metric, answer.Span, answer.AllUnits())
 			if err := querycmd.WriteUnit(s.Out, "The edges", unit); err != nil {
 				return err
 			}

@@ -15,7 +15,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
-	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -79,7 +78,7 @@ func runOutliers(ctx context.Context, s cli.Streams, a *outliersArgs) error {
 			return werr
 		}
 		if a.Format == "table" && len(o.List) > 0 {
-			unit := plot.CommonUnit(o.Metric.Name(), o.AllUnits)
+			unit := querycmd.UnitFinder(c.Query).Unit(ctx, o.Metric, o.Span, o.AllUnits)
 			if err := querycmd.WriteUnit(s.Out, "Medians and shifts", unit); err != nil {
 				return err
 			}

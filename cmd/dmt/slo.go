@@ -17,6 +17,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -105,7 +106,8 @@ func runSLO(ctx context.Context, s cli.Streams, a *sloArgs) error {
 			return serr
 		}
 		if a.Format == "table" && err == nil {
-			if err := a.writeObjective(s.Out, q.Counts[0], objective, v, answer); err != nil {
+			unit := querycmd.UnitFinder(c.Query).Unit(ctx, answer.Metric, answer.Span, answer.AllUnits())
+			if err := a.writeObjective(s.Out, q.Counts[0], objective, unit, v, answer); err != nil {
 				return err
 			}
 		}
@@ -120,8 +122,9 @@ func runSLO(ctx context.Context, s cli.Streams, a *sloArgs) error {
 
 // writeObjective restates the objective if the unit is known, which exposes a threshold in the wrong unit. It also
 // does so if the verdict covers only a part of the window.
-func (a *sloArgs) writeObjective(w io.Writer, good window.Range, objective sketch.Billionths, v sloVerdicts, answer window.Answer) error {
-	unit := querycmd.UnitOf(answer)
+func (a *sloArgs) writeObjective(
+	w io.Writer, good window.Range, objective sketch.Billionths, unit plot.Unit, v sloVerdicts, answer window.Answer,
+) error {
 	if unit.String() == "" && answer.ExpiredBefore == 0 {
 		return nil
 	}

@@ -28,7 +28,7 @@ func AnswerToProto(a window.Answer) *dmtv1.QueryResponse {
 		Unmatched:     NodeMatchesToProto(a.Unmatched),
 
 		MissingClusters: StringsToProto(a.MissingClusters),
-		ExpiredBefore:   timeOrNil(a.ExpiredBefore),
+		ExpiredBefore:   TimeOrNil(a.ExpiredBefore),
 	}
 	if a.Method != window.Linear {
 		r.Method = proto.String(a.Method.String())
@@ -44,8 +44,8 @@ func AnswerToProto(a window.Answer) *dmtv1.QueryResponse {
 	return r
 }
 
-// timeOrNil returns nil for the time 0, so that the field is absent in JSON.
-func timeOrNil(unix int64) *timestamppb.Timestamp {
+// TimeOrNil returns nil for the time 0, so that the field is absent in JSON.
+func TimeOrNil(unix int64) *timestamppb.Timestamp {
 	if unix == 0 {
 		return nil
 	}

@@ -138,7 +138,7 @@ func textOrNil(text string) *string {
 
 func comparedWindowToProto(w window.ComparedWindow) *dmtv1.ComparedWindow {
 	m := &dmtv1.ComparedWindow{Metric: string(w.Metric), Unmatched: NodeMatchesToProto(w.Unmatched)}
-	m.ExpiredBefore = timeOrNil(w.ExpiredBefore)
+	m.ExpiredBefore = TimeOrNil(w.ExpiredBefore)
 	m.From, m.To = SpanToProto(w.Span)
 	m.AskedFrom, m.AskedTo = SpanToProto(w.Asked)
 	return m

@@ -65,7 +65,7 @@ func OutliersAnswerToProto(o window.Outliers) *dmtv1.OutliersResponse {
 		Nodes:         int32(min(o.Nodes, math.MaxInt32)), Ranked: int32(min(o.Ranked, math.MaxInt32)), Count: o.Count,
 		Outliers: make([]*dmtv1.Outlier, len(o.List)), Resolutions: resolutionsToProto(o.Resolutions),
 		Unmatched: NodeMatchesToProto(o.Unmatched), Warnings: StringsToProto(o.Warnings), Units: StringsToProto(o.Units),
-		MissingClusters: StringsToProto(o.MissingClusters), AllUnits: StringsToProto(o.AllUnits), ExpiredBefore: timeOrNil(o.ExpiredBefore),
+		MissingClusters: StringsToProto(o.MissingClusters), AllUnits: StringsToProto(o.AllUnits), ExpiredBefore: TimeOrNil(o.ExpiredBefore),
 	}
 	coarse := o.Resolutions != nil
 	r.From, r.To = SpanToProto(o.Span)

@@ -405,6 +405,9 @@ func TestReads_AreEqualOnAllMembersAndThroughAGateway(t *testing.T) {
 
 				for i := 0; i < testenv.Rounds(30, 120) && !t.Failed(); i++ {
 					q := m.randomQuery()
+					if !strings.HasPrefix(q.Metric, "lat") && len(q.GroupBy) > 1 {
+						q.GroupBy = nil // the warning on an unknown label lists the others, and a gateway has one more
+					}
 					if to, _ := window.ParseTime(q.To, time.Now()); q.To != "" && to > m.now {
 						q.To = fmt.Sprint(m.now)
 					}

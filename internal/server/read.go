@@ -314,7 +314,8 @@ func (s *readService) Sketches(ctx context.Context, req *connect.Request[dmtv1.S
 		warnings := query.SpellingWarnings(ctx, source, q)
 		warnings = slices.Concat(warnings, nodes.Warnings, advice.Warnings, retentionWarnings(source, q.Metric, end.ExpiredBefore))
 		return send(&dmtv1.SketchesResponse{
-			AppliedIndex: end.AppliedIndex, Unmatched: api.NodeMatchesToProto(nodes.Unmatched), Warnings: api.StringsToProto(warnings),
+			AppliedIndex: end.AppliedIndex, ExpiredBefore: api.TimeOrNil(end.ExpiredBefore),
+			Unmatched: api.NodeMatchesToProto(nodes.Unmatched), Warnings: api.StringsToProto(warnings),
 			Hint: advice.Hint,
 		})
 	})

@@ -11,6 +11,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // The rule of one cluster also hides the old values of the other. Only the other has any.
@@ -41,7 +42,32 @@ func TestRetentionRules_GatewayTellsOfTheRuleOfOneCluster(t *testing.T) {
 		f("1h", false, false)
 
 		wantPage(t, gateway, "/metric?metric=lat&last=7d", http.StatusOK, expired, note)
+		wantPage(t, gateway, "/plot.svg?metric=lat&last=7d", http.StatusOK, "expired before ")
+		wantPage(t, gateway, "/changes?last=7d", http.StatusOK, "beyond the retention of lat")
 		wantPage(t, gateway, instantQuery("sum(increase(lat_count[7d]))"), http.StatusOK, "have expired", note)
+	})
+}
+
+func TestMetricPage_TellsOfExpiredNodeRows(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 1)
+		addAt(t, c, "lat", "slow", time.Now().Add(-20*24*time.Hour).Unix(), 900)
+		addAt(t, c, "lat", "slow", time.Now().Unix()-60, 50)
+		addAt(t, c, "lat", "fast", time.Now().Unix()-60, 60)
+
+		tiers := window.ForeverTiers()
+		for i := range tiers {
+			tiers[i].KeepNode = 7 * int64(window.Day)
+			tiers[i].KeepFleet = max(tiers[i].KeepFleet, 60*int64(window.Day))
+		}
+		if err := c.Server(0).Node().SetRetention(t.Context(), tiers); err != nil {
+			t.Fatal(err)
+		}
+
+		for _, path := range []string{"/metric?metric=lat&last=30d", "/metric?metric=lat&last=30d&by=node"} {
+			wantPage(t, dial(t, c.Addr(0)), path, http.StatusOK, "the figures of single nodes begin at")
+		}
 	})
 }
 

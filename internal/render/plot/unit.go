@@ -1,7 +1,6 @@
 package plot
 
 import (
-	"math"
 	"regexp"
 	"slices"
 	"strconv"
@@ -97,10 +96,20 @@ func MixedUnits(name string, stated []string) []string {
 	return others
 }
 
-// normalise converts v to the smallest multiple of its unit, so that values in seconds and in milliseconds
+// normalise converts v to the smallest multiple of its unit, so that values in minutes and in milliseconds
 // can be compared. isTime reports whether that is nanoseconds.
 func (u Unit) normalise(v float64) (converted float64, isTime bool) {
-	return v * math.Pow10(3*u.symbolIndex), u.IsTime()
+	if u.symbol == "m" { // a sender means metres
+		return v, false
+	}
+
+	_, isTime = nanosecondsByUnit[u.symbol]
+	for _, sizes := range sizesByDimension {
+		if size, ok := sizes[u.symbol]; ok {
+			return v * float64(size), isTime
+		}
+	}
+	return v, false
 }
 
 // IsTime reports whether u is known to be a unit of time.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"time"
 
 	"connectrpc.com/connect"
 
@@ -119,17 +120,26 @@ func (st *stream) oldestRetainedTime() int64 {
 	return cutoffs[len(cutoffs)-1]
 }
 
-// expiredBefore returns window.Answer.ExpiredBefore for a read of partials in a span.
-func (f *fanOut) expiredBefore(asked window.Span) (before int64) {
+// expiredBefore returns window.Answer.ExpiredBefore for a read of partials or an export.
+func (f *fanOut) expiredBefore(q window.Query) (before int64) {
 	for _, st := range f.streams {
-		own := st.head.GetExpiredBefore()
-
-		// Version 0.5.0 does not tell whether it had values that early, so assume it.
-		isOld := st.head.ExpiredBefore == nil && st.head.GetUnknown() == ""
-		if cutoff := st.oldestRetainedTime(); isOld && !asked.IsAll() && window.MinTime < asked.From && asked.From < cutoff {
-			own = cutoff
+		if st.head.ExpiredBefore != nil || st.head.GetUnknown() != "" {
+			before = max(before, st.head.GetExpiredBefore())
+			continue
 		}
-		before = max(before, own)
+
+		// Version 0.5.0 does not tell whether it had values that early, so assume it. Its export has no grid.
+		cutoff := st.oldestRetainedTime()
+		if st.head.GetGrid() == nil {
+			cutoff = keptFromOfNotes(st.head.GetNotes()[q.Metric.Name()])
+		}
+
+		switch {
+		case q.Span.IsAll(), cutoff == window.MinTime:
+		case q.Span.From == window.MinTime && q.Span.To > cutoff:
+		case q.Span.From-int64(q.Range/time.Second) < cutoff:
+			before = max(before, cutoff)
+		}
 	}
 	return before
 }

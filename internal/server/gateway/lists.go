@@ -110,6 +110,16 @@ func (s *session) Names(ctx context.Context, f storage.Filter) (map[string][]str
 	return maps.Clone(names), nil
 }
 
+func (s *session) ExpiredNames(ctx context.Context, span window.Span) (names []string, _ error) {
+	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_NAMES, Expired: true}
+	err := s.list(ctx, storage.Filter{Span: span}, req, func(_ *stream, r *dmtv1.Row) {
+		if r.GetExpired() {
+			names = append(names, r.GetText())
+		}
+	})
+	return sortedSet(names), err
+}
+
 // notesOn unites the notes of all clusters on a metric name.
 func (f *fanOut) notesOn(name string) *dmtv1.NameNotes {
 	all := new(dmtv1.NameNotes)

@@ -402,7 +402,7 @@ func (r *mergeRun) answer() window.Answer {
 		Zone:            cmp.Or(plan.GetTz(), q.Steps(nil).Zone.Name),
 		UTCUntil:        plan.GetUtcDaysUntil(),
 		Units:           evaluate.ConflictingUnits(maps.Values(r.unitsByGroup)),
-		ExpiredBefore:   r.expiredBefore(q.Span),
+		ExpiredBefore:   r.expiredBefore(*q),
 		Warnings:        slices.Clone(r.warnings),
 		MissingClusters: r.session.notices.MissingClusters,
 	}

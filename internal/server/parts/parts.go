@@ -453,6 +453,9 @@ func (s *Service) list(ctx context.Context, req *dmtv1.ReadRequest, w *responseW
 
 	switch req.GetKind() {
 	case dmtv1.ReadRequest_NAMES:
+		if req.GetExpired() {
+			return s.listExpiredNames(ctx, f.Span, w)
+		}
 		return s.listNames(ctx, f, w)
 
 	case dmtv1.ReadRequest_LABEL_NAMES, dmtv1.ReadRequest_LABEL_VALUES,
@@ -506,6 +509,14 @@ func (s *Service) listNames(ctx context.Context, f storage.Filter, w *responseWr
 	names := slices.Collect(maps.Keys(units))
 	addRows(w, names, func(name string) *dmtv1.Row {
 		return &dmtv1.Row{Text: name, Units: units[name]}
+	})
+	return err
+}
+
+func (s *Service) listExpiredNames(ctx context.Context, span window.Span, w *responseWriter) error {
+	names, err := s.Node.Store().ExpiredNames(ctx, span)
+	addRows(w, names, func(name string) *dmtv1.Row {
+		return &dmtv1.Row{Text: name, Expired: true}
 	})
 	return err
 }

@@ -9,7 +9,6 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/changes"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
@@ -51,7 +50,11 @@ func Changes(ctx context.Context, source Source, q window.ChangesQuery, now time
 	e := examiner{source: source, searched: searched, step: step, tiers: tiers}
 	e.nodeCutoffs, _ = tiers.Horizons(now.Unix())
 
-	names, err := listNames(ctx, source, q, q.Span)
+	matcher, err := q.Matcher()
+	if err != nil {
+		return window.Changes{}, err
+	}
+	names, err := listNames(ctx, source, matcher, q.Span)
 	if err != nil {
 		return window.Changes{}, err
 	}
@@ -59,7 +62,7 @@ func Changes(ctx context.Context, source Source, q window.ChangesQuery, now time
 	if err != nil {
 		return window.Changes{}, err
 	}
-	expired, err := e.findExpiredNames(ctx, q, list, now)
+	expired, err := e.findExpiredNames(ctx, matcher, list)
 	if err != nil {
 		return window.Changes{}, err
 	}
@@ -102,12 +105,8 @@ type examination struct {
 	change     *window.MetricChange // nil if there is none
 }
 
-// listNames returns the sorted names that q selects, and that have data in a span.
-func listNames(ctx context.Context, source Source, q window.ChangesQuery, span window.Span) ([]string, error) {
-	matcher, err := q.Matcher()
-	if err != nil {
-		return nil, err
-	}
+// listNames returns the sorted names that match, and have data in a span.
+func listNames(ctx context.Context, source Source, matcher window.NodeMatcher, span window.Span) ([]string, error) {
 	all, err := source.Names(ctx, storage.Filter{Span: span})
 	if err != nil {
 		return nil, err
@@ -156,43 +155,21 @@ func (e examiner) examineSelector(ctx context.Context, text string) (x examinati
 }
 
 // findExpiredNames returns the sorted names that have lost values of the searched window.
-func (e examiner) findExpiredNames(ctx context.Context, q window.ChangesQuery, list []examination, now time.Time) ([]string, error) {
-	hasExpired := make(map[string]bool)
+func (e examiner) findExpiredNames(ctx context.Context, matcher window.NodeMatcher, list []examination) ([]string, error) {
+	names, err := e.source.ExpiredNames(ctx, e.searched)
+	if err != nil {
+		return nil, err
+	}
+	names = slices.DeleteFunc(names, func(name string) bool { return !matcher.Match(name) })
+
+	// At a gateway, the rule of one cluster also cuts the results of the others, which only the reads show.
 	for _, x := range list {
-		name := x.selector.Name()
-		hasExpired[name] = hasExpired[name] || x.hasExpired
-	}
-
-	// A name was not examined if all its values of the window have expired. No retention is shorter than a
-	// bucket of the widest tier, which saves the listing for a recent window.
-	var idle []string
-	if widest := e.tiers[len(e.tiers)-1].Width; q.Span.From < widest.Floor(now.Unix()-int64(widest)) {
-		all, err := listNames(ctx, e.source, q, window.All())
-		if err != nil {
-			return nil, err
+		if x.hasExpired {
+			names = append(names, x.selector.Name())
 		}
-		idle = slices.DeleteFunc(all, func(name string) bool {
-			_, isExamined := hasExpired[name]
-			return isExamined
-		})
 	}
-
-	idleHasExpired := make([]bool, len(idle))
-	err := ReadEach(ctx, e.source, len(idle), func(ctx context.Context, i int) error {
-		windows := storage.WindowsQuery{Name: idle[i], Windows: []window.Span{e.searched}}
-		part, err := e.source.QueryNumbers(ctx, windows, evaluate.Numbers{OnSeries: func(evaluate.Series) error { return nil }})
-		idleHasExpired[i] = part.ExpiredBefore != 0
-		if errors.Is(err, window.ErrUnknownMetric) { // it has never had a value
-			return nil
-		}
-		return err
-	})
-	for i, name := range idle {
-		hasExpired[name] = idleHasExpired[i]
-	}
-
-	maps.DeleteFunc(hasExpired, func(_ string, isExpired bool) bool { return !isExpired })
-	return slices.Sorted(maps.Keys(hasExpired)), err
+	slices.Sort(names)
+	return slices.Compact(names), nil
 }
 
 // rankChanges collects the results of examinations that are sorted by name.

@@ -23,3 +23,9 @@ func ExpiryOfExport(ctx context.Context, db *storage.DB, q window.Query) (before
 	})
 	return before, err
 }
+
+// ExpiredNames returns the sorted names that may have lost values of a span to expiry. It reads local state
+// without contacting the leader.
+func (r *Reader) ExpiredNames(ctx context.Context, span window.Span) ([]string, error) {
+	return runRead(ctx, r, func(ctx context.Context) ([]string, error) { return r.raftNode.Store().ExpiredNames(ctx, span) })
+}

@@ -83,6 +83,7 @@ type Source interface {
 	Metrics(context.Context, Freshness, *window.Selector) ([]MetricInfo, uint64, error)
 	SearchMetrics(ctx context.Context, s Search, limit int) ([]MetricInfo, map[string]int, error)
 	Nodes(context.Context, Freshness, window.Metric) ([]storage.NodeInfo, uint64, error)
+	ExpiredNames(context.Context, window.Span) ([]string, error)
 	LabelValues(ctx context.Context, f storage.Filter, label string) ([]string, error)
 	FirstSeries(ctx context.Context, f storage.Filter, limit int) ([]storage.Series, error)
 }

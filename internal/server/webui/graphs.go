@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"net/url"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -41,7 +43,8 @@ func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeatmap bool
 		}
 		g.expiredBefore = survey.ExpiredBefore
 		if len(survey.Results) == 0 {
-			return g, connect.NewError(connect.CodeNotFound, errors.New("no data in this window"))
+			text := append([]string{"no data in this window"}, display.ExpiryWarnings(survey.Metric, survey.ExpiredBefore)...)
+			return g, connect.NewError(connect.CodeNotFound, errors.New(strings.Join(text, "; ")))
 		}
 		tiers, err := ui.Reader.Tiers()
 		if err != nil {

@@ -108,7 +108,8 @@ type groupsView struct {
 	Omitted int
 	Widths  display.Widths
 
-	worst []lineSource // the groups with the highest statistic, highest first
+	expiredBefore int64        // as in window.Answer
+	worst         []lineSource // the groups with the highest statistic, highest first
 }
 
 // groupLabels returns the labels in the URL parameter "by".
@@ -142,7 +143,7 @@ func (ui *UI) queryGroups(
 		return nil, err
 	}
 
-	v := &groupsView{By: strings.Join(by, ", "), Unknown: unknownLabels(res.Results)}
+	v := &groupsView{By: strings.Join(by, ", "), Unknown: unknownLabels(res.Results), expiredBefore: res.ExpiredBefore}
 	if len(v.Unknown) == len(by) {
 		return v, nil
 	}

@@ -160,7 +160,7 @@ func (ui *UI) renderMetricView(ctx context.Context, page string, v *metricView, 
 		return nil, err
 	case code == connect.CodeNotFound:
 		v.Problem = "No data in this window."
-		if v.Found = ui.findDataOutsideWindow(ctx, form, v.zone); v.Found == nil {
+		if v.Found = ui.findDataOutsideWindow(ctx, form, v.zone); v.Found == nil && v.Expiry == nil {
 			v.Problem = "No values have been recorded for this metric yet."
 			if v.Suggestion = ui.suggestPage(ctx, form, form.Get("metric")); v.Suggestion != nil {
 				v.Problem = "No metric has exactly this name and these labels."
@@ -264,6 +264,8 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 		return err
 	}
 
+	v.noteExpiredNodeRows(g.expiredBefore)
+
 	lines, err := ui.queryLines(ctx, form, v.statistic, g.series, v.Groups)
 	if err != nil {
 		return err
@@ -272,6 +274,21 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 
 	v.throttleAutoRefresh(time.Since(began))
 	return nil
+}
+
+// noteExpiredNodeRows warns if the results by node begin later than the graph, whose cutoff is the argument.
+func (v *metricView) noteExpiredNodeRows(ofGraph int64) {
+	var ofNodes int64
+	if v.Groups != nil {
+		ofNodes = v.Groups.expiredBefore
+	}
+	if v.Compared != nil {
+		ofNodes = max(ofNodes, v.Compared.expiredBefore)
+	}
+
+	if ofNodes > ofGraph {
+		v.Expiry = append(v.Expiry, "the figures of single nodes begin at "+formatPageTime(ofNodes, v.zone)+", because their earlier values have expired")
+	}
 }
 
 // drawGraphs renders the first chart and the heat map with aligned time axes. The first chart shows

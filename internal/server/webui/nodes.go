@@ -76,6 +76,8 @@ type nodesView struct {
 	Columns []columnHeader
 	Nodes   []nodeRow // the listed nodes, in the sort order that the user has chosen
 	Omitted int       // number of nodes that are not listed
+
+	expiredBefore int64 // as in window.Answer
 }
 
 // nodeRow is a row of the node comparison: a node's median and its effect on the median of all
@@ -98,7 +100,9 @@ func (ui *UI) compareNodes(ctx context.Context, form url.Values, q *dmtv1.QueryR
 	if err != nil {
 		return nil, err
 	}
-	return newNodesView(o, form), nil
+	v := newNodesView(o, form)
+	v.expiredBefore = o.ExpiredBefore
+	return v, nil
 }
 
 var nodeColumns = []columnSpec[window.Outlier]{

@@ -15,7 +15,7 @@ type EmptyWindowError struct {
 	Metric window.Metric
 	Span   window.Span
 
-	HasExpired bool // the span had values that are no longer kept
+	HasExpired bool // the span may have had values that are no longer kept
 }
 
 func (e EmptyWindowError) Error() string {

@@ -174,7 +174,8 @@ func missingNodesNote(o *cli.Output, answer window.Answer) string {
 	}
 	switch {
 	case c.Bounded:
-		fmt.Fprintf(&b, "; whatever their values, %s the overall median lies %s", with, UnitOf(answer).Format(display.MedianBounds(c, o.Number)))
+		unit := plot.CommonUnit(answer.Metric.Name(), answer.AllUnits())
+		fmt.Fprintf(&b, "; whatever their values, %s the overall median lies %s", with, unit.Format(display.MedianBounds(c, o.Number)))
 	case c.Unknown && answer.Vote == window.PerValue:
 		b.WriteString("; their earlier value counts are no longer retained")
 	default:

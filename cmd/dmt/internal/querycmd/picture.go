@@ -125,21 +125,24 @@ func coveredSpan(ctx context.Context, c *client.Client, q window.Query) (window.
 	requested := q.Span
 	q.Span, q.Step, q.Quantiles = window.All(), 0, nil
 	answer, err := c.Query(ctx, q)
-	if errors.Is(err, client.ErrNoData) {
-		return answer, NoData(answer)
-	}
-	if err != nil || requested.IsAll() {
+	if err != nil && !errors.Is(err, client.ErrNoData) {
 		return answer, err
 	}
-	if answer.Span = answer.Span.Intersect(requested); answer.Span.Empty() {
-		// Only a query of the window itself tells whether its values have expired.
+	if !requested.IsAll() {
+		answer.Span = answer.Span.Intersect(requested)
+	}
+	if err == nil && !answer.Span.Empty() {
+		return answer, nil
+	}
+
+	// Only a query of the window itself tells whether its values have expired.
+	if !requested.IsAll() {
 		q.Span = requested
 		if answer, err = c.Query(ctx, q); err != nil && !errors.Is(err, client.ErrNoData) {
 			return answer, err
 		}
-		return answer, NoData(answer)
 	}
-	return answer, nil
+	return answer, NoData(answer)
 }
 
 // maxPoints returns the number of steps that fit in the output.

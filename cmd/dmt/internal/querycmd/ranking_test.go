@@ -30,7 +30,7 @@ func TestRanking_KeepsTheTopOfAStream(t *testing.T) {
 		return func(yield func(window.Answer, error) bool) {
 			for i := range 1000 {
 				e := sketch.Estimate{Value: sketch.Int(int64(i % 100)), OpenAbove: i == 499}
-				result := window.Result{Node: strconv.Itoa(i), Estimates: []window.QuantileEstimate{{Estimate: e}}}
+				result := window.Result{Node: strconv.Itoa(i), Estimates: []window.QuantileEstimate{{Q: 0.5, Estimate: e}}}
 				if !yield(window.Answer{Results: []window.Result{result}}, nil) {
 					return
 				}

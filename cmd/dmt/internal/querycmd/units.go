@@ -26,6 +26,9 @@ type UnitFinder func(context.Context, window.Query) (window.Answer, error)
 // tries the last hour, and only then all time, which is slow for a long history. It fails with a cli.NoMatchError if
 // neither a metric nor the name gives a unit.
 func (find UnitFinder) unitsOf(ctx context.Context, q window.Query) ([]plot.Unit, error) {
+	// Version 0.5.0 has no units in its results, and tells a gateway only the stated ones. These groups show all.
+	q.GroupBy = []string{window.UnitLabel}
+
 	name := q.Metric.Name()
 	for _, q.Span = range []window.Span{q.Span, window.Last(time.Hour), window.All()} {
 		answer, err := find(ctx, q)
@@ -35,15 +38,9 @@ func (find UnitFinder) unitsOf(ctx context.Context, q window.Query) ([]plot.Unit
 		if err != nil && !errors.Is(err, client.ErrNoData) {
 			return nil, err
 		}
-		if len(answer.Results) == 0 {
-			continue
+		if len(answer.Results) > 0 {
+			return plot.DistinctUnits(name, lists.Map(answer.Results, func(r window.Result) string { return r.Labels[0].Value })), nil
 		}
-
-		stated := answer.AllUnits()
-		if len(stated) == 0 {
-			stated, err = find.unitsInOlderRelease(ctx, q)
-		}
-		return plot.DistinctUnits(name, stated), err
 	}
 
 	if unit := plot.UnitOf(name, ""); unit.String() != "" {
@@ -52,16 +49,24 @@ func (find UnitFinder) unitsOf(ctx context.Context, q window.Query) ([]plot.Unit
 	return nil, cli.NoMatchError(q.Metric)
 }
 
-// unitsInOlderRelease asks a cluster of version 0.5.0 or older, whose results have no units.
-func (find UnitFinder) unitsInOlderRelease(ctx context.Context, q window.Query) ([]string, error) {
-	q.GroupBy = []string{window.UnitLabel}
-	answer, err := find(ctx, q)
-	return lists.Map(answer.Results, func(r window.Result) string { return r.Labels[0].Value }), err
-}
+// olderReleaseTimeout limits the delay that Unit adds to a command. With a smaller value, the sentences about
+// slow queries lack the unit.
+const olderReleaseTimeout = 2 * time.Second
 
-// UnitOf returns the unit for sentences about a result. It is unknown if the metrics differ.
-func UnitOf(answer window.Answer) plot.Unit {
-	return plot.CommonUnit(answer.Metric.Name(), answer.AllUnits())
+// Unit returns the unit for sentences about a result, given its units. It is unknown if they differ. Only for a
+// cluster up to 0.5.0, whose results have none, it makes a query.
+func (find UnitFinder) Unit(ctx context.Context, selector window.Metric, span window.Span, stated []string) plot.Unit {
+	if len(stated) > 0 {
+		return plot.CommonUnit(selector.Name(), stated)
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, olderReleaseTimeout)
+	defer cancel()
+	units, err := find.unitsOf(ctx, window.Query{Metric: selector, Span: span, Read: window.Stale})
+	if err != nil || len(units) != 1 {
+		return plot.Unit{}
+	}
+	return units[0]
 }
 
 // WriteUnit writes a sentence below a table, which gives the unit of its subject if that is known.

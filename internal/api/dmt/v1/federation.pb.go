@@ -713,7 +713,9 @@ type ReadRequest struct {
 	// ignores this field, whereas it would reject a new kind.
 	Arrivals bool `protobuf:"varint,14,opt,name=arrivals,proto3" json:"arrivals,omitempty"`
 	// With arrivals: the gateway infers the senders' cycles itself. One of 0.5.0 does not.
-	InfersCycles  bool `protobuf:"varint,15,opt,name=infers_cycles,json=infersCycles,proto3" json:"infers_cycles,omitempty"`
+	InfersCycles bool `protobuf:"varint,15,opt,name=infers_cycles,json=infersCycles,proto3" json:"infers_cycles,omitempty"`
+	// With NAMES, asks for DB.ExpiredNames instead. A member of 0.5.0 ignores this field, and so sets no Row.expired.
+	Expired       bool `protobuf:"varint,16,opt,name=expired,proto3" json:"expired,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -849,6 +851,13 @@ func (x *ReadRequest) GetArrivals() bool {
 func (x *ReadRequest) GetInfersCycles() bool {
 	if x != nil {
 		return x.InfersCycles
+	}
+	return false
+}
+
+func (x *ReadRequest) GetExpired() bool {
+	if x != nil {
+		return x.Expired
 	}
 	return false
 }
@@ -1480,6 +1489,7 @@ type Row struct {
 	Arrivals   *Arrivals   `protobuf:"bytes,14,opt,name=arrivals,proto3" json:"arrivals,omitempty"`
 	// With units: the group also has values that state none.
 	LacksUnit     bool `protobuf:"varint,15,opt,name=lacks_unit,json=lacksUnit,proto3" json:"lacks_unit,omitempty"`
+	Expired       bool `protobuf:"varint,16,opt,name=expired,proto3" json:"expired,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1615,6 +1625,13 @@ func (x *Row) GetArrivals() *Arrivals {
 func (x *Row) GetLacksUnit() bool {
 	if x != nil {
 		return x.LacksUnit
+	}
+	return false
+}
+
+func (x *Row) GetExpired() bool {
+	if x != nil {
+		return x.Expired
 	}
 	return false
 }
@@ -1969,7 +1986,7 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\x04wide\x18\x03 \x03(\v2\x10.dmt.v1.WideSpanR\x04wide\"I\n" +
 	"\bWideSpan\x12$\n" +
 	"\x04span\x18\x01 \x01(\v2\x10.dmt.v1.TimeSpanR\x04span\x12\x17\n" +
-	"\awidth_s\x18\x02 \x01(\x03R\x06widthS\"\xbc\x06\n" +
+	"\awidth_s\x18\x02 \x01(\x03R\x06widthS\"\xd6\x06\n" +
 	"\vReadRequest\x12,\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x18.dmt.v1.ReadRequest.KindR\x04kind\x12\x1d\n" +
 	"\n" +
@@ -1987,7 +2004,8 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\x05limit\x18\f \x01(\rR\x05limit\x12\x12\n" +
 	"\x04time\x18\r \x01(\x12R\x04time\x12\x1a\n" +
 	"\barrivals\x18\x0e \x01(\bR\barrivals\x12#\n" +
-	"\rinfers_cycles\x18\x0f \x01(\bR\finfersCycles\"\xa9\x02\n" +
+	"\rinfers_cycles\x18\x0f \x01(\bR\finfersCycles\x12\x18\n" +
+	"\aexpired\x18\x10 \x01(\bR\aexpired\"\xa9\x02\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\f\n" +
 	"\bPARTIALS\x10\x01\x12\f\n" +
@@ -2070,7 +2088,7 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\rAlignedWindow\x12&\n" +
 	"\x05outer\x18\x01 \x01(\v2\x10.dmt.v1.TimeSpanR\x05outer\x12&\n" +
 	"\x05inner\x18\x02 \x01(\v2\x10.dmt.v1.TimeSpanR\x05inner\x12\x18\n" +
-	"\aexpired\x18\x03 \x01(\bR\aexpired\"\x87\x03\n" +
+	"\aexpired\x18\x03 \x01(\bR\aexpired\"\xa1\x03\n" +
 	"\x03Row\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12\x16\n" +
 	"\x06labels\x18\x02 \x03(\tR\x06labels\x12\x12\n" +
@@ -2089,7 +2107,8 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\x04live\x18\r \x03(\v2\x10.dmt.v1.TimeSpanR\x04live\x12,\n" +
 	"\barrivals\x18\x0e \x01(\v2\x10.dmt.v1.ArrivalsR\barrivals\x12\x1d\n" +
 	"\n" +
-	"lacks_unit\x18\x0f \x01(\bR\tlacksUnit\"S\n" +
+	"lacks_unit\x18\x0f \x01(\bR\tlacksUnit\x12\x18\n" +
+	"\aexpired\x18\x10 \x01(\bR\aexpired\"S\n" +
 	"\bArrivals\x12\x14\n" +
 	"\x05until\x18\x01 \x01(\x12R\x05until\x12\x16\n" +
 	"\x06origin\x18\x02 \x01(\rR\x06origin\x12\x19\n" +

@@ -4216,7 +4216,8 @@ type SketchesResponse struct {
 	Unmatched *NodeMatches        `protobuf:"bytes,3,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
 	Warnings  *structpb.ListValue `protobuf:"bytes,4,opt,name=warnings,proto3" json:"warnings,omitempty"`
 	// As in QueryResponse.
-	Hint          *Hint `protobuf:"bytes,70,opt,name=hint,proto3" json:"hint,omitempty"`
+	Hint          *Hint                  `protobuf:"bytes,70,opt,name=hint,proto3" json:"hint,omitempty"`
+	ExpiredBefore *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=expired_before,json=expiredBefore,proto3" json:"expired_before,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4282,6 +4283,13 @@ func (x *SketchesResponse) GetWarnings() *structpb.ListValue {
 func (x *SketchesResponse) GetHint() *Hint {
 	if x != nil {
 		return x.Hint
+	}
+	return nil
+}
+
+func (x *SketchesResponse) GetExpiredBefore() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ExpiredBefore
 	}
 	return nil
 }
@@ -13397,13 +13405,14 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fmax_encoding\x18\v \x01(\rR\vmaxEncoding\x12$\n" +
 	"\vnode_syntax\x18\f \x01(\tH\x00R\n" +
 	"nodeSyntax\x88\x01\x01B\x0e\n" +
-	"\f_node_syntax\"\xf6\x01\n" +
+	"\f_node_syntax\"\xb9\x02\n" +
 	"\x10SketchesResponse\x120\n" +
 	"\bsketches\x18\x01 \x03(\v2\x14.dmt.v1.BucketSketchR\bsketches\x12#\n" +
 	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x121\n" +
 	"\tunmatched\x18\x03 \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\x126\n" +
 	"\bwarnings\x18\x04 \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\x12 \n" +
-	"\x04hint\x18F \x01(\v2\f.dmt.v1.HintR\x04hint\"\x81\x01\n" +
+	"\x04hint\x18F \x01(\v2\f.dmt.v1.HintR\x04hint\x12A\n" +
+	"\x0eexpired_before\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\rexpiredBefore\"\x81\x01\n" +
 	"\fBucketSketch\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x14\n" +
@@ -14538,258 +14547,259 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	23,  // 83: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
 	164, // 84: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
 	145, // 85: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
-	163, // 86: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	163, // 87: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	55,  // 88: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	23,  // 89: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	163, // 90: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	163, // 91: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	163, // 92: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	163, // 93: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	55,  // 94: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	23,  // 95: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
-	60,  // 96: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	164, // 97: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	163, // 98: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	163, // 99: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	163, // 100: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	163, // 101: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	163, // 102: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	163, // 103: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	163, // 104: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	163, // 105: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	41,  // 106: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	64,  // 107: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	64,  // 108: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	63,  // 109: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	33,  // 110: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	23,  // 111: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	164, // 112: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	164, // 113: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	164, // 114: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	163, // 115: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
-	164, // 116: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
-	145, // 117: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
-	41,  // 118: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	41,  // 119: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	64,  // 120: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	165, // 121: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	165, // 122: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	165, // 123: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	165, // 124: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	68,  // 125: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
-	67,  // 126: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
-	67,  // 127: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
-	71,  // 128: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
-	71,  // 129: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	164, // 130: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	164, // 131: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
-	164, // 132: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	69,  // 133: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
-	70,  // 134: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	164, // 135: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
-	145, // 136: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
-	163, // 137: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	163, // 138: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	163, // 139: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	163, // 140: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
-	23,  // 141: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	163, // 142: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
-	157, // 143: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	158, // 144: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
-	71,  // 145: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
-	71,  // 146: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	159, // 147: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	160, // 148: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
-	71,  // 149: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
-	71,  // 150: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
-	72,  // 151: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
-	72,  // 152: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
-	41,  // 153: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	163, // 154: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	84,  // 155: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	85,  // 156: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	82,  // 157: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	83,  // 158: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	81,  // 159: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	163, // 160: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	80,  // 161: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	75,  // 162: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	76,  // 163: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	74,  // 164: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	79,  // 165: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	163, // 166: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	161, // 167: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	85,  // 168: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	94,  // 169: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	163, // 170: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	163, // 171: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	163, // 172: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	94,  // 173: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	100, // 174: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	111, // 175: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	106, // 176: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	106, // 177: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	106, // 178: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	110, // 179: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	163, // 180: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	163, // 181: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	163, // 182: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	163, // 183: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	163, // 184: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	163, // 185: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	163, // 186: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	163, // 187: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	85,  // 188: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	120, // 189: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	121, // 190: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	126, // 191: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	127, // 192: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	163, // 193: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	130, // 194: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	131, // 195: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	163, // 196: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	84,  // 197: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	46,  // 198: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	163, // 199: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	163, // 200: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	165, // 201: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	165, // 202: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	134, // 203: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	32,  // 204: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	33,  // 205: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	165, // 206: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	165, // 207: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	139, // 208: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	138, // 209: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	139, // 210: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	138, // 211: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	162, // 212: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	139, // 213: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	81,  // 214: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	139, // 215: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	145, // 216: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
-	146, // 217: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
-	149, // 218: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	150, // 219: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	164, // 220: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	163, // 221: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	163, // 222: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	149, // 223: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	163, // 224: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	155, // 225: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	163, // 226: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	163, // 227: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	164, // 228: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	164, // 229: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	163, // 230: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	156, // 231: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	156, // 232: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	68,  // 233: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	69,  // 234: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	163, // 235: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	163, // 236: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	41,  // 237: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	41,  // 238: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 239: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 240: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 241: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 242: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	42,  // 243: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	44,  // 244: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	47,  // 245: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	47,  // 246: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	50,  // 247: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	53,  // 248: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	56,  // 249: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	25,  // 250: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	58,  // 251: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	147, // 252: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	12,  // 253: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 254: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	61,  // 255: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	65,  // 256: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	153, // 257: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	73,  // 258: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	86,  // 259: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	88,  // 260: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	90,  // 261: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	103, // 262: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	104, // 263: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	107, // 264: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	108, // 265: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	112, // 266: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	114, // 267: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	115, // 268: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	92,  // 269: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	95,  // 270: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	96,  // 271: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	116, // 272: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	118, // 273: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	77,  // 274: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	128, // 275: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	122, // 276: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	124, // 277: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	136, // 278: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	140, // 279: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	142, // 280: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 281: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	135, // 282: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	98,  // 283: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	101, // 284: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	151, // 285: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	9,   // 286: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 287: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 288: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	27,  // 289: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	43,  // 290: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	45,  // 291: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	48,  // 292: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	48,  // 293: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	51,  // 294: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	54,  // 295: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	57,  // 296: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	26,  // 297: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	59,  // 298: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	148, // 299: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	13,  // 300: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 301: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	62,  // 302: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	66,  // 303: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	154, // 304: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	74,  // 305: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	87,  // 306: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	89,  // 307: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	91,  // 308: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	105, // 309: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	105, // 310: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	109, // 311: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	109, // 312: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	113, // 313: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	113, // 314: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	113, // 315: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	93,  // 316: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	94,  // 317: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	97,  // 318: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	117, // 319: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	119, // 320: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	78,  // 321: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	129, // 322: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	123, // 323: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	125, // 324: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	137, // 325: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	141, // 326: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	143, // 327: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 328: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	120, // 329: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	99,  // 330: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	102, // 331: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	152, // 332: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	286, // [286:333] is the sub-list for method output_type
-	239, // [239:286] is the sub-list for method input_type
-	239, // [239:239] is the sub-list for extension type_name
-	239, // [239:239] is the sub-list for extension extendee
-	0,   // [0:239] is the sub-list for field type_name
+	163, // 86: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
+	163, // 87: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	163, // 88: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	55,  // 89: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	23,  // 90: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
+	163, // 91: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	163, // 92: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	163, // 93: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	163, // 94: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	55,  // 95: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	23,  // 96: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
+	60,  // 97: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	164, // 98: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	163, // 99: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	163, // 100: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	163, // 101: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	163, // 102: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	163, // 103: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	163, // 104: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	163, // 105: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	163, // 106: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	41,  // 107: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	64,  // 108: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	64,  // 109: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	63,  // 110: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	33,  // 111: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	23,  // 112: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	164, // 113: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	164, // 114: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	164, // 115: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	163, // 116: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	164, // 117: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	145, // 118: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
+	41,  // 119: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	41,  // 120: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	64,  // 121: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	165, // 122: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	165, // 123: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	165, // 124: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	165, // 125: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	68,  // 126: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
+	67,  // 127: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
+	67,  // 128: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
+	71,  // 129: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	71,  // 130: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	164, // 131: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	164, // 132: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
+	164, // 133: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	69,  // 134: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
+	70,  // 135: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
+	164, // 136: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	145, // 137: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
+	163, // 138: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	163, // 139: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	163, // 140: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	163, // 141: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	23,  // 142: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	163, // 143: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	157, // 144: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	158, // 145: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	71,  // 146: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	71,  // 147: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	159, // 148: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	160, // 149: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	71,  // 150: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
+	71,  // 151: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
+	72,  // 152: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	72,  // 153: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	41,  // 154: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	163, // 155: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	84,  // 156: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	85,  // 157: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	82,  // 158: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	83,  // 159: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	81,  // 160: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	163, // 161: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	80,  // 162: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	75,  // 163: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	76,  // 164: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	74,  // 165: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	79,  // 166: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	163, // 167: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	161, // 168: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	85,  // 169: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	94,  // 170: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	163, // 171: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	163, // 172: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	163, // 173: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	94,  // 174: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	100, // 175: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	111, // 176: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	106, // 177: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	106, // 178: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	106, // 179: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	110, // 180: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	163, // 181: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	163, // 182: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	163, // 183: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	163, // 184: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	163, // 185: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	163, // 186: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	163, // 187: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	163, // 188: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	85,  // 189: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	120, // 190: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	121, // 191: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	126, // 192: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	127, // 193: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	163, // 194: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	130, // 195: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	131, // 196: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	163, // 197: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	84,  // 198: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	46,  // 199: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	163, // 200: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	163, // 201: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	165, // 202: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	165, // 203: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	134, // 204: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	32,  // 205: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	33,  // 206: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	165, // 207: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	165, // 208: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	139, // 209: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	138, // 210: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	139, // 211: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	138, // 212: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	162, // 213: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	139, // 214: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	81,  // 215: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	139, // 216: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	145, // 217: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
+	146, // 218: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
+	149, // 219: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	150, // 220: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	164, // 221: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	163, // 222: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	163, // 223: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	149, // 224: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	163, // 225: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	155, // 226: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	163, // 227: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	163, // 228: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	164, // 229: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	164, // 230: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	163, // 231: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	156, // 232: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	156, // 233: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	68,  // 234: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	69,  // 235: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	163, // 236: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	163, // 237: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	41,  // 238: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	41,  // 239: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 240: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 241: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 242: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 243: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	42,  // 244: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	44,  // 245: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	47,  // 246: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	47,  // 247: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	50,  // 248: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	53,  // 249: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	56,  // 250: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	25,  // 251: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	58,  // 252: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	147, // 253: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	12,  // 254: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 255: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	61,  // 256: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	65,  // 257: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	153, // 258: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	73,  // 259: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	86,  // 260: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	88,  // 261: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	90,  // 262: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	103, // 263: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	104, // 264: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	107, // 265: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	108, // 266: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	112, // 267: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	114, // 268: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	115, // 269: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	92,  // 270: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	95,  // 271: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	96,  // 272: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	116, // 273: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	118, // 274: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	77,  // 275: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	128, // 276: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	122, // 277: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	124, // 278: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	136, // 279: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	140, // 280: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	142, // 281: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 282: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	135, // 283: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	98,  // 284: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	101, // 285: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	151, // 286: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	9,   // 287: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 288: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 289: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	27,  // 290: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	43,  // 291: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	45,  // 292: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	48,  // 293: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	48,  // 294: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	51,  // 295: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	54,  // 296: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	57,  // 297: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	26,  // 298: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	59,  // 299: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	148, // 300: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	13,  // 301: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 302: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	62,  // 303: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	66,  // 304: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	154, // 305: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	74,  // 306: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	87,  // 307: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	89,  // 308: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	91,  // 309: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	105, // 310: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	105, // 311: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	109, // 312: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	109, // 313: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	113, // 314: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	113, // 315: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	113, // 316: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	93,  // 317: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	94,  // 318: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	97,  // 319: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	117, // 320: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	119, // 321: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	78,  // 322: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	129, // 323: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	123, // 324: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	125, // 325: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	137, // 326: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	141, // 327: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	143, // 328: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 329: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	120, // 330: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	99,  // 331: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	102, // 332: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	152, // 333: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	287, // [287:334] is the sub-list for method output_type
+	240, // [240:287] is the sub-list for method input_type
+	240, // [240:240] is the sub-list for extension type_name
+	240, // [240:240] is the sub-list for extension extendee
+	0,   // [0:240] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
