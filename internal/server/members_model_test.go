@@ -339,7 +339,7 @@ func (m *membersModel) checkPage(form url.Values) {
 		if i == 0 {
 			want = got
 		}
-		if !slices.Equal(got, want) || strings.Contains(body, "have expired") != (res.GetExpiredBefore() != nil) {
+		if !slices.Equal(got, want) || strings.Contains(body, "beyond the retention") != (res.GetExpiredBefore() != nil) {
 			m.t.Fatalf("page %v: reader %d warns %q, reader 0 %q; expired_before = %v", form, i, got, want, res.GetExpiredBefore())
 		}
 	}
