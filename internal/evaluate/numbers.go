@@ -56,6 +56,9 @@ type Numbers struct {
 	OnSeries func(Series) error
 	// OnResult, if not nil, receives the Resolutions of each result of a query for quantiles or counts.
 	OnResult func([]sketch.Resolution)
+	// OnExactValues, if not nil, is called for each result that shows no sign of an imported histogram. The query
+	// must have an estimate. Calls may be concurrent.
+	OnExactValues func()
 }
 
 // Series holds the numbers of one group, or of one of its nodes.
@@ -125,6 +128,13 @@ func (e *Evaluator) observe(resolutions []sketch.Resolution) {
 	}
 }
 
+// hasOnlyExactValues reports whether all values of acc can have been added one by one. An imported histogram
+// leaves its sender's sum or explicit buckets, which are layers, or else coarse bins or unknown extremes.
+func hasOnlyExactValues(acc *sketch.Accumulator) bool {
+	s := acc.Sketch()
+	return !s.Layered() && s.Cap() == s.Precision() && s.ExactExtremes()
+}
+
 // withoutExtremes keeps Query.Describe from computing the intervals of the minimum and maximum.
 type withoutExtremes struct{ *sketch.Accumulator }
 
@@ -132,6 +142,10 @@ func (withoutExtremes) ExactExtremes() bool { return true }
 
 // describeForNumbers computes only those parts of a result that become numbers.
 func (e *Evaluator) describeForNumbers(r *window.Result, acc *sketch.Accumulator) {
+	if e.numbers.OnExactValues != nil && hasOnlyExactValues(acc) {
+		e.numbers.OnExactValues()
+	}
+
 	var values window.Distribution = withoutExtremes{acc}
 	if e.numbers.Extremes {
 		values = acc

@@ -69,12 +69,20 @@ func FindLag(ctx context.Context, source Source, tiers window.Tiers, q LagQuery)
 	return v.findLag(q.selector(), q.Span.From, q.Span.To)
 }
 
-// FindCycles returns the ascending cycles, in seconds, of the senders that q selects, before its span.
-func FindCycles(ctx context.Context, source Source, tiers window.Tiers, q LagQuery) ([]int64, error) {
+// FindCycles returns the ascending cycles, in seconds, of the senders that q selects, before its span. If they
+// have recently sent exact values, whose rates must not be fitted, it reports only that.
+func FindCycles(ctx context.Context, source Source, tiers window.Tiers, q LagQuery) (cycles []int64, isExact bool, _ error) {
 	v := &evaluation{Evaluator: Evaluator{Source: source, Tiers: tiers}, ctx: ctx}
-	schedule, err := v.inferScheduleAt(q.selector(), tiers.Base().Floor(q.Span.From))
+	s, end := q.selector(), tiers.Base().Floor(q.Span.From)
+
+	isExact, err := v.hasExactValues(s, v.historySpan(end, historyCycles))
+	if err != nil || isExact {
+		return nil, isExact, err
+	}
+
+	schedule, err := v.inferScheduleAt(s, end)
 	slices.Sort(schedule.cycles)
-	return slices.Compact(schedule.cycles), err
+	return slices.Compact(schedule.cycles), false, err
 }
 
 func (q LagQuery) selector() *resolvedSelector {

@@ -294,7 +294,7 @@ func TestEval_SteadyTrafficGivesSteadyRateOrNote(t *testing.T) {
 			r := s.mustEval(expression, graph(0, 600, 10))
 			steady := textOf(r) == "{}"+strings.Repeat(" 1", 61)
 			advice := "data source to " + window.FormatDuration(time.Duration(period)*time.Second)
-			if noted := strings.HasSuffix(strings.Join(r.Infos, ""), advice); steady == noted || steady != (length >= period) {
+			if noted := strings.HasSuffix(strings.Join(r.Infos, ""), advice); steady == noted || steady != (period == 10 || length%period == 0) {
 				t.Errorf("values every %d s: %s = %s with %q", every, expression, textOf(r), r.Infos)
 			}
 		}
@@ -307,10 +307,10 @@ func TestEval_MixedIntervals(t *testing.T) {
 		s := newStore(t, window.ForeverTiers())
 		for at := begin + 3; at < begin+610; at += 15 {
 			for i := range 9 {
-				s.add(`pay{job="fast"}`, fmt.Sprint("n", i), at, repeat(1, 15)...)
+				s.scrape(`pay{job="fast"}`, fmt.Sprint("n", i), at, 15, 0)
 			}
 			if at%60 == 3 {
-				s.add(slow[0], slow[1], at, repeat(1, 60)...)
+				s.scrape(slow[0], slow[1], at, 60, 0)
 			}
 		}
 		for end := int64(550); end <= 600; end += 10 {

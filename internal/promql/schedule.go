@@ -182,18 +182,11 @@ func findCycle(nodeCounts []int, bucketSeconds int64) (buckets, points int) {
 // for longer, but show no cycle if its nodes are evenly staggered or come and go.
 func (v *evaluation) readHistories(s *resolvedSelector, end int64) (map[senderKey]*pointHistory, error) {
 	base := int64(v.Tiers.Base())
-	short := window.Span{From: end - maxCycleBuckets(base)*base, To: end}
-	long := window.Span{From: end - historyCycles*short.Seconds(), To: end}
+	short, long := v.historySpan(end, 1), v.historySpan(end, historyCycles)
 
-	// Choose from the sorted list of all nodes. The first few that a member finds depend on its archive.
-	nodes, err := v.Source.SomeNodeIDs(v.ctx, s.storageFilter(short), math.MaxInt32)
+	sample, err := v.sampleNodes(s, end)
 	if err != nil {
 		return nil, err
-	}
-	slices.Sort(nodes)
-	sample := make([]string, min(len(nodes), numSampledNodes))
-	for i := range sample {
-		sample[i] = nodes[i*len(nodes)/len(sample)]
 	}
 	if len(sample) == 0 {
 		return v.readNodeCounts(s, nil, long)
@@ -228,6 +221,28 @@ func (v *evaluation) readHistories(s *resolvedSelector, end int64) (map[senderKe
 		h.hasSilences = len(live) > 1
 	}
 	return histories, err
+}
+
+// historySpan returns the time of some of the longest cycles before an end.
+func (v *evaluation) historySpan(end, numCycles int64) window.Span {
+	base := int64(v.Tiers.Base())
+	return window.Span{From: end - numCycles*maxCycleBuckets(base)*base, To: end}
+}
+
+// sampleNodes returns a few nodes of s that were live in the longest cycle before a time.
+func (v *evaluation) sampleNodes(s *resolvedSelector, end int64) ([]string, error) {
+	// Choose from the sorted list of all nodes. The first few that a member finds depend on its archive.
+	nodes, err := v.Source.SomeNodeIDs(v.ctx, s.storageFilter(v.historySpan(end, 1)), math.MaxInt32)
+	if err != nil {
+		return nil, err
+	}
+	slices.Sort(nodes)
+
+	sample := make([]string, min(len(nodes), numSampledNodes))
+	for i := range sample {
+		sample[i] = nodes[i*len(nodes)/len(sample)]
+	}
+	return sample, nil
 }
 
 // isConclusive reports whether some short histories include a node, and all repeat exactly or have no empty

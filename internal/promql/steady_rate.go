@@ -2,7 +2,9 @@ package promql
 
 import (
 	"slices"
+	"sync/atomic"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -11,7 +13,7 @@ import (
 // whole cycles of the senders, here 120 s, and divides by that time. Prometheus likewise reads only the
 // time between the first and the last scrape of a window.
 //
-// dmt's own clients record the time of each value, so their windows are fitted only if their traffic is periodic.
+// dmt's own clients record the time of each value, so their windows are never fitted.
 
 // commonCycleSeconds is a multiple of all common cycles, so that a long window of such a length needs no
 // examination.
@@ -24,23 +26,83 @@ func (r *sketchQuery) mayNeedFitting() bool {
 
 // fitRateWindows sets fittedSeconds. Rates with the same window are fitted alike, so that both sides of a
 // ratio read the same scrapes, even if one has too few values to show its cycle.
-func (v *evaluation) fitRateWindows(queries []*sketchQuery) {
-	cyclesByLength := make(map[int64][]int64)
+func (v *evaluation) fitRateWindows(queries []*sketchQuery) error {
+	ratesByLength := make(map[int64][]*sketchQuery)
 	for _, r := range queries {
 		if r.mayNeedFitting() {
 			length := ceilSeconds(r.rangeDuration)
-			cyclesByLength[length] = append(cyclesByLength[length], r.reportingSchedule.cycles...)
+			ratesByLength[length] = append(ratesByLength[length], r)
 		}
 	}
 
+	for length, rates := range ratesByLength {
+		if err := v.fitRates(rates, length); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// fitRates fits those of some rates that read no exact values. All have windows of the given length.
+func (v *evaluation) fitRates(rates []*sketchQuery, length int64) error {
+	// Looking for exact values costs a read, and most windows have whole cycles anyway.
 	base := int64(v.Tiers.Base())
-	for _, r := range queries {
-		length := ceilSeconds(r.rangeDuration)
-		cycle := commonCycle(cyclesByLength[length], base, length)
-		if r.mayNeedFitting() && cycle > base && length%cycle != 0 {
+	isCut := func(cycle int64) bool { return base < cycle && cycle < length && length%cycle != 0 }
+	if !slices.ContainsFunc(rates, func(r *sketchQuery) bool { return slices.ContainsFunc(r.reportingSchedule.cycles, isCut) }) {
+		return nil
+	}
+
+	var imported []*sketchQuery
+	var cycles []int64
+	for _, r := range rates {
+		n := v.countWindows(r)
+		if n == 0 {
+			continue
+		}
+
+		span := window.Span{From: v.queryWindow(r, 0).From, To: v.queryWindow(r, n-1).To}
+		isExact, err := v.hasExactValues(r.resolvedSelector, span)
+		if err != nil {
+			return err
+		}
+		if !isExact {
+			imported = append(imported, r)
+			cycles = append(cycles, r.reportingSchedule.cycles...)
+		}
+	}
+
+	if cycle := commonCycle(cycles, base, length); isCut(cycle) {
+		for _, r := range imported {
 			r.fittedSeconds = length - length%cycle
 		}
 	}
+	return nil
+}
+
+// hasExactValues reports whether a job or a sampled node of s has values in a span, and no imported histogram.
+func (v *evaluation) hasExactValues(s *resolvedSelector, span window.Span) (bool, error) {
+	var found atomic.Bool
+	numbers := evaluate.Numbers{
+		OnSeries:      func(evaluate.Series) error { return nil },
+		OnExactValues: func() { found.Store(true) },
+	}
+
+	// Without an estimate, only the counts of the sketches would be read.
+	q := s.storageQuery(window.Query{GroupBy: s.senderLabels(), Quantiles: []float64{0.5}})
+	q.Windows = []window.Span{span}
+	if _, err := v.Source.QueryNumbers(v.ctx, q, numbers); err != nil || found.Load() {
+		return found.Load(), ignoreUnknownMetric(err)
+	}
+
+	// A job can have senders of both kinds.
+	sample, err := v.sampleNodes(s, span.To)
+	if err != nil || len(sample) == 0 {
+		return false, err
+	}
+	q.Query.Nodes, q.Query.NodeSyntax = sample, window.LiteralNodes
+	q.Query.ByNode = true
+	_, err = v.Source.QueryNumbers(v.ctx, q, numbers)
+	return found.Load(), ignoreUnknownMetric(err)
 }
 
 // commonCycle returns the least common multiple of base and the cycles. It leaves out the longer cycles

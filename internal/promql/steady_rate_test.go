@@ -58,14 +58,16 @@ func TestSteadyRate_AppliesToEveryKindOfCount(t *testing.T) {
 
 func TestSteadyRate_LeavesOtherResultsAlone(t *testing.T) {
 	s, at := newStore(t, window.ForeverTiers()), graph(540, 570, 10)
-	for second := int64(3); second < 610; second += 10 {
-		s.add("own", "a", begin+second, repeat(1, int(second))...)
+	for second := int64(3); second < 610; second += 60 {
+		s.add("own", "a", begin+second, repeat(1, 600)...)
 	}
+	s.add("mixed", "own", begin+423, 1)
 	for _, second := range []int64{3, 73, 113, 253, 423, 443, 563} {
 		s.add("rare", "a", begin+second, repeat(1, 135)...)
 	}
 	s.commitAsClient()
 	s.scrapeSteadily("pay", "a", 3, 610, 60)
+	s.scrapeSteadily("mixed", "a", 3, 610, 60)
 	for second := int64(3); second < 610; second += 10 {
 		s.scrape("rising", "a", begin+second, uint64(second), 0)
 	}
@@ -74,11 +76,40 @@ func TestSteadyRate_LeavesOtherResultsAlone(t *testing.T) {
 	}
 
 	s.wantNoted("sum(increase(pay_count[135s]))", at, "{} 1200 1800 1500 1200", "ripple")
-	s.wantNoted("sum(rate(own_count[25s]))", instant(600), "{} 58.5", "")
+	s.wantNoted("sum(rate(own_count[135s]))", at, "{} 8.88889 13.3333 11.1111 8.88889", "ripple")
+	s.wantNoted("sum(rate(own_count[135s])) - sum(rate(pay_count[135s]))", at, "{} -1.11111 3.33333 1.11111 -1.11111", "own_count")
+	s.wantNoted("sum(rate(mixed_count[135s]))", at, "{} 8.8963 13.3407 11.1148 8.88889", "ripple")
 	s.wantNoted("sum(rate(rare_count[135s]))", at, "{} 2 2 1.5 2", "")
 	s.wantNoted("sum(rate(rising_count[25s]))", instant(600), "{} 58.5", "")
 	s.wantNoted("sum(rate(pay_count[50s]))", at, "{} 0 12 12 12", "ripple")
 	s.wantNoted("sum(rate(waves_count[90s]))", at, "{} 5 4 4 4", "")
+
+	s.forgetArrivals()
+	s.wantNoted("sum(rate(own_count[135s]))", at, "{} 8.88889 13.3333 11.1111 8.88889", "ripple")
+	s.wantNoted("sum(rate(waves_count[90s]))", at, "{} 5 4 4 4", "")
+}
+
+// The burst lies in the oldest minute of the window, which a fit to 120 s would drop.
+func TestSteadyRate_KeepsABurstOfExactValues(t *testing.T) {
+	s := newStore(t, window.ForeverTiers())
+	for second := int64(-900); second < 600; second += 10 {
+		s.add("own", "web", begin+second, 1, 1)
+		if second%120 == 0 {
+			s.add("own", "cron", begin+second, 1)
+		}
+	}
+	s.add("own", "web", begin+320, repeat(1, 3000)...)
+	s.add("both", "unsampled", begin+320, repeat(1, 3000)...)
+	s.commitAsClient()
+	s.scrapeSteadily("pay", "a", -897, 610, 120)
+	for i := range numSampledNodes {
+		s.scrapeSteadily(`both{job="j"}`, fmt.Sprint("n", i), -897, 610, 120)
+	}
+
+	s.want("sum(rate(own_count[5m]))", instant(600), "{} 10.2067")
+	s.want("sum by (instance) (rate(own_count[5m])) > 1", instant(600), `{instance="web"} 10.2`)
+	s.want(`sum(rate(own_count{instance="web"}[5m])) + sum(rate(pay_count[5m]))`, instant(600), "{} 20.2")
+	s.want("sum(rate(both_count[5m]))", instant(600), "{} 58")
 }
 
 func TestSteadyRate_DoesNotTakeRareTrafficForAnInterval(t *testing.T) {
@@ -123,12 +154,25 @@ func TestSteadyRate_NotesTheIntervalAtTheEndOfTheGraph(t *testing.T) {
 }
 
 func TestSteadyRate_OfImportsThatLookLikeOwnValues(t *testing.T) {
-	s := newStore(t, window.ForeverTiers())
-	for second := int64(3); second < 610; second += 60 {
-		s.add("pay", "a", begin+second, repeat(1, 600)...)
-	}
+	bins := []sketch.ExponentialBin{{Index: 0, Count: 600}}
+	for name, h := range map[string]sketch.Exponential{
+		"fine, with a sum and extremes": {Scale: 8, Positive: bins, Sum: new(600.9), Min: new(1.001), Max: new(1.002)},
+		"fine, with neither":            {Scale: 8, Positive: bins},
+		"coarse, with only extremes":    {Scale: 3, Positive: bins, Min: new(1.001), Max: new(1.002)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			k, err := h.Sketch(sketch.DefaultPrecision)
+			if err != nil {
+				t.Fatal(err)
+			}
+			s := newStore(t, window.ForeverTiers())
+			for second := int64(0); second < 610; second += 60 {
+				s.addSketch("pay", "a", begin+second, k)
+			}
 
-	s.wantSteady("sum(rate(pay_count[135s]))", graph(300, 600, 10), 10)
+			s.wantSteady("sum(rate(pay_count[135s]))", graph(300, 600, 10), 10)
+		})
+	}
 }
 
 func TestSteadyRate_RecognisesOldImportsByTheirValues(t *testing.T) {

@@ -44,7 +44,9 @@ func (v *evaluation) planWindows(queries ...*sketchQuery) error {
 		}
 	}
 
-	v.fitRateWindows(queries)
+	if err := v.fitRateWindows(queries); err != nil {
+		return err
+	}
 	for _, r := range queries {
 		v.noteOscillatingCounts(r)
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite/writetest"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
@@ -51,6 +52,10 @@ func TestPromQL_PastRatesAreEqualOnAllMembers(t *testing.T) {
 				time.Sleep(15 * time.Second) // until the first scrape is assembled
 			}
 		}
+		own := &dmtv1.AddValuesRequest{Metric: "own", Node: "a", Values: []int64{1}, At: time.Unix(end-60, 0).Format(time.RFC3339)}
+		if _, err := cluster.Server(0).AddValues(t.Context(), connect.NewRequest(own)); err != nil {
+			t.Fatal(err)
+		}
 		time.Sleep(15 * time.Second) // until the log is truncated
 
 		cluster.Add()
@@ -64,8 +69,9 @@ func TestPromQL_PastRatesAreEqualOnAllMembers(t *testing.T) {
 			"a gateway":            dial(t, startGateway(t, nil, cluster).Addr()),
 		}
 
-		wantCycleForOlderGateway(t, cluster, "every120", end, 120)
-		wantCycleForOlderGateway(t, cluster, "every15", end)
+		wantCycleForOlderGateway(t, cluster, "every120", end, federation.SenderImport, 120)
+		wantCycleForOlderGateway(t, cluster, "every15", end, federation.SenderImport, 30)
+		wantCycleForOlderGateway(t, cluster, "own", end, federation.SenderClient)
 
 		for _, interval := range intervals {
 			for _, function := range []string{"rate", "irate", "increase"} {
@@ -87,15 +93,15 @@ func TestPromQL_PastRatesAreEqualOnAllMembers(t *testing.T) {
 }
 
 // wantCycleForOlderGateway makes the read of a gateway of 0.5.0, which cannot find long cycles itself.
-func wantCycleForOlderGateway(t *testing.T, cluster *clustertest.Cluster, name string, at int64, want ...uint32) {
+func wantCycleForOlderGateway(t *testing.T, cluster *clustertest.Cluster, name string, at int64, origin federation.SenderKind, want ...uint32) {
 	t.Helper()
-	federation := dmtv1connect.NewFederationClient(httpClient(t), "http://"+cluster.Addr(1))
-	begun, err := federation.Begin(t.Context(), connect.NewRequest(&dmtv1.BeginRequest{}))
+	member := dmtv1connect.NewFederationClient(httpClient(t), "http://"+cluster.Addr(1))
+	begun, err := member.Begin(t.Context(), connect.NewRequest(&dmtv1.BeginRequest{}))
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	res, err := joinStream(federation.Read(t.Context(), connect.NewRequest(&dmtv1.ReadRequest{
+	res, err := joinStream(member.Read(t.Context(), connect.NewRequest(&dmtv1.ReadRequest{
 		Kind: dmtv1.ReadRequest_LIVE_UNTIL, Arrivals: true,
 		ClusterId: begun.Msg.GetClusterId(), Precision: begun.Msg.GetPrecision(), Grid: begun.Msg.GetRetained(),
 		Filter: &dmtv1.SeriesFilter{Names: &dmtv1.Texts{Texts: []string{name}}, Span: &dmtv1.TimeSpan{From: at, To: at + 10}},
@@ -103,7 +109,7 @@ func wantCycleForOlderGateway(t *testing.T, cluster *clustertest.Cluster, name s
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := res.GetRows()[0].GetArrivals(); !slices.Equal(got.GetCyclesS(), want) || (got.GetOrigin() != 0) != (len(want) > 0) {
-		t.Errorf("the arrivals of %s for an older gateway = %v, want the cycles %v", name, got, want)
+	if got := res.GetRows()[0].GetArrivals(); !slices.Equal(got.GetCyclesS(), want) || got.GetOrigin() != uint32(origin) {
+		t.Errorf("the arrivals of %s for an older gateway = %v, want the origin %d and the cycles %v", name, got, origin, want)
 	}
 }

@@ -584,15 +584,19 @@ func (s *Service) summariseArrivals(
 	m := arrivalsToProto(summary)
 
 	// A gateway of 0.5.0 finds only the cycles that divide a minute, and takes others only from imported series.
+	// It also takes fine histograms for exact values, unless it is told their origin.
 	if !req.GetInfersCycles() {
 		cluster, _ := store.Cluster() // prepare has found it
 		q := promql.LagQuery{Name: strings.Join(f.Names, ""), Conditions: conditions, Span: f.Span, ByJob: true}
-		cycles, err := promql.FindCycles(ctx, store, cluster.Tiers, q)
+		cycles, isExact, err := promql.FindCycles(ctx, store, cluster.Tiers, q)
 		if err != nil {
 			return err
 		}
 
-		if slices.ContainsFunc(cycles, func(seconds int64) bool { return 60%seconds != 0 }) {
+		switch {
+		case isExact:
+			m.Origin = uint32(federation.SenderClient)
+		case len(cycles) > 0:
 			m.Origin = uint32(federation.SenderImport)
 			m.CyclesS = lists.Map(cycles, func(seconds int64) uint32 { return uint32(seconds) })
 		}
