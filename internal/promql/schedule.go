@@ -5,6 +5,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"sync"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
@@ -63,11 +64,8 @@ func senderOf(labels []window.Label, node string) senderKey {
 	return senderKey{labels[0].Value, node}
 }
 
-// pointHistory describes the points of one senderKey.
-type pointHistory struct {
-	nodeCounts  []int // for consecutive base buckets, the number of nodes with a point
-	hasSilences bool  // it is of one node, which has several live spans
-}
+// pointHistories has, for each sender and consecutive base buckets, the number of nodes with a point.
+type pointHistories map[senderKey][]int
 
 // inferSchedule infers how often the senders of s report, from their last values in a span.
 func (v *evaluation) inferSchedule(s *resolvedSelector, span window.Span) (reportingSchedule, error) {
@@ -103,8 +101,9 @@ func (v *evaluation) inferScheduleAt(s *resolvedSelector, end int64) (reportingS
 	var schedule reportingSchedule
 	var intervals []int64
 	base := int64(v.Tiers.Base())
-	for sender, h := range histories {
-		buckets, points := findCycle(h.nodeCounts, base)
+	findSilences := sync.OnceValues(func() (map[senderKey]bool, error) { return v.findSilences(s, histories, end) })
+	for sender, nodeCounts := range histories {
+		buckets, points := findCycle(nodeCounts, base)
 		if buckets == 0 {
 			continue
 		}
@@ -113,8 +112,14 @@ func (v *evaluation) inferScheduleAt(s *resolvedSelector, end int64) (reportingS
 		// its values reports more often, and has periodic traffic.
 		cycle := int64(buckets) * base
 		interval := cycle / int64(points)
-		if interval > livenessGapSeconds+base && !h.hasSilences {
-			continue
+		if interval > livenessGapSeconds+base {
+			hasSilences, err := findSilences()
+			if err != nil {
+				return reportingSchedule{}, err
+			}
+			if !hasSilences[sender] {
+				continue
+			}
 		}
 
 		schedule.cycles = append(schedule.cycles, cycle)
@@ -130,6 +135,36 @@ func (v *evaluation) inferScheduleAt(s *resolvedSelector, end int64) (reportingS
 		schedule.intervalSeconds = intervals[0]
 	}
 	return schedule, nil
+}
+
+// findSilences reports which senders of some histories have several live spans before a time.
+func (v *evaluation) findSilences(s *resolvedSelector, histories pointHistories, end int64) (map[senderKey]bool, error) {
+	f := s.storageFilter(v.historySpan(end, historyCycles))
+	groups, err := v.Source.LiveGroups(v.ctx, f, s.senderLabels(), false)
+	if err != nil {
+		return nil, err
+	}
+
+	var nodes []string
+	for sender := range histories {
+		if sender.node != window.AllNodes && !slices.Contains(nodes, sender.node) {
+			nodes = append(nodes, sender.node)
+		}
+	}
+	if len(nodes) > 0 {
+		f.Labels = append(f.Labels, match.In(match.Node, nodes...))
+		ofNodes, err := v.Source.LiveGroups(v.ctx, f, s.senderLabels(), true)
+		if err != nil {
+			return nil, err
+		}
+		groups = append(groups, ofNodes...)
+	}
+
+	hasSilences := make(map[senderKey]bool)
+	for _, g := range groups {
+		hasSilences[senderOf(g.Labels, g.Node)] = len(g.Spans) > 1
+	}
+	return hasSilences, nil
 }
 
 // findCycle returns the number of buckets after which a sender's points repeat, and how many buckets of its last
@@ -180,7 +215,7 @@ func findCycle(nodeCounts []int, bucketSeconds int64) (buckets, points int) {
 // readHistories returns the points of s before a time: of a sample of its nodes, and of each job as a whole.
 // Reading all nodes would cost more than most queries. The fleet rows of a job cover the others, and are kept
 // for longer, but show no cycle if its nodes are evenly staggered or come and go.
-func (v *evaluation) readHistories(s *resolvedSelector, end int64) (map[senderKey]*pointHistory, error) {
+func (v *evaluation) readHistories(s *resolvedSelector, end int64) (pointHistories, error) {
 	base := int64(v.Tiers.Base())
 	short, long := v.historySpan(end, 1), v.historySpan(end, historyCycles)
 
@@ -209,16 +244,11 @@ func (v *evaluation) readHistories(s *resolvedSelector, end int64) (map[senderKe
 
 	groups, err := readLiveGroups()
 	for _, g := range groups {
-		h, live := histories[senderOf(g.Labels, g.Node)], g.Spans
-		if h == nil || len(live) == 0 {
-			continue
-		}
-
 		// A new series begins with a baseline, which is a point without values.
-		if live[0].From > long.From {
-			h.nodeCounts[(live[0].From-long.From)/base] = 1
+		nodeCounts, live := histories[senderOf(g.Labels, g.Node)], g.Spans
+		if nodeCounts != nil && len(live) > 0 && live[0].From > long.From {
+			nodeCounts[(live[0].From-long.From)/base] = 1
 		}
-		h.hasSilences = len(live) > 1
 	}
 	return histories, err
 }
@@ -247,10 +277,9 @@ func (v *evaluation) sampleNodes(s *resolvedSelector, end int64) ([]string, erro
 
 // isConclusive reports whether some short histories include a node, and all repeat exactly or have no empty
 // bucket. In so few buckets, chance can produce a nearly regular pattern.
-func isConclusive(histories map[senderKey]*pointHistory, bucketSeconds int64) bool {
+func isConclusive(histories pointHistories, bucketSeconds int64) bool {
 	hasNode := false
-	for sender, h := range histories {
-		counts := h.nodeCounts
+	for sender, counts := range histories {
 		cycle, _ := findCycle(counts, bucketSeconds)
 		isExact := cycle > 0 && slices.Equal(counts[cycle:], counts[:len(counts)-cycle])
 		if !isExact && slices.Contains(counts, 0) {
@@ -263,7 +292,7 @@ func isConclusive(histories map[senderKey]*pointHistory, bucketSeconds int64) bo
 
 // readNodeCounts returns the histories in a span of the listed nodes, and of whole jobs. Buckets that have been
 // replaced by wider ones count as empty.
-func (v *evaluation) readNodeCounts(s *resolvedSelector, nodes []string, span window.Span) (map[senderKey]*pointHistory, error) {
+func (v *evaluation) readNodeCounts(s *resolvedSelector, nodes []string, span window.Span) (pointHistories, error) {
 	base := int64(v.Tiers.Base())
 	ofJobs := s.storageQuery(window.Query{GroupBy: s.senderLabels()})
 	for t := span.From; t < span.To; t += base {
@@ -273,18 +302,18 @@ func (v *evaluation) readNodeCounts(s *resolvedSelector, nodes []string, span wi
 	ofNodes.Query.Nodes, ofNodes.Query.NodeSyntax = nodes, window.LiteralNodes
 	ofNodes.Query.ByNode = true
 
-	record := func(histories map[senderKey]*pointHistory, sender senderKey, bucket window.Span, numNodes int) {
+	record := func(histories pointHistories, sender senderKey, bucket window.Span, numNodes int) {
 		if bucket.Seconds() != base {
 			return
 		}
 		if histories[sender] == nil {
-			histories[sender] = &pointHistory{nodeCounts: make([]int, span.Seconds()/base)}
+			histories[sender] = make([]int, span.Seconds()/base)
 		}
-		histories[sender].nodeCounts[(bucket.From-span.From)/base] = numNodes
+		histories[sender][(bucket.From-span.From)/base] = numNodes
 	}
 
-	readJobs := startIfRemote(v, func() (map[senderKey]*pointHistory, error) {
-		jobs := make(map[senderKey]*pointHistory)
+	readJobs := startIfRemote(v, func() (pointHistories, error) {
+		jobs := make(pointHistories)
 		err := v.Source.QueryWindows(v.ctx, ofJobs, func(part storage.WindowsPart) error {
 			for i := range part.Results {
 				r := &part.Results[i]
@@ -299,7 +328,7 @@ func (v *evaluation) readNodeCounts(s *resolvedSelector, nodes []string, span wi
 	}
 
 	// QueryNumbers is several times faster than QueryWindows, but does not count nodes.
-	histories := make(map[senderKey]*pointHistory)
+	histories := make(pointHistories)
 	_, err := v.Source.QueryNumbers(v.ctx, ofNodes, evaluate.Numbers{OnSeries: func(series evaluate.Series) error {
 		for _, i := range series.Windows {
 			record(histories, senderOf(series.Labels, series.Node), series.Spans[i], 1)

@@ -100,6 +100,38 @@ func TestSchedule_OfASlowJobOutsideTheSample(t *testing.T) {
 	s.wantSteady("sum(rate(pay_count[5m]))", graph(300, 600, 10), 10*(2*numSampledNodes+1))
 }
 
+func TestSchedule_OfSendersWithSilences(t *testing.T) {
+	t.Run("a short history is regular", func(t *testing.T) {
+		s := newStore(t, window.Tiers{{Width: window.Minute}, {Width: window.Hour}})
+		s.scrapeSteadily("pay", "a", -8997, 610, 300)
+
+		s.wantSteady("sum(rate(pay_count[7m]))", graph(300, 600, 60), 10)
+	})
+
+	t.Run("the job is outside the sample", func(t *testing.T) {
+		s := newStore(t, window.ForeverTiers())
+		for i := range 7 {
+			s.scrapeSteadily(`pay{job="fast"}`, fmt.Sprint("n", i), -1497, 610, 10)
+		}
+		s.scrapeSteadily(`pay{job="slow"}`, "z", -1497, 610, 240)
+
+		s.wantSteady("sum(rate(pay_count[5m]))", graph(300, 600, 10), 80)
+	})
+
+	t.Run("the rows of nodes have expired", func(t *testing.T) {
+		tiers, err := window.ParseTiers("10s node=10m fleet=7d\n1m node=2d fleet=forever")
+		if err != nil {
+			t.Fatal(err)
+		}
+		s := newStore(t, tiers)
+		s.scrapeSteadily("every180", "a", -1497, 610, 180)
+		s.scrapeSteadily("every300", "a", -1497, 610, 300)
+
+		s.wantSteady("sum(rate(every180_count[5m]))", graph(400, 600, 10), 10)
+		s.wantSteady("sum(rate(every300_count[400s]))", graph(400, 600, 10), 10)
+	})
+}
+
 func TestSchedule_FindsNoCycleInRandomTraffic(t *testing.T) {
 	const numMetrics = 60
 	rng, s := rand.New(rand.NewPCG(1, 0)), newStore(t, window.ForeverTiers())
