@@ -40,9 +40,9 @@ const (
 	jobLabel = "job"
 )
 
-// maxCycleBuckets returns the longest cycle that is found: 5 minutes with the standard tiers, and at least the
-// common period. Every rate reads this many base buckets.
-func maxCycleBuckets(bucketSeconds int64) int64 { return max(30, commonPeriodSeconds/bucketSeconds) }
+// maxCycleBuckets returns the longest cycle that is found: 5 minutes, or more with wide buckets. Every rate
+// reads this many base buckets.
+func maxCycleBuckets(bucketSeconds int64) int64 { return max(30, 5*60/bucketSeconds) }
 
 // reportingSchedule describes how often the values of a selector arrive. It is zero if they arrive irregularly.
 type reportingSchedule struct {

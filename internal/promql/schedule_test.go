@@ -74,11 +74,14 @@ func TestSchedule_OfEvenlyStaggeredNodes(t *testing.T) {
 	s.wantSteady("sum(rate(pay_count[135s]))", graph(300, 600, 10), 21)
 }
 
-func TestSchedule_WithBucketsOfOneSecond(t *testing.T) {
-	s := newStore(t, window.Tiers{{Width: 1}, {Width: window.Minute}})
-	s.scrapeSteadily("pay", "a", 3, 610, 60)
-
-	s.wantSteady("sum(rate(pay_count[135s]))", graph(300, 600, 10), 10)
+func TestSchedule_WithNarrowBuckets(t *testing.T) {
+	for _, base := range []window.Width{1, 5} {
+		s := newStore(t, window.Tiers{{Width: base}, {Width: window.Minute}})
+		for _, interval := range []int64{60, 90, 180, 300} {
+			s.scrapeSteadily(fmt.Sprint("every", interval), "a", -1497, 610, interval)
+			s.wantSteady(fmt.Sprintf("sum(rate(every%d_count[%ds]))", interval, 2*interval+15), graph(300, 600, 10), 10)
+		}
+	}
 }
 
 func TestSchedule_CountsTheBaselineAsAPoint(t *testing.T) {
