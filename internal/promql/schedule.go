@@ -256,7 +256,7 @@ func (v *evaluation) readHistories(s *resolvedSelector, end int64) (pointHistori
 // historySpan returns the time of some of the longest cycles before an end.
 func (v *evaluation) historySpan(end, numCycles int64) window.Span {
 	base := int64(v.Tiers.Base())
-	return window.Span{From: end - numCycles*maxCycleBuckets(base)*base, To: end}
+	return window.Span{From: max(window.MinTime, end-numCycles*maxCycleBuckets(base)*base), To: end}
 }
 
 // sampleNodes returns a few nodes of s that were live in the longest cycle before a time.

@@ -135,6 +135,18 @@ func TestSchedule_OfSendersWithSilences(t *testing.T) {
 	})
 }
 
+func TestSchedule_AtTheEarliestTime(t *testing.T) {
+	for _, base := range []window.Width{10, window.Hour} {
+		s := newStore(t, window.Tiers{{Width: base}, {Width: window.Day}})
+		s.scrapeSteadily("pay", "a", 3, 610, 120)
+
+		for _, seconds := range []int64{0, 10, 600, 7200, 200_000} {
+			s.want(fmt.Sprintf("rate(pay_count[5m] @ %d)", window.MinTime+seconds), instant(600), "")
+		}
+		s.want("rate(pay_count[5m] @ -62135596800)", instant(600), "")
+	}
+}
+
 func TestSchedule_FindsNoCycleInRandomTraffic(t *testing.T) {
 	const numMetrics = 60
 	rng, s := rand.New(rand.NewPCG(1, 0)), newStore(t, window.ForeverTiers())
