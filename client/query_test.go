@@ -299,3 +299,11 @@ func TestClient_TimeoutDoesNotBlameTheCluster(t *testing.T) {
 		t.Errorf("rpcErrorToClientError = %v, want an ErrUnavailable that reports only the timeout", err)
 	}
 }
+
+func TestRefusedError_HasTheMessageOfTheCluster(t *testing.T) {
+	sent := api.FieldError(connect.CodeInvalidArgument, api.ErrorDetail{Reason: ReasonRange, Field: "step"}, "is negative")
+	refused, ok := errors.AsType[*RefusedError](rpcErrorToClientError(sent))
+	if !ok || refused.Message != "step: is negative" || strings.Count(refused.Error(), "step") != 1 {
+		t.Errorf("rpcErrorToClientError = %#v, want the field in its message, and once in its text", refused)
+	}
+}
