@@ -123,7 +123,7 @@ type ErrorDetail struct {
 	Limit        string      // the exceeded limit, or the accepted values
 	Leader       string      // address of the leader, if the caller should retry there
 	RetryAfterMs int64       // minimum wait before a retry; 0 if unspecified
-	Cause        string      // the message without its field; see FieldError
+	Cause        string      // a part of the message; see CauseOf
 	Hint         *dmtv1.Hint // the query to try instead; may be nil
 }
 
@@ -141,7 +141,16 @@ func Detail(reason, field, limit string) ErrorDetail {
 // Error builds an error with its detail attached. The message may quote user input, so it is made
 // valid UTF-8 and truncated to 1 KiB.
 func Error(code connect.Code, detail ErrorDetail, format string, args ...any) *connect.Error {
-	e := connect.NewError(code, errors.New(sanitiseText(fmt.Sprintf(format, args...), maxErrorTextBytes)))
+	whole := strings.ToValidUTF8(fmt.Sprintf(format, args...), "\uFFFD")
+	message := sanitiseText(whole, maxErrorTextBytes)
+	e := connect.NewError(code, errors.New(message))
+
+	// Only the position of the cause is sent, because its wording may differ between members, and a detail must not.
+	var before, after *uint32
+	if at := strings.LastIndex(whole, detail.Cause); detail.Cause != "" && 0 <= at && at < len(message) {
+		before = new(uint32(at))
+		after = new(uint32(max(0, len(message)-at-len(detail.Cause))))
+	}
 
 	// A hint quotes user input too, but a part of one would mislead.
 	if b, err := proto.Marshal(detail.Hint); err != nil || len(b) > maxHintBytes {
@@ -154,8 +163,10 @@ func Error(code connect.Code, detail ErrorDetail, format string, args ...any) *c
 		Limit:        sanitiseText(detail.Limit, maxErrorTextBytes),
 		Leader:       sanitiseText(detail.Leader, maxErrorTextBytes),
 		RetryAfterMs: detail.RetryAfterMs,
-		Cause:        sanitiseText(detail.Cause, maxErrorTextBytes),
 		Hint:         detail.Hint,
+
+		BytesBeforeCause: before,
+		BytesAfterCause:  after,
 	})
 	if err != nil { // fails only for invalid UTF-8, which sanitiseText has removed
 		panic("api: error detail: " + err.Error())
@@ -168,7 +179,7 @@ func Error(code connect.Code, detail ErrorDetail, format string, args ...any) *c
 	return e
 }
 
-// FieldError is Error for a message that begins with detail.Field. The detail repeats the rest of the message,
+// FieldError is Error for a message that begins with detail.Field. The detail locates the rest of the message,
 // so that a caller can give the field another name.
 func FieldError(code connect.Code, detail ErrorDetail, format string, args ...any) *connect.Error {
 	detail.Cause = fmt.Sprintf(format, args...)
@@ -179,10 +190,13 @@ func FieldError(code connect.Code, detail ErrorDetail, format string, args ...an
 // it ends with.
 func CauseOf(err error) string {
 	detail, _ := FromError(err)
-	if detail.GetCause() != "" {
-		return detail.GetCause()
+	message := MessageOf(err)
+
+	before, after := int64(detail.GetBytesBeforeCause()), int64(detail.GetBytesAfterCause())
+	if detail == nil || detail.BytesBeforeCause == nil || before+after > int64(len(message)) {
+		return textmatch.Cause(message, detail.GetField())
 	}
-	return textmatch.Cause(MessageOf(err), detail.GetField())
+	return message[before : int64(len(message))-after]
 }
 
 // FromError returns the detail of an error that a member sent, or that Error

@@ -7,7 +7,9 @@ import (
 	"unicode/utf8"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -56,6 +58,17 @@ func TestInputError_Codes(t *testing.T) {
 	f(ReasonTooNew, connect.CodeOutOfRange)
 }
 
+// Members may word an error differently, for example by the points that each has rejected.
+func TestError_DetailDoesNotDependOnTheWording(t *testing.T) {
+	detailOf := func(cause string) *dmtv1.ErrorDetail {
+		detail, _ := FromError(FieldError(connect.CodeInvalidArgument, Detail(ReasonRange, "step", ""), "%s", cause))
+		return detail
+	}
+	if short, long := detailOf("is zero"), detailOf(strings.Repeat("é", maxErrorTextBytes)); !proto.Equal(short, long) {
+		t.Errorf("the details of two wordings are %v and %v, want equal ones", short, long)
+	}
+}
+
 func TestCauseOf_IsTheMessageWithoutTheField(t *testing.T) {
 	detail := Detail(ReasonRange, "step", "")
 	withCause := detail
@@ -63,7 +76,7 @@ func TestCauseOf_IsTheMessageWithoutTheField(t *testing.T) {
 
 	for _, err := range []error{
 		FieldError(connect.CodeInvalidArgument, detail, "is %s", "zero"),
-		Error(connect.CodeInvalidArgument, withCause, "any other wording"),
+		Error(connect.CodeInvalidArgument, withCause, "any wording that is zero around it"),
 		Error(connect.CodeInvalidArgument, detail, "step: is zero"), // as from 0.5.0
 	} {
 		if got := CauseOf(err); got != "is zero" {

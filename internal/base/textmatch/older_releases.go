@@ -14,7 +14,7 @@ func IsBelowFloorAlarm(text string) bool { return strings.HasSuffix(text, BelowF
 // StaleCause stands in for BeginResponse.stale_cause.
 func StaleCause(notice string) string { return strings.TrimPrefix(notice, "may be out of date: ") }
 
-// Cause stands in for ErrorDetail.cause.
+// Cause stands in for ErrorDetail.bytes_before_cause and bytes_after_cause.
 func Cause(message, field string) string {
 	return strings.TrimSuffix(strings.TrimPrefix(message, field+": "), ": unknown metric")
 }

@@ -120,8 +120,8 @@ func relay(wire *connect.Error, prefix string) *connect.Error {
 		Limit:        d.GetLimit(),
 		RetryAfterMs: d.GetRetryAfterMs(),
 	}
-	if d.GetCause() != "" {
-		detail.Cause = prefix + d.GetCause()
+	if prefix == "" { // the cause must include a prefix, and the field would stand between them
+		detail.Cause = api.CauseOf(wire)
 	}
 	return api.Error(wire.Code(), detail, "%s%s", prefix, wire.Message())
 }

@@ -11803,9 +11803,10 @@ type ErrorDetail struct {
 	Leader string `protobuf:"bytes,4,opt,name=leader,proto3" json:"leader,omitempty"`
 	// The minimum time to wait before a retry; 0 if unspecified.
 	RetryAfterMs int64 `protobuf:"varint,5,opt,name=retry_after_ms,json=retryAfterMs,proto3" json:"retry_after_ms,omitempty"`
-	// The message without the field that it begins with, or the "unknown metric" that it ends with. Empty if it has
-	// neither, and up to 0.5.0.
-	Cause string `protobuf:"bytes,6,opt,name=cause,proto3" json:"cause,omitempty"`
+	// The cause is the message without the field that it begins with, or the "unknown metric" that it ends with.
+	// These count the bytes of the message before and after it. They are absent if it has neither, and up to 0.5.0.
+	BytesBeforeCause *uint32 `protobuf:"varint,6,opt,name=bytes_before_cause,json=bytesBeforeCause,proto3,oneof" json:"bytes_before_cause,omitempty"`
+	BytesAfterCause  *uint32 `protobuf:"varint,8,opt,name=bytes_after_cause,json=bytesAfterCause,proto3,oneof" json:"bytes_after_cause,omitempty"`
 	// The query to try instead, for the reasons unknown_metric and bad_metric. The message has it as a sentence.
 	Hint          *Hint `protobuf:"bytes,7,opt,name=hint,proto3" json:"hint,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -11877,11 +11878,18 @@ func (x *ErrorDetail) GetRetryAfterMs() int64 {
 	return 0
 }
 
-func (x *ErrorDetail) GetCause() string {
-	if x != nil {
-		return x.Cause
+func (x *ErrorDetail) GetBytesBeforeCause() uint32 {
+	if x != nil && x.BytesBeforeCause != nil {
+		return *x.BytesBeforeCause
 	}
-	return ""
+	return 0
+}
+
+func (x *ErrorDetail) GetBytesAfterCause() uint32 {
+	if x != nil && x.BytesAfterCause != nil {
+		return *x.BytesAfterCause
+	}
+	return 0
 }
 
 func (x *ErrorDetail) GetHint() *Hint {
@@ -14101,15 +14109,18 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1b\n" +
 	"\tleader_id\x18\x03 \x01(\tR\bleaderId\x12\x19\n" +
 	"\bclock_ms\x18\x04 \x01(\x12R\aclockMs\x12/\n" +
-	"\tcommitted\x18\x05 \x01(\v2\x11.dmt.v1.EntryMarkR\tcommitted\"\xc7\x01\n" +
+	"\tcommitted\x18\x05 \x01(\v2\x11.dmt.v1.EntryMarkR\tcommitted\"\xc2\x02\n" +
 	"\vErrorDetail\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05field\x18\x02 \x01(\tR\x05field\x12\x14\n" +
 	"\x05limit\x18\x03 \x01(\tR\x05limit\x12\x16\n" +
 	"\x06leader\x18\x04 \x01(\tR\x06leader\x12$\n" +
-	"\x0eretry_after_ms\x18\x05 \x01(\x03R\fretryAfterMs\x12\x14\n" +
-	"\x05cause\x18\x06 \x01(\tR\x05cause\x12 \n" +
-	"\x04hint\x18\a \x01(\v2\f.dmt.v1.HintR\x04hint\"\xe9\x03\n" +
+	"\x0eretry_after_ms\x18\x05 \x01(\x03R\fretryAfterMs\x121\n" +
+	"\x12bytes_before_cause\x18\x06 \x01(\rH\x00R\x10bytesBeforeCause\x88\x01\x01\x12/\n" +
+	"\x11bytes_after_cause\x18\b \x01(\rH\x01R\x0fbytesAfterCause\x88\x01\x01\x12 \n" +
+	"\x04hint\x18\a \x01(\v2\f.dmt.v1.HintR\x04hintB\x15\n" +
+	"\x13_bytes_before_causeB\x14\n" +
+	"\x12_bytes_after_cause\"\xe9\x03\n" +
 	"\x04Hint\x12\x14\n" +
 	"\x05given\x18\x01 \x01(\tR\x05given\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -14842,6 +14853,7 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[133].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[139].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[140].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[143].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[144].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[146].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[148].OneofWrappers = []any{}
