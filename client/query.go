@@ -58,7 +58,7 @@ func (c *Client) Query(ctx context.Context, q window.Query) (window.Answer, erro
 		if err == nil {
 			err = checkQueryFullySupported(request, res.Msg)
 		}
-		return res, err
+		return res, explainRejectedStep(request, err)
 	})
 	if err != nil {
 		return window.Answer{}, err
@@ -76,11 +76,28 @@ func (c *Client) Query(ctx context.Context, q window.Query) (window.Answer, erro
 // checkQueryFullySupported returns an error if the response shows that the member ignored part of
 // the query, as older versions do with unknown fields.
 func checkQueryFullySupported(q *dmtv1.QueryRequest, res *dmtv1.QueryResponse) error {
+	if field := api.CalendarField(q); field != "" && res.GetCalendar() == nil {
+		return calendarUnsupportedError(field)
+	}
 	if len(q.GetTzOffsets()) > 0 && res.GetTz() == "" {
 		return api.Error(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "tz"},
 			"the responding member supports only days in UTC: upgrade it, or query with tz UTC")
 	}
 	return checkBinsIncludeUpperEdge(q, res.GetResults())
+}
+
+func calendarUnsupportedError(field string) error {
+	return api.FieldError(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: field},
+		"the responding member or gateway does not support calendar windows: upgrade it")
+}
+
+// explainRejectedStep replaces the error with which an older member rejects weeks and months as invalid
+// durations. It returns other errors unchanged.
+func explainRejectedStep(q *dmtv1.QueryRequest, err error) error {
+	if api.RejectsCalendarStep(q, err) {
+		return calendarUnsupportedError("step")
+	}
+	return err
 }
 
 // checkBinsIncludeUpperEdge returns an error if the member ignored a request for right-closed
@@ -275,11 +292,12 @@ func rpcErrorToClientError(err error) error {
 // each of them. Retries and errors are as for Query, including ErrNoData.
 //
 // It ignores these fields of q: Zone, Quarantined and Method. If that can change the result, its Warnings say so.
+// The time zone still applies to a period, which is widened to whole buckets like a span.
 func (c *Client) Outliers(ctx context.Context, q window.OutliersQuery) (window.Outliers, error) {
 	if _, err := q.Check(time.Now(), 1); err != nil {
 		return window.Outliers{}, newRefusedError(err, "")
 	}
-	request := api.OutliersToProto(q)
+	request := api.OutliersToProto(q, time.Now())
 	request.Partial = c.allowPartial()
 	res, err := callUnary(ctx, c, (*member).Outliers, request)
 	if err != nil {
@@ -338,6 +356,7 @@ func (c *Client) Changes(ctx context.Context, q window.ChangesQuery) (window.Cha
 // explanation that describes the other.
 //
 // It ignores these fields of q: Zone, Quarantined, Align and Method. If that can change the result, its Warnings say so.
+// The time zone still applies to a period, which is widened to whole buckets like a span.
 func (c *Client) Explain(ctx context.Context, q window.ExplainQuery) (window.Explanation, error) {
 	if _, err := q.Check(time.Now(), 1); err != nil {
 		return window.Explanation{}, newRefusedError(err, "")

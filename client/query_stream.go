@@ -76,7 +76,7 @@ type queryStream struct {
 func openQueryStream(ctx, attemptCtx context.Context, m *member, request *dmtv1.QueryRequest) (*queryStream, error) {
 	r, err := openStream(ctx, attemptCtx, m, (*member).QueryStream, request)
 	if err != nil {
-		return nil, err
+		return nil, explainRejectedStep(request, err)
 	}
 	a := &queryStream{responseStream: r}
 	if err = checkQueryFullySupported(request, r.firstMessage.GetHead()); err == nil {
@@ -174,8 +174,9 @@ type StoredSketch struct {
 
 // Sketches yields the stored sketches in parts, sorted by metric, time and node. Use it to export
 // data or to work with the bins; Load.AddSketch imports the sketches again. It uses only these
-// fields of q: Metric, Span, Nodes, Exclude, NodeSyntax, Offset, Align, Read and MaxStaleness. It
-// ignores all others, so it never exports quarantined values, and logs a warning if q asks for them.
+// fields of q: Metric, Span, Period, Nodes, Exclude, NodeSyntax, Offset, Align, Read and MaxStaleness.
+// The time zone applies to the period. It rejects a window with gaps, and ignores all other fields. So it
+// never exports quarantined values, and logs a warning if q asks for them.
 // All sketches come from one snapshot, and are never held in memory together.
 //
 // An error ends the sequence and means that sketches are missing. The errors are the same as for
@@ -183,7 +184,8 @@ type StoredSketch struct {
 // sketches a second.
 func (c *Client) Sketches(ctx context.Context, q window.Query) iter.Seq2[[]StoredSketch, error] {
 	return func(yield func([]StoredSketch, error) bool) {
-		if _, err := q.Check(time.Now(), 1); err != nil {
+		request, err := api.SketchesToProto(q, time.Now())
+		if err != nil {
 			yield(nil, newRefusedError(err, ""))
 			return
 		}
@@ -191,7 +193,6 @@ func (c *Client) Sketches(ctx context.Context, q window.Query) iter.Seq2[[]Store
 			c.log.Warn("Query.Quarantined is ignored: the export has the values that are not quarantined", "metric", q.Metric)
 		}
 
-		request := api.SketchesToProto(q)
 		r, err := callQueryOrCommand(ctx, c, func(attemptCtx context.Context, m *member) (*responseStream[dmtv1.SketchesResponse], error) {
 			return openStream(ctx, attemptCtx, m, (*member).Sketches, request)
 		})

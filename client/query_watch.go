@@ -163,7 +163,7 @@ func (c *clusterConn) watchMember(ctx, turn context.Context, m *member, w *watch
 	if stream.Err() == nil {
 		return received, errWatchEnded
 	}
-	return received, stream.Err()
+	return received, explainRejectedStep(w.request.GetQuery(), stream.Err())
 }
 
 // handleResponse passes a result to the consumer unless it equals the previous result. A restarted

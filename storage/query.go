@@ -95,6 +95,7 @@ func (db *DB) runQuery(ctx context.Context, req queryRequest, run func(*queryRun
 			return err
 		}
 		r := &queryRun{plan: plan, scanner: p.scanner, probe: p.probe, nodeFilter: p.nodeFilter}
+		r.coverage = evaluate.NewCoverage(&plan.query, plan.selectedTime)
 		r.evaluator = evaluate.New(r.scanner, evaluate.Options{
 			Query: plan.query, Precision: p.cluster.Precision, CountsOnly: req.countsOnly, Batching: db.queryBatching.merging,
 			Memory: p.memory, InParts: req.inParts, Numbers: req.numbers,
@@ -114,6 +115,7 @@ type queryRun struct {
 	scanner, probe *scanner // as in planner
 	nodeFilter     *nodeFilter
 	evaluator      *evaluate.Evaluator
+	coverage       evaluate.Coverage
 	completeness   *window.Completeness
 	absence        *federation.Absence // replaces completeness in QueryPartials
 	warnings       []string
@@ -171,6 +173,7 @@ func (r *queryRun) evaluateBatch(g metricGroup, nodes []uint32, done func() erro
 		return err
 	}
 	r.evaluator.SetUnits(first, g.units)
+	r.coverage.SetSeconds(r.evaluator.Results[first:])
 	return done()
 }
 
@@ -204,11 +207,11 @@ func runPasses(scan *sketchScan, sink evaluate.Sink, passes ...scanPass) error {
 // answer returns the results so far, with the metadata of the query.
 func (r *queryRun) answer() window.Answer {
 	p, q := r.plan, &r.plan.query
-	steps := q.Steps(p.grid.splitsBucket)
-	return window.Answer{
+	a := window.Answer{
 		Metric: q.Metric, Asked: q.Span, Span: p.resultSpan, Read: q.Read, Method: q.Method, Vote: q.Vote, MaxShare: q.MaxShare,
 		AppliedIndex: r.scanner.index, BucketsMerged: r.scanner.rowsYielded, Results: r.evaluator.Results, Completeness: r.completeness,
-		Quarantines: p.quarantineCount, Units: p.conflictingUnits, Zone: steps.Zone.Name, UTCUntil: steps.UTCUntil(p.span),
-		Warnings: r.warnings, ExpiredBefore: p.expiredBefore,
+		Quarantines: p.quarantineCount, Units: p.conflictingUnits, UTCUntil: p.findUTCUntil(), Warnings: r.warnings, ExpiredBefore: p.expiredBefore,
 	}
+	r.coverage.Describe(&a)
+	return a
 }

@@ -33,7 +33,7 @@ func (p *planner) findExpiry(plan *queryPlan) (before int64, _ error) {
 
 	expired := window.Span{From: q.Span.From, To: min(q.Span.To, cutoff)}
 	if q.Rolls() && !plan.span.Empty() {
-		q.Steps(plan.grid.splitsBucket).Windows(plan.span, q.Range, func(first window.Span) bool {
+		q.Steps(plan.splitsBucket).Windows(plan.span, q.Range, func(first window.Span) bool {
 			expired.From = min(expired.From, first.From)
 			return false
 		})

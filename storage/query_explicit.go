@@ -27,7 +27,7 @@ type WindowsQuery struct {
 	// same key are merged into one result, which takes its labels from any one of them.
 	GroupKey func([]window.Label) string
 	// Query specifies the grouping, and the estimates to compute. It may also list nodes, which is
-	// faster than the Node callback. Its metric, span, step and range are ignored.
+	// faster than the Node callback. Its metric, span, step and range are ignored. A calendar is rejected.
 	//
 	// If Query requests no estimates, only the headers of sketches are read. Each result then has
 	// only its labels, node, span, and numbers of values and nodes.
@@ -267,6 +267,9 @@ func (q WindowsQuery) request(db *DB) (req queryRequest, err error) {
 		span.From, span.To = min(span.From, w.From), max(span.To, w.To)
 	}
 	req.query.Metric, req.query.Span, req.query.Step, req.query.Range = window.Metric(q.Name+"{*}"), span, 0, 0
+	if q.Query.UsesCalendar() {
+		return req, &window.InputError{Field: "windows", Reason: window.ReasonConflict, Message: "cannot be combined with a calendar"}
+	}
 	req.query, err = req.query.Check(time.Time{}, cluster.Tiers.Base())
 	if len(q.Query.Quantiles) == 0 {
 		req.query.Quantiles = nil // remove the default median that Check added

@@ -54,13 +54,18 @@ const (
 )
 
 // Sketches exports the stored sketches for the metrics, nodes and span of a validated query, and
-// returns the index of the snapshot. Other fields of the query are ignored. There is one row per
-// metric, node and bucket of the finest retained tier, sorted by metric, time and node. A row with
+// returns the index of the snapshot. Hours and Except are rejected, and other fields are ignored. There is one
+// row per metric, node and bucket of the finest retained tier, sorted by metric, time and node. A row with
 // coarse values has their bucket width; see Coarse.
 //
 // It returns the same errors as Query. If onPart is too slow, or BoundExports aborts the export, it
 // returns ErrSlowReader once onPart returns. onPart owns the rows, and must not read from the DB.
 func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) error) (index uint64, err error) {
+	if q.OmitsTime() {
+		return 0, &window.InputError{Field: "hours", Reason: window.ReasonConflict, Message: "an export needs a window without gaps"}
+	}
+	q.Period, q.CalendarStep = "", 0 // so that the span is only widened
+
 	limits := db.queryLimits.withoutRowLimit()
 	limits.maxLabelSets = math.MaxInt // an export has one cursor at a time, and the resident metrics are in memory anyway
 

@@ -7,7 +7,6 @@ import (
 	"math"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
@@ -54,6 +53,10 @@ type queryPlan struct {
 	resultSpan    window.Span    // span, but from the start of the first sliding window
 	previousSpan  window.Span    // in which nodes are expected, not widened; empty if none are reported as missing
 	storedWindows []StoredWindow // one for each listed window
+
+	// These fields serve a query with hours or exceptions.
+	selectedTime spanset.Set // the time that they leave, in all windows and somewhat beyond
+	emptyBefore  int64       // earlier buckets may not fit selectedTime, but have no values
 
 	passes []scanPass
 	groups []metricGroup
@@ -131,12 +134,8 @@ func (p *planner) plan(maxSubwindows int) (_ *queryPlan, err error) {
 		return nil, err
 	}
 	plan.storedWindows = p.resolveWindows(plan)
-	if plan.passes, err = p.planPasses(plan, maxSubwindows); err != nil {
+	if err := p.planPasses(plan, maxSubwindows); err != nil {
 		return nil, err
-	}
-	plan.resultSpan = plan.span
-	if p.query.Rolls() && len(plan.passes) > 0 {
-		plan.resultSpan.From = plan.passes[0].Spans()[0].From
 	}
 	merged := plan.span
 	for _, pass := range plan.passes {
@@ -220,22 +219,33 @@ func (p *planner) resolveSpan(plan *queryPlan) error {
 		return err
 	}
 	plan.grid = p.newRowGrid(plan.rowKind, lowResolution)
-	if !p.query.Span.IsAll() {
-		plan.span = plan.grid.alignOutward(p.query.Span)
-		if p.query.Align == window.Strict && plan.span != p.query.Span {
-			return alignmentError(plan.grid, p.query.Span, plan.span)
+
+	// Hours would cut the time before the first value into countless spans.
+	span := p.query.Span
+	if span.IsAll() || span.From == window.MinTime && p.query.UsesCalendar() {
+		if p.partial != nil && !p.partial.AllTime.Empty() {
+			plan.valuesSpan = p.partial.AllTime
+		} else if plan.valuesSpan, err = p.findSpanOfValues(plan.rowKind); err != nil {
+			return err
 		}
-		return nil
+
+		if span.IsAll() {
+			span.To = plan.valuesSpan.To
+		}
+		span.From = plan.valuesSpan.From
+		if plan.valuesSpan.Empty() || span.Empty() {
+			return nil
+		}
 	}
-	if p.partial != nil && !p.partial.AllTime.Empty() {
-		plan.valuesSpan = p.partial.AllTime
-	} else {
-		plan.valuesSpan, err = p.findSpanOfValues(plan.rowKind)
+
+	if err := plan.selectTime(span); err != nil {
+		return err
 	}
-	if !plan.valuesSpan.Empty() {
-		plan.span = plan.grid.alignOutward(plan.valuesSpan)
+	plan.span = plan.alignSpan(span)
+	if p.query.Align == window.Strict && !p.query.Span.IsAll() && plan.span != span {
+		return alignmentError(plan.grid, span, plan.span)
 	}
-	return err
+	return nil
 }
 
 // findLowResolutionSpans returns the spans in which a delete or quarantine has reduced the
@@ -366,44 +376,75 @@ func (p *planner) resolveWindows(plan *queryPlan) (stored []StoredWindow) {
 // exceeds window.MaxPoints, because windows that align to the same buckets give only one result.
 const maxExaminedWindows = 10 * window.MaxPoints
 
-// planPasses divides the windows of the query into passes. Each sliding or listed window is widened
-// exactly as in a query of that window alone. Consecutive windows that widen to the same span give
-// one result.
-func (p *planner) planPasses(plan *queryPlan, maxSubwindows int) (passes []scanPass, _ error) {
-	q, grid := &p.query, plan.grid
-	var windows []window.Span
+// planPasses sets the passes of a plan, and the span of its results.
+func (p *planner) planPasses(plan *queryPlan, maxSubwindows int) error {
+	q := &p.query
+	windows, err := p.listWindows(plan)
+	if err != nil {
+		return err
+	}
+	passes := evaluate.WindowPasses(*q, windows, maxSubwindows)
+
+	plan.resultSpan = plan.span
+	if q.Rolls() && len(passes) > 0 {
+		plan.resultSpan.From = passes[0].Spans()[0].From
+	}
+	if err := p.checkSelectedTime(plan); err != nil {
+		return err
+	}
+
+	for _, pass := range passes {
+		plan.passes = append(plan.passes, scanPass{pass, plan.cover(nil, pass.Spans()...)})
+	}
+	if p.numbers != nil || p.listsSeveralWindows() || q.Rolls() || plan.span.Empty() {
+		return nil
+	}
+
+	// No bucket of the cover may straddle the boundary of a step.
+	var cover []window.Run
+	if q.CalendarStep != 0 {
+		parts, err := plan.cutAtSteps()
+		if err != nil {
+			return err
+		}
+		cover = plan.cover(nil, parts...)
+	} else {
+		steps := q.Steps(nil)
+		cover = plan.cover(func(w window.Width) bool { return q.Step != 0 && !steps.Fit(w, plan.span) }, plan.span)
+	}
+	plan.passes = []scanPass{{evaluate.StepPass(*q, plan.span, plan.splitsBucket), cover}}
+	return nil
+}
+
+// listWindows returns the sliding or listed windows of the query, if it needs passes for them. Each is widened
+// exactly as in a query of that window alone. Consecutive windows that widen to the same span give one result.
+func (p *planner) listWindows(plan *queryPlan) (windows []window.Span, _ error) {
+	q := &p.query
 	add := func(w window.Span) {
 		if !w.Empty() && (len(windows) == 0 || w != windows[len(windows)-1]) {
 			windows = append(windows, w)
 		}
 	}
+
 	switch {
 	case p.numbers != nil:
 	case p.listsSeveralWindows():
 		for _, w := range plan.storedWindows {
 			add(w.Outer)
 		}
-	case plan.span.Empty():
-	case q.Rolls():
-		step := window.Width(q.Step / time.Second)
-		tooMany := plan.span.Outward(step).Seconds()/int64(step) > maxExaminedWindows
-		q.Steps(grid.splitsBucket).Windows(plan.span, q.Range, func(w window.Span) bool {
-			add(grid.alignOutward(w))
+	case q.Rolls() && !plan.span.Empty():
+		steps := q.Steps(plan.splitsBucket)
+		tooMany := steps.Number(plan.span.To-1)-steps.Number(plan.span.From) >= maxExaminedWindows
+		steps.Windows(plan.span, q.Range, func(w window.Span) bool {
+			add(plan.widen(w))
 			tooMany = tooMany || len(windows) > window.MaxPoints
 			return !tooMany
 		})
 		if tooMany {
 			return nil, evaluate.LimitError("step", window.MaxPoints, "points")
 		}
-	default:
-		steps := q.Steps(nil)
-		cover := grid.appendCover(nil, plan.span, func(w window.Width) bool { return q.Step != 0 && !steps.Fit(w, plan.span) })
-		return []scanPass{{evaluate.StepPass(*q, plan.span, grid.splitsBucket), cover}}, nil
 	}
-	for _, pass := range evaluate.WindowPasses(*q, windows, maxSubwindows) {
-		passes = append(passes, scanPass{pass, grid.cover(pass.Spans()...)})
-	}
-	return passes, nil
+	return windows, nil
 }
 
 func (r *queryRequest) groupsByMetric() bool { return r.partial != nil && r.partial.ByMetric }

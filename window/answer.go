@@ -42,12 +42,14 @@ type Answer struct {
 	// Completeness describes the missing nodes. It is nil if Query.WindowBefore returns no window,
 	// or if that window has expired.
 	Completeness *Completeness
-	// Zone is the name of the time zone that daily steps follow. It is empty for UTC, and for steps
-	// shorter than a day.
+	// Zone is the name of the time zone of a calendar or of daily steps. Without Calendar, it is empty
+	// for UTC, and for steps shorter than a day.
 	Zone string
-	// UTCUntil is the Unix time up to which daily steps begin at midnight UTC, instead of midnight
+	// Calendar is nil unless the query has a Period, a CalendarStep, Hours or Except.
+	Calendar *Calendar
+	// UTCUntil is the Unix time up to which steps and periods begin at midnight UTC, instead of midnight
 	// in Zone. Old buckets may be too wide to align with midnight in Zone. UTCUntil is 0 if all
-	// steps follow Zone.
+	// follow Zone.
 	UTCUntil int64
 	// Quarantines is the number of active quarantines that may exclude values from this response.
 	// It is 0 for a query of quarantined values.
@@ -74,6 +76,9 @@ type Result struct {
 	// Node is AllNodes unless the query was by node.
 	Node string
 	Span Span
+	// CoveredSeconds is the length of the time in Span that Query.Hours and Query.Except leave. It is 0
+	// without them, when the result covers all of Span.
+	CoveredSeconds int64
 	// Units lists the units that the senders of the group's values state, in sorted order. The empty
 	// string stands for values without one. It describes the group over the whole query, so its
 	// results may share the slice. It is nil if the cluster runs version 0.5.0 or older.

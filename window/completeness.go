@@ -51,9 +51,12 @@ type MissingNode struct {
 
 // WindowBefore returns the span that directly precedes the given one and has the same length. It is
 // used to find missing nodes. The result is false if the query reports no missing nodes, which is
-// the case with ByNode, GroupBy, Step or MaxShare, or without a start time.
+// the case with ByNode, GroupBy, steps, MaxShare, Hours or Except, or without a start time.
 func (q Query) WindowBefore(covered Span) (Span, bool) {
-	if q.ByNode || q.MaxShare != 0 || len(q.GroupBy) > 0 || q.Step != 0 || q.Span.IsAll() || covered.Empty() || covered.From-covered.Seconds() < MinTime {
+	if q.ByNode || q.MaxShare != 0 || len(q.GroupBy) > 0 || q.HasSteps() || q.OmitsTime() {
+		return Span{}, false
+	}
+	if q.Span.IsAll() || covered.Empty() || covered.From-covered.Seconds() < MinTime {
 		return Span{}, false
 	}
 	return Span{From: covered.From - covered.Seconds(), To: covered.From}, true

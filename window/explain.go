@@ -13,7 +13,8 @@ import (
 type ExplainQuery struct {
 	// Query selects the metrics, the window, the nodes, their weighting and the consistency level. It
 	// has at most one quantile. A cluster ignores Zone, Quarantined, Align and Method, so it always
-	// compares the values that are not quarantined. Check rejects groups, steps, counts, statistics and
+	// compares the values that are not quarantined. Check replaces Period by its span in Zone, and makes the
+	// period before it the default base. It rejects groups, steps, Hours, Except, counts, statistics and
 	// histograms.
 	Query
 	// BaseOffset moves the window into the past to give the base. BaseSpan gives the base a window of
@@ -29,8 +30,10 @@ type ExplainQuery struct {
 // include those of the base, with the prefix "base_".
 func (q ExplainQuery) Check(now time.Time, base Width) (_ ExplainQuery, err error) {
 	switch {
-	case q.ByNode || q.Step != 0 || len(q.GroupBy)+len(q.Counts)+len(q.Stats)+len(q.Edges)+q.Bins > 0:
+	case q.ByNode || q.HasSteps() || len(q.GroupBy)+len(q.Counts)+len(q.Stats)+len(q.Edges)+q.Bins > 0:
 		return q, inputErrorf("by", ReasonConflict, "an explanation compares one quantile of two windows, without groups, steps or statistics")
+	case q.OmitsTime():
+		return q, q.rejectOmittedTime("an explanation")
 	case len(q.Quantiles) > 1:
 		return q, limitExceededError("quantiles", ReasonTooMany, len(q.Quantiles), 1, "quantiles")
 	case slices.Contains(q.Quantiles, 0) || slices.Contains(q.Quantiles, 1):
@@ -46,6 +49,14 @@ func (q ExplainQuery) Check(now time.Time, base Width) (_ ExplainQuery, err erro
 	if q.Query, err = q.Query.Check(now, base); err != nil {
 		return q, err
 	}
+	if q.Period != "" && q.comparesPreceding() {
+		previous, err := q.Period.Previous(now, q.Zone)
+		if err != nil {
+			return q, err
+		}
+		q.BaseSpan, _ = previous.Span(now, q.Zone) // Previous has checked it
+	}
+	q.Period = "" // Span has it now
 	if (q.BaseOffset != 0 || q.comparesPreceding()) && q.Span.From == MinTime {
 		return q, inputErrorf("last", ReasonEmpty, "the window has no start, so nothing precedes it: give its length or its start")
 	}

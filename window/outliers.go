@@ -22,8 +22,8 @@ const (
 type OutliersQuery struct {
 	// Query selects the metric, the window, the nodes to compare, and the consistency level. A
 	// cluster ignores Zone, Quarantined and Method, so it always ranks the values that are not
-	// quarantined. Check rejects quantiles, weighting, groups, steps, counts, statistics and
-	// histograms.
+	// quarantined. Check replaces Period by its span in Zone. It rejects quantiles, weighting, groups,
+	// steps, Hours, Except, counts, statistics and histograms.
 	Query
 	// Top is the number of nodes to return. Zero means DefaultOutliers.
 	Top int
@@ -38,12 +38,14 @@ func (q OutliersQuery) Check(now time.Time, base Width) (OutliersQuery, error) {
 	switch {
 	case q.ByNode:
 		return OutliersQuery{}, inputErrorf("by", ReasonConflict, "does not apply to outliers, which are always by node")
-	case q.Step != 0:
+	case q.HasSteps():
 		return OutliersQuery{}, inputErrorf("step", ReasonConflict, "does not apply to outliers, which cover a single window")
 	case len(q.GroupBy) > 0:
 		return OutliersQuery{}, inputErrorf("group_by", ReasonConflict, "does not apply to outliers, which merge all selected metrics")
 	case len(q.Quantiles)+len(q.Counts)+len(q.Stats)+len(q.Edges)+q.Bins > 0:
 		return OutliersQuery{}, inputErrorf("quantiles", ReasonConflict, "does not apply to outliers, which are ranked by the median only")
+	case q.OmitsTime():
+		return OutliersQuery{}, q.rejectOmittedTime("outliers")
 	case q.Weighs():
 		return OutliersQuery{}, inputErrorf("vote", ReasonConflict, "does not apply to outliers, where each value has one vote")
 	case q.Top == 0:
@@ -57,6 +59,7 @@ func (q OutliersQuery) Check(now time.Time, base Width) (OutliersQuery, error) {
 	var err error
 	q.Query, err = q.Query.Check(now, base)
 	q.Quantiles = nil
+	q.Period = "" // Span has it now
 	return q, err
 }
 

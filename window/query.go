@@ -88,6 +88,18 @@ type Query struct {
 	// Span is the window; the zero Span is all time. A span that cuts a bucket is widened according
 	// to Align, and Answer.Span reports the result.
 	Span Span
+	// Period gives the window as a calendar month or week in Zone, instead of Span. Check sets Span to
+	// it. Where old buckets are too wide, its ends move to midnight UTC; see Zone.
+	Period CalendarPeriod
+	// Hours restricts the window to times of the week, by the clocks of Zone. An entry has days, times or
+	// both: "Mon-Fri 09:00-17:00", "Sat,Sun" or "22:00-06:00". Times across midnight belong to the day on
+	// which they begin. The window has the times that any entry selects.
+	//
+	// The ends of Hours and Except are never moved. If one would split a stored bucket, the query is rejected
+	// with ReasonNotAligned, and the error's Limit is the earliest time for which they work.
+	Hours []string
+	// Except lists absolute spans to leave out of the window. Offset does not move them.
+	Except []Span
 	// Quantiles must each be in [0, 1]. The default is the median.
 	Quantiles []float64
 	// Nodes are node names, or patterns as in CompileNodes. The default is all nodes.
@@ -115,12 +127,14 @@ type Query struct {
 	// multiples of Step in UTC, unless they follow Zone. Zero requests one result for the whole
 	// span.
 	Step time.Duration
-	// Zone is the time zone in which steps of a day or more begin at midnight. Old buckets may be
-	// too wide for that, and their steps then begin at midnight UTC. Answer.UTCUntil reports up to
-	// when.
+	// CalendarStep requests one result per calendar week or month, instead of Step.
+	CalendarStep CalendarStep
+	// Zone is the time zone of Period and Hours, in which steps of a day or more begin at midnight. Old
+	// buckets may be too wide for that, and their steps then begin at midnight UTC. Answer.UTCUntil reports
+	// up to when.
 	Zone Zone
 	// Range requests sliding windows: each step's result covers a window of this length that ends
-	// with the step. The last window ends with the span. Range requires Step, and must be a
+	// with the step. The last window ends with the span. Range requires steps, and must be a
 	// multiple of the base width. Zero means that each result covers its own step.
 	Range time.Duration
 	// Offset moves the span into the past. Check applies it before aligning the span, and then
@@ -156,14 +170,15 @@ type Query struct {
 // Check validates the query. It returns a copy with the span resolved at now, a canonical metric,
 // and defaults filled in; the slices of q are not modified. base is the width of the finest tier.
 //
-// An error is an *InputError whose field is metric, from, to, last, quantiles, nodes, exclude,
-// node_syntax, vote, max_share, group_by, tz, step, range, offset, align, read, max_staleness,
-// method, between, stats, edges, bins, bin_scale or closed.
+// An error is an *InputError whose field is metric, from, to, last, period, hours, except, quantiles,
+// nodes, exclude, node_syntax, vote, max_share, group_by, tz, step, range, offset, align, read,
+// max_staleness, method, between, stats, edges, bins, bin_scale or closed.
 //
 // Under AutoNodes a malformed pattern such as a[1 passes, because it may be a name. The cluster
 // rejects it if there is no such node. Use PatternNodes to reject it here.
 //
-// MaxPoints is not checked for a query of all time, whose number of steps depends on the data.
+// MaxPoints is not checked for a CalendarStep or a query of all time, whose number of steps depends on
+// the data. Nor is MaxSpans for Hours.
 func (q Query) Check(now time.Time, base Width) (Query, error) {
 	selector, err := ParseSelector(string(q.Metric))
 	if err != nil {
@@ -173,8 +188,17 @@ func (q Query) Check(now time.Time, base Width) (Query, error) {
 	if err = q.checkGroupBy(); err != nil {
 		return Query{}, err
 	}
+	if err = q.Zone.check(); err != nil {
+		return Query{}, err
+	}
 	_, relative := q.Span.Relative()
+	if err = q.resolvePeriod(now); err != nil {
+		return Query{}, err
+	}
 	if err = q.resolveSpan(now); err != nil {
+		return Query{}, err
+	}
+	if err = q.checkOmittedTime(base); err != nil {
 		return Query{}, err
 	}
 	if q.Quantiles, err = checkQuantiles(q.Quantiles); err != nil {
@@ -186,7 +210,7 @@ func (q Query) Check(now time.Time, base Width) (Query, error) {
 	if err = q.checkVote(); err != nil {
 		return Query{}, err
 	}
-	if err = cmp.Or(q.Zone.check(), q.checkStep(base)); err != nil {
+	if err = cmp.Or(q.checkCalendarStep(), q.checkStep(base)); err != nil {
 		return Query{}, err
 	}
 	if err = q.checkSlidingWindow(base); err != nil {
@@ -234,6 +258,16 @@ func checkQuantiles(qs []float64) ([]float64, error) {
 		}
 	}
 	return qs, nil
+}
+
+func (q Query) checkCalendarStep() error {
+	switch {
+	case q.CalendarStep > Monthly:
+		return inputErrorf("step", ReasonUnknown, "%v is not one of %q", q.CalendarStep, calendarStepNames[1:])
+	case q.CalendarStep != 0 && q.Step != 0:
+		return inputErrorf("step", ReasonConflict, "cannot be both a %s and %s", q.CalendarStep, FormatDuration(q.Step))
+	}
+	return nil
 }
 
 func (q Query) checkStep(base Width) error {
@@ -286,10 +320,10 @@ func (q Query) checkReadLevel() error {
 	return nil
 }
 
-// Point returns the step that contains time t, clipped to the given span. If the query has no Step,
+// Point returns the step that contains time t, clipped to the given span. If the query has no steps,
 // it returns the whole span. q must have passed Check.
 func (q Query) Point(t int64, covered Span) Span {
-	if q.Step == 0 {
+	if !q.HasSteps() {
 		return covered
 	}
 	return q.Steps(nil).At(t).Intersect(covered)

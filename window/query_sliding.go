@@ -43,12 +43,12 @@ func (q *Query) resolveSpan(now time.Time) error {
 	return nil
 }
 
-// checkSlidingWindow rejects a Range without Step, or one that is not a whole number of buckets.
+// checkSlidingWindow rejects a Range without steps, or one that is not a whole number of buckets.
 func (q Query) checkSlidingWindow(base Width) error {
 	switch {
 	case q.Range == 0:
 		return nil
-	case q.Step == 0:
+	case !q.HasSteps():
 		return inputErrorf("range", ReasonConflict, "requires step, the time between the ends of two windows")
 	case q.Range < 0 || q.Range%base.Duration() != 0:
 		e := inputErrorf("range", ReasonRange, "%s is not a positive multiple of %s, the finest bucket", FormatDuration(q.Range), base)

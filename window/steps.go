@@ -86,6 +86,15 @@ func (z Zone) offsetSeconds(t int64) int64 {
 	return int64(z.Offsets[z.offsetIndex(t)].Seconds)
 }
 
+// offsetUntil returns the zone's UTC offset at time t, and the time of its next change.
+func (z Zone) offsetUntil(t int64) (seconds, until int64) {
+	until = MaxTime
+	if next := z.offsetIndex(t) + 1; next < len(z.Offsets) {
+		until = z.Offsets[next].From
+	}
+	return z.offsetSeconds(t), until
+}
+
 // wallToUnix converts a local clock reading to Unix time. The reading is given in Unix seconds, as
 // if the zone were UTC. If daylight saving repeats the reading, the result is its first occurrence.
 // If daylight saving skips it, the result is the moment of the change.
@@ -113,20 +122,40 @@ func (z Zone) offsetsIn(s Span) []Offset {
 type Steps struct {
 	Zone           Zone // the zone whose days the steps follow; UTC for steps shorter than a day
 	widthSeconds   int64
+	calendar       CalendarStep // replaces widthSeconds
 	splitsBucketAt func(int64) bool
 }
 
-// Steps returns the division of time into the query's steps. q.Step must be set. Steps of a day or
-// more begin at midnight in the query's zone. Shorter steps begin at multiples of q.Step in UTC.
+// HasSteps reports whether the query has a Step or a CalendarStep.
+func (q Query) HasSteps() bool { return q.Step != 0 || q.CalendarStep != 0 }
+
+// Steps returns the division of time into the query's steps; see HasSteps. Steps of a day or more
+// begin at midnight in the query's zone. Shorter steps begin at multiples of q.Step in UTC.
 //
 // The optional callback reports whether a step boundary at time t would split a stored bucket. Such
 // a boundary moves to midnight UTC.
 func (q Query) Steps(inside func(t int64) bool) Steps {
-	s := Steps{widthSeconds: int64(q.Step / time.Second), splitsBucketAt: inside}
-	if s.widthSeconds >= int64(Day) {
+	s := Steps{widthSeconds: int64(q.Step / time.Second), calendar: q.CalendarStep, splitsBucketAt: inside}
+	if s.calendar != 0 || s.widthSeconds >= int64(Day) {
 		s.Zone = q.Zone
 	}
 	return s
+}
+
+// ordinalAt returns the ordinal of the step that contains a wall time.
+func (s Steps) ordinalAt(wall int64) int64 {
+	if s.calendar != 0 {
+		return s.calendar.ordinalAt(wall)
+	}
+	return Width(s.widthSeconds).Floor(wall) / s.widthSeconds
+}
+
+// startOf returns the wall time at which the step with an ordinal begins.
+func (s Steps) startOf(ordinal int64) int64 {
+	if s.calendar != 0 {
+		return s.calendar.startOf(ordinal)
+	}
+	return ordinal * s.widthSeconds
 }
 
 // stepBoundaryAtWallTime converts a step boundary from local time to Unix time. If that time would
@@ -145,21 +174,36 @@ func (s Steps) stepBoundaryAtWallTime(wall int64) int64 {
 // ordinals.
 func (s Steps) Number(t int64) int64 {
 	if s.Zone.IsUTC() {
-		return Width(s.widthSeconds).Floor(t) / s.widthSeconds
+		return s.ordinalAt(t)
 	}
 	// Start at the next UTC step boundary and search backwards. One step ahead is enough: steps in
 	// a zone last at least a day, and UTC offsets are shorter.
-	wall := Width(s.widthSeconds).Floor(t) + s.widthSeconds
-	for s.stepBoundaryAtWallTime(wall) > t {
-		wall -= s.widthSeconds
+	n := s.ordinalAt(t) + 1
+	for s.stepBoundaryAtWallTime(s.startOf(n)) > t {
+		n--
 	}
-	return wall / s.widthSeconds
+	return n
 }
 
 // At returns the step that contains t.
-func (s Steps) At(t int64) Span {
-	wall := s.Number(t) * s.widthSeconds
-	return Span{From: s.stepBoundaryAtWallTime(wall), To: s.stepBoundaryAtWallTime(wall + s.widthSeconds)}
+func (s Steps) At(t int64) Span { return s.numbered(s.Number(t)) }
+
+// Moved returns the time to which the step boundary at t moves because it would split a stored bucket.
+// It returns t if the boundary stays, or if t is no boundary.
+func (s Steps) Moved(t int64) int64 {
+	unmoved := s
+	unmoved.splitsBucketAt = nil
+
+	n := unmoved.Number(t)
+	if unmoved.numbered(n).From != t {
+		return t
+	}
+	return s.numbered(n).From
+}
+
+// numbered returns the step with an ordinal.
+func (s Steps) numbered(n int64) Span {
+	return Span{From: s.stepBoundaryAtWallTime(s.startOf(n)), To: s.stepBoundaryAtWallTime(s.startOf(n + 1))}
 }
 
 // Windows calls fn with one sliding window per step of the given span, oldest first, until fn
@@ -173,7 +217,8 @@ func (s Steps) Windows(covered Span, length time.Duration, fn func(Span) bool) {
 		return
 	}
 	seconds := int64(length / time.Second)
-	for wall := (s.Number(covered.From) + 1) * s.widthSeconds; ; wall += s.widthSeconds {
+	for n := s.Number(covered.From) + 1; ; n++ {
+		wall := s.startOf(n)
 		to, shown := s.stepBoundaryAtWallTime(wall), wall
 		if to > covered.To {
 			to, shown = covered.To, covered.To+s.Zone.offsetSeconds(covered.To)
@@ -196,7 +241,8 @@ func (s Steps) UTCUntil(span Span) int64 {
 		return 0
 	}
 	end := span.To
-	for wall := (s.Number(span.To-1) + 1) * s.widthSeconds; ; wall -= s.widthSeconds {
+	for n := s.Number(span.To-1) + 1; ; n-- {
+		wall := s.startOf(n)
 		at := s.stepBoundaryAtWallTime(wall)
 		if at < span.From {
 			return 0
@@ -214,6 +260,9 @@ func (s Steps) Fit(w Width, span Span) bool {
 		if int64(o.Seconds)%int64(w) != 0 || i > 0 && o.From%int64(w) != 0 {
 			return false
 		}
+	}
+	if s.calendar != 0 {
+		return Day%w == 0
 	}
 	return s.widthSeconds%int64(w) == 0
 }

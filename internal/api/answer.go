@@ -29,6 +29,7 @@ func AnswerToProto(a window.Answer) *dmtv1.QueryResponse {
 
 		MissingClusters: StringsToProto(a.MissingClusters),
 		ExpiredBefore:   TimeOrNil(a.ExpiredBefore),
+		Calendar:        calendarToProto(a.Calendar),
 	}
 	if a.Method != window.Linear {
 		r.Method = proto.String(a.Method.String())
@@ -104,6 +105,9 @@ func resultToProto(r window.Result) *dmtv1.Result {
 
 		NodesUpperBound: trueOrNil(r.NodesUpperBound),
 	}
+	if r.CoveredSeconds != 0 {
+		m.CoveredS = new(r.CoveredSeconds)
+	}
 	m.From, m.To = SpanToProto(r.Span)
 	return m
 }
@@ -139,7 +143,7 @@ func AnswerFromProto(r *dmtv1.QueryResponse) (window.Answer, error) {
 		MissingClusters: StringsFromProto(r.GetMissingClusters()),
 		ExpiredBefore:   r.GetExpiredBefore().GetSeconds(),
 	}
-	var errs [7]error
+	var errs [8]error
 	a.Read, errs[0] = window.ParseRead(r.GetRead())
 	a.Method, errs[1] = window.ParseMethod(r.GetMethod())
 	a.Vote, a.MaxShare, errs[2] = parseVote(r.GetVote(), r.GetMaxShare())
@@ -147,6 +151,7 @@ func AnswerFromProto(r *dmtv1.QueryResponse) (window.Answer, error) {
 	a.Asked, errs[4] = SpanFromProto(r.GetAskedFrom(), r.GetAskedTo())
 	a.Results, errs[5] = listFromProto("results", r.GetResults(), resultFromProto)
 	a.Completeness, errs[6] = completenessFromProto(r.GetCompleteness())
+	a.Calendar, errs[7] = calendarFromProto(r.GetCalendar())
 	errs[4], errs[6] = prefixField("asked_", errs[4]), prefixField("completeness.", errs[6])
 	if err := cmp.Or(errs[:]...); err != nil {
 		return window.Answer{}, err
@@ -157,6 +162,7 @@ func AnswerFromProto(r *dmtv1.QueryResponse) (window.Answer, error) {
 func resultFromProto(m *dmtv1.Result) (window.Result, error) {
 	r := window.Result{Node: m.GetNode(), Count: m.GetCount(), Nodes: int(m.GetNodes()), NodesUpperBound: m.GetNodesUpperBound()}
 	r.Units = StringsFromProto(m.GetUnits())
+	r.CoveredSeconds = m.GetCoveredS()
 	var errs [9]error
 	r.Labels, errs[0] = labelsFromProto(m.GetLabels())
 	r.Span, errs[1] = SpanFromProto(m.GetFrom(), m.GetTo())

@@ -25,8 +25,17 @@ func ChangesQueryFromProto(r *dmtv1.ChangesRequest, now time.Time) (q window.Cha
 		}
 	}
 
-	if q.Span, err = parseSpan(r.GetLast(), r.GetFrom(), r.GetTo(), now, time.UTC); err != nil {
+	zone, err := LoadZone(r.GetTz())
+	if err != nil {
 		return q, err
+	}
+	if q.Span, err = parseSpan(r.GetLast(), r.GetFrom(), r.GetTo(), now, zone); err != nil {
+		return q, err
+	}
+	if r.GetPeriod() != "" {
+		if q.Span, err = resolvePeriod(window.CalendarPeriod(r.GetPeriod()), q.Span, now, zone); err != nil {
+			return q, err
+		}
 	}
 	if r.GetFrom() == "" && r.GetTo() != "" {
 		q.Span.From = q.Span.To - int64(window.DefaultChangesWindow/time.Second)

@@ -60,7 +60,7 @@ func Unmarshal(b []byte, m proto.Message) error {
 }
 
 // maxMessageFields exceeds the number of fields of every message in the API.
-const maxMessageFields = 32
+const maxMessageFields = 48
 
 // countElements limits the number of list elements in the encoded message b. It decrements
 // *remaining for each element, and fails if *remaining drops below 0. It leaves malformed protobuf

@@ -18,6 +18,7 @@ func ExplainFromProto(r *dmtv1.ExplainRequest, now time.Time) (window.ExplainQue
 	current := &dmtv1.QueryRequest{
 		Metric: r.GetMetric(), Last: r.GetLast(), From: r.GetFrom(), To: r.GetTo(), Nodes: r.GetNodes(), Exclude: r.GetExclude(),
 		NodeSyntax: r.NodeSyntax, Vote: r.GetVote(), MaxShare: r.GetMaxShare(), Read: r.GetRead(), MaxStaleness: r.GetMaxStaleness(),
+		Period: r.GetPeriod(), Tz: r.GetTz(),
 	}
 	if r.Quantile != nil {
 		current.Quantiles = []float64{r.GetQuantile()}
@@ -31,7 +32,8 @@ func ExplainFromProto(r *dmtv1.ExplainRequest, now time.Time) (window.ExplainQue
 	}
 	q.BaseOffset, errs[1] = parsePositiveDuration("base_offset", r.GetBaseOffset())
 	if r.GetBaseFrom() != "" || r.GetBaseTo() != "" {
-		q.BaseSpan, errs[2] = parseSpan("", r.GetBaseFrom(), r.GetBaseTo(), now, time.UTC)
+		zone, _ := LoadZone(r.GetTz()) // errs[0] has the error
+		q.BaseSpan, errs[2] = parseSpan("", r.GetBaseFrom(), r.GetBaseTo(), now, zone)
 	}
 	_, errs[3] = q.Check(now, 1)
 	return q, cmp.Or(errs[0], errs[1], prefixField("base_", errs[2]), errs[3])
@@ -40,7 +42,7 @@ func ExplainFromProto(r *dmtv1.ExplainRequest, now time.Time) (window.ExplainQue
 // ExplainToProto converts a query that passes Check to its request. now resolves the spans that the
 // request cannot leave to the member.
 func ExplainToProto(e window.ExplainQuery, now time.Time) *dmtv1.ExplainRequest {
-	if e.Offset != 0 {
+	if e.Offset != 0 || e.Period != "" {
 		e, _ = e.Check(now, 1)
 	}
 	q := QueryToProto(e.Query)

@@ -19,7 +19,7 @@ func OutliersFromProto(r *dmtv1.OutliersRequest, now time.Time) (window.Outliers
 	q, err := QueryFromProto(&dmtv1.QueryRequest{
 		Metric: r.GetMetric(), Last: r.GetLast(), From: r.GetFrom(), To: r.GetTo(), Nodes: r.GetNodes(),
 		Read: r.GetRead(), Align: r.GetAlign(), MaxStaleness: r.GetMaxStaleness(), Exclude: r.GetExclude(), Offset: r.GetOffset(),
-		NodeSyntax: r.NodeSyntax,
+		NodeSyntax: r.NodeSyntax, Period: r.GetPeriod(), Tz: r.GetTz(),
 	}, now)
 	if err != nil {
 		return window.OutliersQuery{}, err
@@ -42,8 +42,12 @@ func OutliersFromProto(r *dmtv1.OutliersRequest, now time.Time) (window.Outliers
 	return o, nil
 }
 
-// OutliersToProto converts an outliers query to its request.
-func OutliersToProto(o window.OutliersQuery) *dmtv1.OutliersRequest {
+// OutliersToProto converts an outliers query that passes Check to its request. now resolves a period, which an
+// older member would ignore.
+func OutliersToProto(o window.OutliersQuery, now time.Time) *dmtv1.OutliersRequest {
+	if o.Period != "" {
+		o, _ = o.Check(now, 1)
+	}
 	q := QueryToProto(o.Query)
 	r := &dmtv1.OutliersRequest{
 		Metric: q.GetMetric(), Last: q.GetLast(), From: q.GetFrom(), To: q.GetTo(), Nodes: q.GetNodes(),

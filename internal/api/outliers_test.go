@@ -42,7 +42,7 @@ func TestGolden_Outliers(t *testing.T) {
 	checkGolden(t, "outliers_response_no_data.json", OutliersAnswerToProto(window.Outliers{Metric: "m"}))
 	checkGolden(t, "outliers_request.json", OutliersToProto(window.OutliersQuery{
 		Query: window.Query{Metric: "m", Span: window.Last(time.Hour), Nodes: []string{"web-*"}, Exclude: []string{"web-7"}, Offset: 24 * time.Hour}, Top: 3, MinCount: 10,
-	}))
+	}, time.Time{}))
 }
 
 func TestOutliers_RoundTrip(t *testing.T) {

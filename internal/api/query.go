@@ -17,7 +17,7 @@ const byNodeKeyword = "node"
 //
 // Ages such as "90m" are relative to now. The field "to" defaults to now, and without the field
 // "from" the span has no start. A span given in the field "last" stays relative, until the caller
-// runs Query.Check with the width of a base bucket.
+// runs Query.Check with the width of a base bucket. A period is resolved at once.
 func QueryFromProto(r *dmtv1.QueryRequest, now time.Time) (window.Query, error) {
 	if len(r.GetTzOffsets()) > 0 {
 		zone, err := zoneFromOffsets(r)
@@ -49,19 +49,22 @@ func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone
 		Exclude:   r.GetExclude(),
 		GroupBy:   r.GetGroupBy(),
 		Zone:      zone,
+		Period:    window.CalendarPeriod(r.GetPeriod()),
+		Hours:     r.GetHours(),
 
 		Quarantined: r.GetQuarantined(),
 	}
-	var errs [9]error
+	var errs [10]error
 	q.Span, errs[0] = parseSpan(r.GetLast(), r.GetFrom(), r.GetTo(), now, l)
 	q.ByNode, errs[1] = parseByNode(r.GetBy())
-	q.Step, errs[2] = parsePositiveDuration("step", r.GetStep())
+	q.Step, q.CalendarStep, errs[2] = parseStep(r.GetStep())
 	q.Range, errs[3] = parsePositiveDuration("range", r.GetRange())
 	q.Offset, errs[4] = parsePositiveDuration("offset", r.GetOffset())
 	q.Align, errs[5] = window.ParseAlign(r.GetAlign())
 	q.Read, q.MaxStaleness, errs[6] = ReadFromProto(r.GetRead(), r.GetMaxStaleness())
 	q.Vote, q.MaxShare, errs[7] = parseVote(r.GetVote(), r.GetMaxShare())
 	q.NodeSyntax, errs[8] = window.ParseNodeSyntax(r.GetNodeSyntax())
+	q.Except, errs[9] = parseExcept(r.GetExcept(), now, l)
 	if err := cmp.Or(cmp.Or(errs[:]...), distributionQueryFromProto(r, &q)); err != nil {
 		return window.Query{}, err
 	}
@@ -72,7 +75,9 @@ func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone
 	if err != nil {
 		return window.Query{}, withSelectorText(err, r.GetMetric())
 	}
-	checked.Span, checked.Offset = q.Span, q.Offset
+	if q.Period == "" {
+		checked.Span, checked.Offset = q.Span, q.Offset
+	}
 	return checked, nil
 }
 
@@ -186,6 +191,7 @@ func QueryToProto(q window.Query) *dmtv1.QueryRequest {
 	if q.MaxStaleness != 0 {
 		r.MaxStaleness = window.FormatDuration(q.MaxStaleness)
 	}
+	calendarToRequest(q, r)
 	zoneToRequest(q, r)
 	voteToRequest(q, r)
 	distributionQueryToRequest(q, r)

@@ -43,6 +43,10 @@ var fieldExamples = map[string]fieldExample{
 	"GroupBy":      {value: []string{"route"}},
 	"Step":         {value: time.Minute},
 	"Zone":         {window.Zone{Name: "+01:00", Offsets: []window.Offset{{Seconds: 3600}}}, window.Query{Step: 24 * time.Hour}},
+	"Period":       {value: window.CalendarPeriod("last-month")},
+	"Hours":        {value: []string{"Mon-Fri 09:00-17:00"}},
+	"Except":       {value: []window.Span{{From: 600, To: 1200}}},
+	"CalendarStep": {value: window.Monthly},
 	"Range":        {5 * time.Minute, window.Query{Step: time.Minute}},
 	"Offset":       {value: time.Hour},
 	"Quarantined":  {value: true},
@@ -64,6 +68,7 @@ type queryRequestType struct {
 	// send validates a query as the client does, and returns the validated query of the member.
 	send              func(*testing.T, window.Query) (window.Query, error)
 	rejected, ignored string // names of fields
+	sendsPeriodAsSpan bool
 
 	// ignoredIn names the doc comments that list the ignored fields, and usedIn those that list all others.
 	ignoredIn, usedIn []string
@@ -74,21 +79,22 @@ var queryRequestTypes = []queryRequestType{
 	{name: "WatchRequest", send: sendAsWatch},
 	{name: "ReadRequest", send: sendAsPart},
 	{
-		name: "OutliersRequest", send: sendAsOutliers,
-		rejected:  "Quantiles ByNode Vote MaxShare GroupBy Step Range Counts Stats Edges Bins BinScale Closed",
+		name: "OutliersRequest", send: sendAsOutliers, sendsPeriodAsSpan: true,
+		rejected:  "Hours Except Quantiles ByNode Vote MaxShare GroupBy Step CalendarStep Range Counts Stats Edges Bins BinScale Closed",
 		ignored:   "Zone Quarantined Method",
 		ignoredIn: []string{"client.Outliers", "window.OutliersQuery"},
 	},
 	{
-		name: "ExplainRequest", send: sendAsExplain,
-		rejected:  "ByNode GroupBy Step Range Counts Stats Edges Bins BinScale Closed",
+		name: "ExplainRequest", send: sendAsExplain, sendsPeriodAsSpan: true,
+		rejected:  "Hours Except ByNode GroupBy Step CalendarStep Range Counts Stats Edges Bins BinScale Closed",
 		ignored:   "Zone Quarantined Align Method",
 		ignoredIn: []string{"client.Explain", "window.ExplainQuery"},
 	},
 	{
-		name: "SketchesRequest", send: sendAsSketches,
-		ignored: "Quantiles ByNode Vote MaxShare GroupBy Step Zone Range Quarantined Method Counts Stats Edges Bins BinScale Closed",
-		usedIn:  []string{"client.Sketches"},
+		name: "SketchesRequest", send: sendAsSketches, sendsPeriodAsSpan: true,
+		rejected: "Hours Except",
+		ignored:  "Quantiles ByNode Vote MaxShare GroupBy Step CalendarStep Zone Range Quarantined Method Counts Stats Edges Bins BinScale Closed",
+		usedIn:   []string{"client.Sketches"},
 	},
 }
 
@@ -151,7 +157,7 @@ func sendAsPart(t *testing.T, q window.Query) (window.Query, error) {
 func sendAsOutliers(t *testing.T, q window.Query) (window.Query, error) {
 	sent := window.OutliersQuery{Query: q}
 	received, err := sendChecked(sent, func() (window.OutliersQuery, error) {
-		return OutliersFromProto(overTheWire(t, OutliersToProto(sent)), fieldsNow)
+		return OutliersFromProto(overTheWire(t, OutliersToProto(sent, fieldsNow)), fieldsNow)
 	})
 	if err != nil {
 		return q, err
@@ -169,7 +175,11 @@ func sendAsExplain(t *testing.T, q window.Query) (window.Query, error) {
 
 func sendAsSketches(t *testing.T, q window.Query) (window.Query, error) {
 	return sendChecked(q, func() (window.Query, error) {
-		return SketchesFromProto(overTheWire(t, SketchesToProto(q)), fieldsNow)
+		request, err := SketchesToProto(q, fieldsNow)
+		if err != nil {
+			return q, err
+		}
+		return SketchesFromProto(overTheWire(t, request), fieldsNow)
 	})
 }
 
@@ -187,6 +197,9 @@ func queriesAround(field string, others window.Query) (without, with window.Quer
 	without.Span = window.Between(fieldsNow.Add(-time.Hour), fieldsNow)
 
 	with = without
+	if field == "Period" {
+		with.Span = window.Span{}
+	}
 	reflect.ValueOf(&with).Elem().FieldByName(field).Set(reflect.ValueOf(fieldExamples[field].value))
 	return without, with
 }
@@ -208,6 +221,9 @@ func (r queryRequestType) fateOf(t *testing.T, field string) string {
 		return "is rejected"
 	}
 	want, _ := with.Check(fieldsNow, 1) // send has checked it
+	if got.Period == "" && r.sendsPeriodAsSpan {
+		want.Period = ""
+	}
 
 	switch {
 	case reflect.DeepEqual(got, gotWithout):

@@ -40,11 +40,11 @@ func zoneFromOffsets(r *dmtv1.QueryRequest) (window.Zone, error) {
 	return z, nil
 }
 
-// zoneToRequest copies the time zone of q to r if the query has steps of a day or more. A zone
+// zoneToRequest copies the time zone of q to r if a calendar or steps of a day or more depend on it. A zone
 // without a name is sent as "unnamed". The member echoes the name in its response, which proves to
 // the client that the member supports time zones.
 func zoneToRequest(q window.Query, r *dmtv1.QueryRequest) {
-	if q.Zone.IsUTC() || q.Step < window.Day.Duration() {
+	if q.Zone.IsUTC() || q.Step < window.Day.Duration() && !q.UsesCalendar() {
 		return
 	}
 	r.Tz = cmp.Or(q.Zone.Name, "unnamed")

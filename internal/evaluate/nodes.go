@@ -105,7 +105,7 @@ func (v *votes) End(b Boundary) error {
 	}
 	r := window.Result{Labels: v.labels, Node: window.AllNodes, Span: b.Window}
 	mixture := e.query.Weigh(&r, v.merger.precision, ids, sketches)
-	if e.query.Step == 0 {
+	if !e.query.HasSteps() {
 		v.mixture = mixture
 	}
 	e.Results = append(e.Results, r)

@@ -47,7 +47,7 @@ type stepPass struct {
 // StepPass returns the pass for the steps of q in a span, or for the whole span if q has no steps.
 // Adjacent steps are joined if their boundary splits a bucket.
 func StepPass(q window.Query, span window.Span, splitsBucket func(int64) bool) Pass {
-	return &stepPass{span, q.Step != 0, q.Steps(splitsBucket), splitsBucket}
+	return &stepPass{span, q.HasSteps(), q.Steps(splitsBucket), splitsBucket}
 }
 
 func (p *stepPass) Spans() []window.Span { return []window.Span{p.span} }

@@ -80,6 +80,7 @@ func (s *readService) newWatch(m *dmtv1.WatchRequest) (*queryWatch, error) {
 		return nil, err
 	}
 	_, moving := q.Span.Relative()
+	moving = moving || string(q.Period) != w.query.GetPeriod() // such as this-month
 	if w.selector, err = window.ParseSelector(string(q.Metric)); err != nil {
 		return nil, err
 	}

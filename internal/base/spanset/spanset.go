@@ -4,6 +4,7 @@ package spanset
 
 import (
 	"cmp"
+	"iter"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -64,6 +65,45 @@ func Intersect(a, b Set) Set { return Subtract(a, Subtract(a, b)) }
 func Overlaps(set Set, s window.Span) bool {
 	i := firstReaching(set, s.From+1)
 	return i < len(set) && set[i].Overlaps(s)
+}
+
+// Within yields the parts of a set that lie in s.
+func Within(set Set, s window.Span) iter.Seq[window.Span] {
+	return func(yield func(window.Span) bool) {
+		for i := firstReaching(set, s.From+1); i < len(set) && set[i].Overlaps(s); i++ {
+			if !yield(set[i].Intersect(s)) {
+				return
+			}
+		}
+	}
+}
+
+// Measure gives the length of any part of a set in logarithmic time. The zero value is the empty set.
+type Measure struct {
+	set           Set
+	secondsBefore []int64 // for each span, the length of the earlier ones
+	totalSeconds  int64
+}
+
+// NewMeasure returns the measure of a set, which must not change afterwards.
+func NewMeasure(set Set) Measure {
+	m := Measure{set: set, secondsBefore: make([]int64, len(set))}
+	for i, s := range set {
+		m.secondsBefore[i] = m.totalSeconds
+		m.totalSeconds += s.Seconds()
+	}
+	return m
+}
+
+// SecondsIn returns the length of the set's time in s.
+func (m Measure) SecondsIn(s window.Span) int64 { return m.secondsUntil(s.To) - m.secondsUntil(s.From) }
+
+func (m Measure) secondsUntil(t int64) int64 {
+	i := firstReaching(m.set, t)
+	if i == len(m.set) {
+		return m.totalSeconds
+	}
+	return m.secondsBefore[i] + max(0, t-m.set[i].From)
 }
 
 // Seconds returns the total length of a set.

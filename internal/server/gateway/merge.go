@@ -35,6 +35,7 @@ type mergeRun struct {
 	options   evaluate.Options
 	groupKey  func([]window.Label) string // as in storage.WindowsQuery; may be nil
 	evaluator *evaluate.Evaluator
+	coverage  evaluate.Coverage
 	partials  *merger[partial]
 
 	unitsByGroup map[string][]string // by keyOfGroup
@@ -78,11 +79,19 @@ func (s *session) startMerge(
 		r.close()
 		return nil, err
 	}
-	if err := r.orderPartials(); err != nil {
+	if err := cmp.Or(r.findCoverage(), r.orderPartials()); err != nil {
 		r.close()
 		return nil, err
 	}
 	return r, nil
+}
+
+// findCoverage repeats the clusters' computation of the time that hours and exceptions leave.
+func (r *mergeRun) findCoverage() error {
+	q := &r.options.Query
+	selected, err := q.Spans(parts.SpanFromProto(r.plan().GetResultSpan()))
+	r.coverage = evaluate.NewCoverage(q, selected)
+	return err
 }
 
 func (r *mergeRun) close() {
@@ -202,6 +211,7 @@ func (r *mergeRun) evaluate(afterSeries func(labels []window.Label, node string)
 			return err
 		}
 		r.evaluator.SetUnits(firstResult, r.lastUnits)
+		r.coverage.SetSeconds(r.evaluator.Results[firstResult:])
 
 		if err := afterSeries(first.Labels, first.Node); err != nil {
 			return err
@@ -253,7 +263,7 @@ func (r *mergeRun) mergeSeries(first *partial) error {
 		}
 
 		isSum = append(isSum, clusters > 1 && !q.ByNode)
-		if q.Step != 0 && len(isSum) > window.MaxPoints {
+		if q.HasSteps() && len(isSum) > window.MaxPoints {
 			return evaluate.LimitError("step", window.MaxPoints, "points")
 		}
 
@@ -399,7 +409,6 @@ func (r *mergeRun) answer() window.Answer {
 		AppliedIndex:    r.appliedIndex(),
 		Results:         r.evaluator.Results,
 		Completeness:    r.completeness,
-		Zone:            cmp.Or(plan.GetTz(), q.Steps(nil).Zone.Name),
 		UTCUntil:        plan.GetUtcDaysUntil(),
 		Units:           evaluate.ConflictingUnits(maps.Values(r.unitsByGroup)),
 		ExpiredBefore:   r.expiredBefore(*q),
@@ -407,6 +416,7 @@ func (r *mergeRun) answer() window.Answer {
 		MissingClusters: r.session.notices.MissingClusters,
 	}
 
+	r.coverage.Describe(&a)
 	for _, st := range r.streams {
 		a.BucketsMerged += int(st.head.GetRowsMerged() + st.end.GetRowsMerged())
 		a.Quarantines += int(st.head.GetQuarantines())

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"time"
 
@@ -115,6 +116,7 @@ func (st *stream) open(ctx context.Context, req *dmtv1.ReadRequest) (err error) 
 	for _, m := range st.rotation() {
 		st.close() // the previous attempt
 		st.member = m
+		st.head = nil
 		st.ctx, st.cancel = context.WithCancelCause(ctx)
 
 		err = st.await(func() (err error) {
@@ -124,12 +126,29 @@ func (st *stream) open(ctx context.Context, req *dmtv1.ReadRequest) (err error) 
 		for err == nil && st.head == nil { // keep-alives may precede the head
 			err = st.receive()
 		}
+		err = st.checkCalendarApplied(req.GetQuery(), err)
 
 		if e, ok := errors.AsType[*clusterError](err); !ok || !e.isMemberSpecific() {
 			break
 		}
 	}
 	return err
+}
+
+// checkCalendarApplied returns an error if the member is too old for the calendar fields of a query. It then
+// has either ignored them, or failed with openErr. Any other openErr is returned unchanged.
+func (st *stream) checkCalendarApplied(q *dmtv1.QueryRequest, openErr error) error {
+	field := api.CalendarField(q)
+	isTooOld := openErr == nil && field != "" && !st.head.GetAppliedCalendar() && st.head.GetUnknown() == ""
+	if e, ok := errors.AsType[*clusterError](openErr); ok && e.wire != nil {
+		isTooOld = api.RejectsCalendarStep(q, e.wire)
+	}
+	if !isTooOld {
+		return openErr
+	}
+
+	text := fmt.Sprintf("%s does not support calendar windows (%s): upgrade its members", st.member.address, field)
+	return &clusterError{name: st.name, state: api.ClusterOutdated, text: text}
 }
 
 func (st *stream) close() {

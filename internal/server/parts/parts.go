@@ -274,6 +274,7 @@ func (s *Service) readQuery(ctx context.Context, req *dmtv1.ReadRequest, w *resp
 	}
 	w.head.Unmatched = api.NodeMatchesToProto(unmatched)
 	w.head.Notes = s.notesOn(ctx, false, q.Metric.Name())
+	w.head.AppliedCalendar = q.UsesCalendar()
 
 	switch req.GetKind() {
 	case dmtv1.ReadRequest_UNMATCHED:
@@ -378,6 +379,7 @@ func (s *Service) readPartials(ctx context.Context, req *dmtv1.ReadRequest, q wi
 			head := headToProto(h)
 			head.Unmatched = w.head.Unmatched
 			head.Notes = w.head.Notes
+			head.AppliedCalendar = w.head.AppliedCalendar
 			reportUnknown(head, h.Unknown)
 			w.head = head
 			merged = h.RowsMerged

@@ -1254,8 +1254,10 @@ type ReadHead struct {
 	Notes map[string]*NameNotes `protobuf:"bytes,15,rep,name=notes,proto3" json:"notes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// As in window.Answer. Absent only in a response of version 0.5.0.
 	ExpiredBefore *int64 `protobuf:"zigzag64,16,opt,name=expired_before,json=expiredBefore,proto3,oneof" json:"expired_before,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The member has applied the calendar fields of the query. Version 0.5.0 ignores most of them.
+	AppliedCalendar bool `protobuf:"varint,17,opt,name=applied_calendar,json=appliedCalendar,proto3" json:"applied_calendar,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ReadHead) Reset() {
@@ -1405,6 +1407,13 @@ func (x *ReadHead) GetExpiredBefore() int64 {
 		return *x.ExpiredBefore
 	}
 	return 0
+}
+
+func (x *ReadHead) GetAppliedCalendar() bool {
+	if x != nil {
+		return x.AppliedCalendar
+	}
+	return false
 }
 
 type AlignedWindow struct {
@@ -2057,7 +2066,7 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\x04head\x18\x01 \x01(\v2\x10.dmt.v1.ReadHeadR\x04head\x12\x1f\n" +
 	"\x04rows\x18\x02 \x03(\v2\v.dmt.v1.RowR\x04rows\x12\x1f\n" +
 	"\x04gaps\x18\x03 \x03(\v2\v.dmt.v1.RowR\x04gaps\x12!\n" +
-	"\x03end\x18\x04 \x01(\v2\x0f.dmt.v1.ReadEndR\x03end\"\x9d\x06\n" +
+	"\x03end\x18\x04 \x01(\v2\x0f.dmt.v1.ReadEndR\x03end\"\xc8\x06\n" +
 	"\bReadHead\x12\x18\n" +
 	"\aunknown\x18\x01 \x01(\tR\aunknown\x12,\n" +
 	"\x0fall_quarantined\x18F \x01(\bH\x00R\x0eallQuarantined\x88\x01\x01\x12#\n" +
@@ -2078,7 +2087,8 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"rowsMerged\x121\n" +
 	"\tunmatched\x18\x0e \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\x121\n" +
 	"\x05notes\x18\x0f \x03(\v2\x1b.dmt.v1.ReadHead.NotesEntryR\x05notes\x12*\n" +
-	"\x0eexpired_before\x18\x10 \x01(\x12H\x01R\rexpiredBefore\x88\x01\x01\x1aK\n" +
+	"\x0eexpired_before\x18\x10 \x01(\x12H\x01R\rexpiredBefore\x88\x01\x01\x12)\n" +
+	"\x10applied_calendar\x18\x11 \x01(\bR\x0fappliedCalendar\x1aK\n" +
 	"\n" +
 	"NotesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12'\n" +

@@ -1447,7 +1447,7 @@ type QueryRequest struct {
 	Nodes []string `protobuf:"bytes,6,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// "node" for one result per node.
 	By string `protobuf:"bytes,7,opt,name=by,proto3" json:"by,omitempty"`
-	// A duration: one result per step.
+	// One result per step: a duration, "week" for weeks from Monday, or "month".
 	Step string `protobuf:"bytes,8,opt,name=step,proto3" json:"step,omitempty"`
 	// "linearizable" (default), "leader" or "stale".
 	Read string `protobuf:"bytes,9,opt,name=read,proto3" json:"read,omitempty"`
@@ -1464,6 +1464,14 @@ type QueryRequest struct {
 	Offset string `protobuf:"bytes,14,opt,name=offset,proto3" json:"offset,omitempty"`
 	// Label names: one result per combination of their values.
 	GroupBy []string `protobuf:"bytes,15,rep,name=group_by,json=groupBy,proto3" json:"group_by,omitempty"`
+	// The window as a calendar month or week in tz: "2026-11", "2026-W48", "this-month", "last-month",
+	// "this-week" or "last-week". Cannot be combined with offset, or with another window.
+	Period string `protobuf:"bytes,16,opt,name=period,proto3" json:"period,omitempty"`
+	// Times of the week by the clocks of tz, such as "Mon-Fri 09:00-17:00". The window has only the
+	// times that any entry selects.
+	Hours []string `protobuf:"bytes,17,rep,name=hours,proto3" json:"hours,omitempty"`
+	// Spans to leave out of the window, each as FROM/TO.
+	Except []string `protobuf:"bytes,18,rep,name=except,proto3" json:"except,omitempty"`
 	// Thresholds. The result has the number of values at most (at_most) or less than (below) each
 	// threshold. Decimal numbers, "inf" or "-inf".
 	AtMost []string `protobuf:"bytes,20,rep,name=at_most,json=atMost,proto3" json:"at_most,omitempty"`
@@ -1494,8 +1502,8 @@ type QueryRequest struct {
 	MaxShare string `protobuf:"bytes,31,opt,name=max_share,json=maxShare,proto3" json:"max_share,omitempty"`
 	// Queries only the quarantined values.
 	Quarantined bool `protobuf:"varint,35,opt,name=quarantined,proto3" json:"quarantined,omitempty"`
-	// A time zone, such as Europe/Berlin or +01:00. Steps of a day or more follow its calendar days,
-	// and it applies to from and to unless they specify a zone. Empty means UTC.
+	// A time zone, such as Europe/Berlin or +01:00. Period, hours and steps of a day or more follow it.
+	// It applies to from, to and except unless they specify a zone. Empty means UTC.
 	Tz string `protobuf:"bytes,36,opt,name=tz,proto3" json:"tz,omitempty"`
 	// The UTC offsets of the zone tz, in pairs: a time in Unix seconds, and the seconds by which the
 	// zone is ahead of UTC from that time on. If offsets are given, tz is only a label and the member
@@ -1647,6 +1655,27 @@ func (x *QueryRequest) GetGroupBy() []string {
 	return nil
 }
 
+func (x *QueryRequest) GetPeriod() string {
+	if x != nil {
+		return x.Period
+	}
+	return ""
+}
+
+func (x *QueryRequest) GetHours() []string {
+	if x != nil {
+		return x.Hours
+	}
+	return nil
+}
+
+func (x *QueryRequest) GetExcept() []string {
+	if x != nil {
+		return x.Except
+	}
+	return nil
+}
+
 func (x *QueryRequest) GetAtMost() []string {
 	if x != nil {
 		return x.AtMost
@@ -1775,7 +1804,7 @@ type QueryResponse struct {
 	// Sorted by labels, then by node, then by time. Empty if there is no data.
 	Results []*Result `protobuf:"bytes,9,rep,name=results,proto3" json:"results,omitempty"`
 	// Reports nodes that are missing from the window. Absent for queries by node, by label, with
-	// steps, with max_share or without a start time, and if the previous window has expired.
+	// steps, max_share, hours or except, without a start time, and if the previous window has expired.
 	Completeness *Completeness `protobuf:"bytes,20,opt,name=completeness,proto3" json:"completeness,omitempty"`
 	// Absent for quantiles by linear interpolation.
 	Method *string `protobuf:"bytes,30,opt,name=method,proto3,oneof" json:"method,omitempty"`
@@ -1785,9 +1814,13 @@ type QueryResponse struct {
 	// there was no cap.
 	Vote     *string `protobuf:"bytes,40,opt,name=vote,proto3,oneof" json:"vote,omitempty"`
 	MaxShare *string `protobuf:"bytes,41,opt,name=max_share,json=maxShare,proto3,oneof" json:"max_share,omitempty"`
-	// The zone whose days the steps follow. Absent for UTC, and for steps shorter than a day.
+	// The zone of the calendar, or whose days the steps follow. Without calendar, it is absent for UTC,
+	// and for steps shorter than a day.
 	Tz *string `protobuf:"bytes,45,opt,name=tz,proto3,oneof" json:"tz,omitempty"`
-	// Before this time, steps follow UTC days instead, because the remaining buckets are too wide to
+	// Absent unless the query has period, hours, except, or steps of a week or month. Releases up to
+	// 0.5.0 ignore the first three in binary requests, so a client must check that this is present.
+	Calendar *Calendar `protobuf:"bytes,47,opt,name=calendar,proto3" json:"calendar,omitempty"`
+	// Before this time, steps and periods follow UTC days instead, because the remaining buckets are too wide to
 	// split at midnight in the zone. Absent if all steps follow the zone.
 	UtcDaysUntil *timestamppb.Timestamp `protobuf:"bytes,46,opt,name=utc_days_until,json=utcDaysUntil,proto3" json:"utc_days_until,omitempty"`
 	// The units, sorted, of metrics that were merged in one group although their units
@@ -1944,6 +1977,13 @@ func (x *QueryResponse) GetTz() string {
 	return ""
 }
 
+func (x *QueryResponse) GetCalendar() *Calendar {
+	if x != nil {
+		return x.Calendar
+	}
+	return nil
+}
+
 func (x *QueryResponse) GetUtcDaysUntil() *timestamppb.Timestamp {
 	if x != nil {
 		return x.UtcDaysUntil
@@ -1993,6 +2033,87 @@ func (x *QueryResponse) GetHint() *Hint {
 	return nil
 }
 
+// Calendar repeats the calendar fields of a query.
+type Calendar struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The absolute name, such as "2026-11".
+	Period *string `protobuf:"bytes,1,opt,name=period,proto3,oneof" json:"period,omitempty"`
+	// "week" or "month".
+	Step  *string  `protobuf:"bytes,2,opt,name=step,proto3,oneof" json:"step,omitempty"`
+	Hours []string `protobuf:"bytes,3,rep,name=hours,proto3" json:"hours,omitempty"`
+	// FROM/TO in UTC, sorted and merged.
+	Except []string `protobuf:"bytes,4,rep,name=except,proto3" json:"except,omitempty"`
+	// The seconds between from and to that hours and except leave.
+	CoveredS      int64 `protobuf:"varint,5,opt,name=covered_s,json=coveredS,proto3" json:"covered_s,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Calendar) Reset() {
+	*x = Calendar{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Calendar) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Calendar) ProtoMessage() {}
+
+func (x *Calendar) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Calendar.ProtoReflect.Descriptor instead.
+func (*Calendar) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *Calendar) GetPeriod() string {
+	if x != nil && x.Period != nil {
+		return *x.Period
+	}
+	return ""
+}
+
+func (x *Calendar) GetStep() string {
+	if x != nil && x.Step != nil {
+		return *x.Step
+	}
+	return ""
+}
+
+func (x *Calendar) GetHours() []string {
+	if x != nil {
+		return x.Hours
+	}
+	return nil
+}
+
+func (x *Calendar) GetExcept() []string {
+	if x != nil {
+		return x.Except
+	}
+	return nil
+}
+
+func (x *Calendar) GetCoveredS() int64 {
+	if x != nil {
+		return x.CoveredS
+	}
+	return 0
+}
+
 type NodeMatches struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	List          []*NodeMatch           `protobuf:"bytes,1,rep,name=list,proto3" json:"list,omitempty"`
@@ -2002,7 +2123,7 @@ type NodeMatches struct {
 
 func (x *NodeMatches) Reset() {
 	*x = NodeMatches{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2014,7 +2135,7 @@ func (x *NodeMatches) String() string {
 func (*NodeMatches) ProtoMessage() {}
 
 func (x *NodeMatches) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2027,7 +2148,7 @@ func (x *NodeMatches) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeMatches.ProtoReflect.Descriptor instead.
 func (*NodeMatches) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{22}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *NodeMatches) GetList() []*NodeMatch {
@@ -2058,7 +2179,7 @@ type NodeMatch struct {
 
 func (x *NodeMatch) Reset() {
 	*x = NodeMatch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2070,7 +2191,7 @@ func (x *NodeMatch) String() string {
 func (*NodeMatch) ProtoMessage() {}
 
 func (x *NodeMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2083,7 +2204,7 @@ func (x *NodeMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeMatch.ProtoReflect.Descriptor instead.
 func (*NodeMatch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{23}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *NodeMatch) GetText() string {
@@ -2141,7 +2262,7 @@ type MatchNodesRequest struct {
 
 func (x *MatchNodesRequest) Reset() {
 	*x = MatchNodesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2153,7 +2274,7 @@ func (x *MatchNodesRequest) String() string {
 func (*MatchNodesRequest) ProtoMessage() {}
 
 func (x *MatchNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2166,7 +2287,7 @@ func (x *MatchNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MatchNodesRequest.ProtoReflect.Descriptor instead.
 func (*MatchNodesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{24}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *MatchNodesRequest) GetMetric() string {
@@ -2200,7 +2321,7 @@ type MatchNodesResponse struct {
 
 func (x *MatchNodesResponse) Reset() {
 	*x = MatchNodesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2212,7 +2333,7 @@ func (x *MatchNodesResponse) String() string {
 func (*MatchNodesResponse) ProtoMessage() {}
 
 func (x *MatchNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2225,7 +2346,7 @@ func (x *MatchNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MatchNodesResponse.ProtoReflect.Descriptor instead.
 func (*MatchNodesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{25}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *MatchNodesResponse) GetMatches() *NodeMatches {
@@ -2250,7 +2371,7 @@ type QueryStreamResponse struct {
 
 func (x *QueryStreamResponse) Reset() {
 	*x = QueryStreamResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2262,7 +2383,7 @@ func (x *QueryStreamResponse) String() string {
 func (*QueryStreamResponse) ProtoMessage() {}
 
 func (x *QueryStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2275,7 +2396,7 @@ func (x *QueryStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryStreamResponse.ProtoReflect.Descriptor instead.
 func (*QueryStreamResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{26}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *QueryStreamResponse) GetHead() *QueryResponse {
@@ -2309,7 +2430,7 @@ type QueryStreamEnd struct {
 
 func (x *QueryStreamEnd) Reset() {
 	*x = QueryStreamEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2321,7 +2442,7 @@ func (x *QueryStreamEnd) String() string {
 func (*QueryStreamEnd) ProtoMessage() {}
 
 func (x *QueryStreamEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2334,7 +2455,7 @@ func (x *QueryStreamEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryStreamEnd.ProtoReflect.Descriptor instead.
 func (*QueryStreamEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{27}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *QueryStreamEnd) GetResults() uint64 {
@@ -2376,7 +2497,7 @@ type Completeness struct {
 
 func (x *Completeness) Reset() {
 	*x = Completeness{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2388,7 +2509,7 @@ func (x *Completeness) String() string {
 func (*Completeness) ProtoMessage() {}
 
 func (x *Completeness) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2401,7 +2522,7 @@ func (x *Completeness) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Completeness.ProtoReflect.Descriptor instead.
 func (*Completeness) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{28}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Completeness) GetExpectedFrom() *timestamppb.Timestamp {
@@ -2499,7 +2620,7 @@ type MissingNode struct {
 
 func (x *MissingNode) Reset() {
 	*x = MissingNode{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2511,7 +2632,7 @@ func (x *MissingNode) String() string {
 func (*MissingNode) ProtoMessage() {}
 
 func (x *MissingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2524,7 +2645,7 @@ func (x *MissingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingNode.ProtoReflect.Descriptor instead.
 func (*MissingNode) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{29}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *MissingNode) GetNode() string {
@@ -2569,14 +2690,16 @@ type Result struct {
 	// Set if nodes is the sum over several clusters, which counts a node once in each that has it.
 	NodesUpperBound *bool `protobuf:"varint,52,opt,name=nodes_upper_bound,json=nodesUpperBound,proto3,oneof" json:"nodes_upper_bound,omitempty"`
 	// The units that the senders of the group's values state, sorted. "" stands for values without one.
-	Units         *structpb.ListValue `protobuf:"bytes,9,opt,name=units,proto3" json:"units,omitempty"` // a list of strings
+	Units *structpb.ListValue `protobuf:"bytes,9,opt,name=units,proto3" json:"units,omitempty"` // a list of strings
+	// The seconds between from and to that hours and except leave. Absent without them.
+	CoveredS      *int64 `protobuf:"varint,11,opt,name=covered_s,json=coveredS,proto3,oneof" json:"covered_s,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2588,7 +2711,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2601,7 +2724,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{30}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Result) GetNode() string {
@@ -2709,6 +2832,13 @@ func (x *Result) GetUnits() *structpb.ListValue {
 	return nil
 }
 
+func (x *Result) GetCoveredS() int64 {
+	if x != nil && x.CoveredS != nil {
+		return *x.CoveredS
+	}
+	return 0
+}
+
 // Extremes holds the intervals of the minimum and the maximum.
 type Extremes struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2720,7 +2850,7 @@ type Extremes struct {
 
 func (x *Extremes) Reset() {
 	*x = Extremes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2732,7 +2862,7 @@ func (x *Extremes) String() string {
 func (*Extremes) ProtoMessage() {}
 
 func (x *Extremes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2745,7 +2875,7 @@ func (x *Extremes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Extremes.ProtoReflect.Descriptor instead.
 func (*Extremes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{31}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Extremes) GetMin() *QuantileEstimate {
@@ -2773,7 +2903,7 @@ type Resolutions struct {
 
 func (x *Resolutions) Reset() {
 	*x = Resolutions{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2785,7 +2915,7 @@ func (x *Resolutions) String() string {
 func (*Resolutions) ProtoMessage() {}
 
 func (x *Resolutions) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2798,7 +2928,7 @@ func (x *Resolutions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolutions.ProtoReflect.Descriptor instead.
 func (*Resolutions) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{32}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Resolutions) GetParts() []*Resolution {
@@ -2823,7 +2953,7 @@ type Resolution struct {
 
 func (x *Resolution) Reset() {
 	*x = Resolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2835,7 +2965,7 @@ func (x *Resolution) String() string {
 func (*Resolution) ProtoMessage() {}
 
 func (x *Resolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2848,7 +2978,7 @@ func (x *Resolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolution.ProtoReflect.Descriptor instead.
 func (*Resolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{33}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Resolution) GetExplicit() bool {
@@ -2897,7 +3027,7 @@ type Votes struct {
 
 func (x *Votes) Reset() {
 	*x = Votes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2909,7 +3039,7 @@ func (x *Votes) String() string {
 func (*Votes) ProtoMessage() {}
 
 func (x *Votes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2922,7 +3052,7 @@ func (x *Votes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Votes.ProtoReflect.Descriptor instead.
 func (*Votes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{34}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Votes) GetNode() string {
@@ -2973,7 +3103,7 @@ type Shape struct {
 
 func (x *Shape) Reset() {
 	*x = Shape{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2985,7 +3115,7 @@ func (x *Shape) String() string {
 func (*Shape) ProtoMessage() {}
 
 func (x *Shape) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2998,7 +3128,7 @@ func (x *Shape) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shape.ProtoReflect.Descriptor instead.
 func (*Shape) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{35}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Shape) GetCounts() []*RangeCount {
@@ -3042,7 +3172,7 @@ type RangeCount struct {
 
 func (x *RangeCount) Reset() {
 	*x = RangeCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3054,7 +3184,7 @@ func (x *RangeCount) String() string {
 func (*RangeCount) ProtoMessage() {}
 
 func (x *RangeCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3067,7 +3197,7 @@ func (x *RangeCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeCount.ProtoReflect.Descriptor instead.
 func (*RangeCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RangeCount) GetRange() string {
@@ -3149,7 +3279,7 @@ type StatEstimate struct {
 
 func (x *StatEstimate) Reset() {
 	*x = StatEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3161,7 +3291,7 @@ func (x *StatEstimate) String() string {
 func (*StatEstimate) ProtoMessage() {}
 
 func (x *StatEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3174,7 +3304,7 @@ func (x *StatEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatEstimate.ProtoReflect.Descriptor instead.
 func (*StatEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *StatEstimate) GetStat() string {
@@ -3253,7 +3383,7 @@ type Histogram struct {
 
 func (x *Histogram) Reset() {
 	*x = Histogram{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3265,7 +3395,7 @@ func (x *Histogram) String() string {
 func (*Histogram) ProtoMessage() {}
 
 func (x *Histogram) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3278,7 +3408,7 @@ func (x *Histogram) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Histogram.ProtoReflect.Descriptor instead.
 func (*Histogram) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Histogram) GetEdges() []*structpb.Value {
@@ -3321,7 +3451,7 @@ type BinCount struct {
 
 func (x *BinCount) Reset() {
 	*x = BinCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3333,7 +3463,7 @@ func (x *BinCount) String() string {
 func (*BinCount) ProtoMessage() {}
 
 func (x *BinCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3346,7 +3476,7 @@ func (x *BinCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BinCount.ProtoReflect.Descriptor instead.
 func (*BinCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *BinCount) GetCount() uint64 {
@@ -3395,7 +3525,7 @@ type QuantileEstimate struct {
 
 func (x *QuantileEstimate) Reset() {
 	*x = QuantileEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3407,7 +3537,7 @@ func (x *QuantileEstimate) String() string {
 func (*QuantileEstimate) ProtoMessage() {}
 
 func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3420,7 +3550,7 @@ func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileEstimate.ProtoReflect.Descriptor instead.
 func (*QuantileEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *QuantileEstimate) GetQ() float64 {
@@ -3501,7 +3631,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3513,7 +3643,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3526,7 +3656,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *WatchRequest) GetQuery() *QueryRequest {
@@ -3563,7 +3693,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3575,7 +3705,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3588,7 +3718,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *WatchResponse) GetAnswer() *QueryResponse {
@@ -3623,7 +3753,7 @@ type MetricsRequest struct {
 
 func (x *MetricsRequest) Reset() {
 	*x = MetricsRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3635,7 +3765,7 @@ func (x *MetricsRequest) String() string {
 func (*MetricsRequest) ProtoMessage() {}
 
 func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3648,7 +3778,7 @@ func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsRequest.ProtoReflect.Descriptor instead.
 func (*MetricsRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *MetricsRequest) GetRead() string {
@@ -3701,7 +3831,7 @@ type MetricsResponse struct {
 
 func (x *MetricsResponse) Reset() {
 	*x = MetricsResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3713,7 +3843,7 @@ func (x *MetricsResponse) String() string {
 func (*MetricsResponse) ProtoMessage() {}
 
 func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3726,7 +3856,7 @@ func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsResponse.ProtoReflect.Descriptor instead.
 func (*MetricsResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *MetricsResponse) GetMetrics() []*MetricInfo {
@@ -3774,7 +3904,7 @@ type MetricInfo struct {
 
 func (x *MetricInfo) Reset() {
 	*x = MetricInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3786,7 +3916,7 @@ func (x *MetricInfo) String() string {
 func (*MetricInfo) ProtoMessage() {}
 
 func (x *MetricInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3799,7 +3929,7 @@ func (x *MetricInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricInfo.ProtoReflect.Descriptor instead.
 func (*MetricInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *MetricInfo) GetMetric() string {
@@ -3866,7 +3996,7 @@ type NodesRequest struct {
 
 func (x *NodesRequest) Reset() {
 	*x = NodesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3878,7 +4008,7 @@ func (x *NodesRequest) String() string {
 func (*NodesRequest) ProtoMessage() {}
 
 func (x *NodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3891,7 +4021,7 @@ func (x *NodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesRequest.ProtoReflect.Descriptor instead.
 func (*NodesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *NodesRequest) GetMetric() string {
@@ -3936,7 +4066,7 @@ type NodesResponse struct {
 
 func (x *NodesResponse) Reset() {
 	*x = NodesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3948,7 +4078,7 @@ func (x *NodesResponse) String() string {
 func (*NodesResponse) ProtoMessage() {}
 
 func (x *NodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3961,7 +4091,7 @@ func (x *NodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesResponse.ProtoReflect.Descriptor instead.
 func (*NodesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *NodesResponse) GetNodes() []*NodeInfo {
@@ -4006,7 +4136,7 @@ type NodeInfo struct {
 
 func (x *NodeInfo) Reset() {
 	*x = NodeInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4018,7 +4148,7 @@ func (x *NodeInfo) String() string {
 func (*NodeInfo) ProtoMessage() {}
 
 func (x *NodeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4031,7 +4161,7 @@ func (x *NodeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeInfo.ProtoReflect.Descriptor instead.
 func (*NodeInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *NodeInfo) GetNode() string {
@@ -4087,14 +4217,17 @@ type SketchesRequest struct {
 	// impossible the stream ends with the reason "client_too_old".
 	MaxEncoding uint32 `protobuf:"varint,11,opt,name=max_encoding,json=maxEncoding,proto3" json:"max_encoding,omitempty"`
 	// As in QueryRequest.
-	NodeSyntax    *string `protobuf:"bytes,12,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
+	NodeSyntax *string `protobuf:"bytes,12,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
+	// As in QueryRequest, but the period is widened to whole buckets like from and to.
+	Period        string `protobuf:"bytes,13,opt,name=period,proto3" json:"period,omitempty"`
+	Tz            string `protobuf:"bytes,14,opt,name=tz,proto3" json:"tz,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SketchesRequest) Reset() {
 	*x = SketchesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4106,7 +4239,7 @@ func (x *SketchesRequest) String() string {
 func (*SketchesRequest) ProtoMessage() {}
 
 func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4119,7 +4252,7 @@ func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesRequest.ProtoReflect.Descriptor instead.
 func (*SketchesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SketchesRequest) GetMetric() string {
@@ -4206,6 +4339,20 @@ func (x *SketchesRequest) GetNodeSyntax() string {
 	return ""
 }
 
+func (x *SketchesRequest) GetPeriod() string {
+	if x != nil {
+		return x.Period
+	}
+	return ""
+}
+
+func (x *SketchesRequest) GetTz() string {
+	if x != nil {
+		return x.Tz
+	}
+	return ""
+}
+
 type SketchesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Sorted by metric, start and node, across all messages. A message may have no sketches.
@@ -4224,7 +4371,7 @@ type SketchesResponse struct {
 
 func (x *SketchesResponse) Reset() {
 	*x = SketchesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4236,7 +4383,7 @@ func (x *SketchesResponse) String() string {
 func (*SketchesResponse) ProtoMessage() {}
 
 func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4249,7 +4396,7 @@ func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesResponse.ProtoReflect.Descriptor instead.
 func (*SketchesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SketchesResponse) GetSketches() []*BucketSketch {
@@ -4309,7 +4456,7 @@ type BucketSketch struct {
 
 func (x *BucketSketch) Reset() {
 	*x = BucketSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4321,7 +4468,7 @@ func (x *BucketSketch) String() string {
 func (*BucketSketch) ProtoMessage() {}
 
 func (x *BucketSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4334,7 +4481,7 @@ func (x *BucketSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketSketch.ProtoReflect.Descriptor instead.
 func (*BucketSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *BucketSketch) GetMetric() string {
@@ -4399,7 +4546,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4411,7 +4558,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4424,7 +4571,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DeleteRequest) GetMetric() string {
@@ -4512,7 +4659,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4524,7 +4671,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4537,7 +4684,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DeleteResponse) GetFrom() *timestamppb.Timestamp {
@@ -4622,7 +4769,7 @@ type LostResolution struct {
 
 func (x *LostResolution) Reset() {
 	*x = LostResolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4634,7 +4781,7 @@ func (x *LostResolution) String() string {
 func (*LostResolution) ProtoMessage() {}
 
 func (x *LostResolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4647,7 +4794,7 @@ func (x *LostResolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostResolution.ProtoReflect.Descriptor instead.
 func (*LostResolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *LostResolution) GetFrom() *timestamppb.Timestamp {
@@ -4695,7 +4842,7 @@ type QuarantineRequest struct {
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4707,7 +4854,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4720,7 +4867,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *QuarantineRequest) GetMetric() string {
@@ -4814,7 +4961,7 @@ type QuarantineResponse struct {
 
 func (x *QuarantineResponse) Reset() {
 	*x = QuarantineResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4826,7 +4973,7 @@ func (x *QuarantineResponse) String() string {
 func (*QuarantineResponse) ProtoMessage() {}
 
 func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4839,7 +4986,7 @@ func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineResponse.ProtoReflect.Descriptor instead.
 func (*QuarantineResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *QuarantineResponse) GetFrom() *timestamppb.Timestamp {
@@ -4925,7 +5072,7 @@ type QuarantinesRequest struct {
 
 func (x *QuarantinesRequest) Reset() {
 	*x = QuarantinesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4937,7 +5084,7 @@ func (x *QuarantinesRequest) String() string {
 func (*QuarantinesRequest) ProtoMessage() {}
 
 func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4950,7 +5097,7 @@ func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesRequest.ProtoReflect.Descriptor instead.
 func (*QuarantinesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *QuarantinesRequest) GetRead() string {
@@ -4987,7 +5134,7 @@ type QuarantinesResponse struct {
 
 func (x *QuarantinesResponse) Reset() {
 	*x = QuarantinesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4999,7 +5146,7 @@ func (x *QuarantinesResponse) String() string {
 func (*QuarantinesResponse) ProtoMessage() {}
 
 func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5012,7 +5159,7 @@ func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesResponse.ProtoReflect.Descriptor instead.
 func (*QuarantinesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *QuarantinesResponse) GetQuarantines() []*QuarantineInfo {
@@ -5061,7 +5208,7 @@ type QuarantineInfo struct {
 
 func (x *QuarantineInfo) Reset() {
 	*x = QuarantineInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5073,7 +5220,7 @@ func (x *QuarantineInfo) String() string {
 func (*QuarantineInfo) ProtoMessage() {}
 
 func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5086,7 +5233,7 @@ func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineInfo.ProtoReflect.Descriptor instead.
 func (*QuarantineInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *QuarantineInfo) GetMetric() string {
@@ -5188,14 +5335,17 @@ type OutliersRequest struct {
 	// As in QueryRequest.
 	NodeSyntax *string `protobuf:"bytes,13,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
 	// As in QueryRequest.
-	Partial       *bool `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
+	Partial *bool `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
+	// As in QueryRequest, but the period is widened to whole buckets like from and to.
+	Period        string `protobuf:"bytes,14,opt,name=period,proto3" json:"period,omitempty"`
+	Tz            string `protobuf:"bytes,15,opt,name=tz,proto3" json:"tz,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *OutliersRequest) Reset() {
 	*x = OutliersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5207,7 +5357,7 @@ func (x *OutliersRequest) String() string {
 func (*OutliersRequest) ProtoMessage() {}
 
 func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5220,7 +5370,7 @@ func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersRequest.ProtoReflect.Descriptor instead.
 func (*OutliersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *OutliersRequest) GetMetric() string {
@@ -5321,6 +5471,20 @@ func (x *OutliersRequest) GetPartial() bool {
 	return false
 }
 
+func (x *OutliersRequest) GetPeriod() string {
+	if x != nil {
+		return x.Period
+	}
+	return ""
+}
+
+func (x *OutliersRequest) GetTz() string {
+	if x != nil {
+		return x.Tz
+	}
+	return ""
+}
+
 type OutliersResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As in QueryResponse.
@@ -5365,7 +5529,7 @@ type OutliersResponse struct {
 
 func (x *OutliersResponse) Reset() {
 	*x = OutliersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5377,7 +5541,7 @@ func (x *OutliersResponse) String() string {
 func (*OutliersResponse) ProtoMessage() {}
 
 func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5390,7 +5554,7 @@ func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersResponse.ProtoReflect.Descriptor instead.
 func (*OutliersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *OutliersResponse) GetMetric() string {
@@ -5575,7 +5739,7 @@ type Outlier struct {
 
 func (x *Outlier) Reset() {
 	*x = Outlier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5587,7 +5751,7 @@ func (x *Outlier) String() string {
 func (*Outlier) ProtoMessage() {}
 
 func (x *Outlier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5600,7 +5764,7 @@ func (x *Outlier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outlier.ProtoReflect.Descriptor instead.
 func (*Outlier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Outlier) GetNode() string {
@@ -5669,7 +5833,7 @@ type Interval struct {
 
 func (x *Interval) Reset() {
 	*x = Interval{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5681,7 +5845,7 @@ func (x *Interval) String() string {
 func (*Interval) ProtoMessage() {}
 
 func (x *Interval) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5694,7 +5858,7 @@ func (x *Interval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interval.ProtoReflect.Descriptor instead.
 func (*Interval) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Interval) GetValue() *structpb.Value {
@@ -5754,16 +5918,19 @@ type ExplainRequest struct {
 	BaseFrom   string `protobuf:"bytes,14,opt,name=base_from,json=baseFrom,proto3" json:"base_from,omitempty"`
 	BaseTo     string `protobuf:"bytes,15,opt,name=base_to,json=baseTo,proto3" json:"base_to,omitempty"`
 	// These replace metric and nodes in the base.
-	BaseMetric    string   `protobuf:"bytes,16,opt,name=base_metric,json=baseMetric,proto3" json:"base_metric,omitempty"`
-	BaseNodes     []string `protobuf:"bytes,17,rep,name=base_nodes,json=baseNodes,proto3" json:"base_nodes,omitempty"`
-	Partial       *bool    `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
+	BaseMetric string   `protobuf:"bytes,16,opt,name=base_metric,json=baseMetric,proto3" json:"base_metric,omitempty"`
+	BaseNodes  []string `protobuf:"bytes,17,rep,name=base_nodes,json=baseNodes,proto3" json:"base_nodes,omitempty"`
+	Partial    *bool    `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
+	// As in QueryRequest, but the period is widened to whole buckets like from and to. The default base is the period before.
+	Period        string `protobuf:"bytes,18,opt,name=period,proto3" json:"period,omitempty"`
+	Tz            string `protobuf:"bytes,19,opt,name=tz,proto3" json:"tz,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5775,7 +5942,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5788,7 +5955,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ExplainRequest) GetMetric() string {
@@ -5917,6 +6084,20 @@ func (x *ExplainRequest) GetPartial() bool {
 	return false
 }
 
+func (x *ExplainRequest) GetPeriod() string {
+	if x != nil {
+		return x.Period
+	}
+	return ""
+}
+
+func (x *ExplainRequest) GetTz() string {
+	if x != nil {
+		return x.Tz
+	}
+	return ""
+}
+
 // The counts of an ExplainResponse are exact and its intervals certified. The verdict and the choice and
 // order of the causes are statistical evidence.
 type ExplainResponse struct {
@@ -5959,7 +6140,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5971,7 +6152,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5984,7 +6165,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ExplainResponse) GetVerdict() string {
@@ -6143,7 +6324,7 @@ type ComparedWindow struct {
 
 func (x *ComparedWindow) Reset() {
 	*x = ComparedWindow{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6155,7 +6336,7 @@ func (x *ComparedWindow) String() string {
 func (*ComparedWindow) ProtoMessage() {}
 
 func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6168,7 +6349,7 @@ func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ComparedWindow.ProtoReflect.Descriptor instead.
 func (*ComparedWindow) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ComparedWindow) GetMetric() string {
@@ -6243,7 +6424,7 @@ type Cause struct {
 
 func (x *Cause) Reset() {
 	*x = Cause{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6255,7 +6436,7 @@ func (x *Cause) String() string {
 func (*Cause) ProtoMessage() {}
 
 func (x *Cause) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6268,7 +6449,7 @@ func (x *Cause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cause.ProtoReflect.Descriptor instead.
 func (*Cause) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Cause) GetLabels() map[string]string {
@@ -6347,7 +6528,7 @@ type Mover struct {
 
 func (x *Mover) Reset() {
 	*x = Mover{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6359,7 +6540,7 @@ func (x *Mover) String() string {
 func (*Mover) ProtoMessage() {}
 
 func (x *Mover) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6372,7 +6553,7 @@ func (x *Mover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mover.ProtoReflect.Descriptor instead.
 func (*Mover) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Mover) GetLabels() map[string]string {
@@ -6442,7 +6623,7 @@ type QuantileChange struct {
 
 func (x *QuantileChange) Reset() {
 	*x = QuantileChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6454,7 +6635,7 @@ func (x *QuantileChange) String() string {
 func (*QuantileChange) ProtoMessage() {}
 
 func (x *QuantileChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6467,7 +6648,7 @@ func (x *QuantileChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileChange.ProtoReflect.Descriptor instead.
 func (*QuantileChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *QuantileChange) GetQ() float64 {
@@ -6495,7 +6676,7 @@ type Comparison struct {
 
 func (x *Comparison) Reset() {
 	*x = Comparison{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6507,7 +6688,7 @@ func (x *Comparison) String() string {
 func (*Comparison) ProtoMessage() {}
 
 func (x *Comparison) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6520,7 +6701,7 @@ func (x *Comparison) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Comparison.ProtoReflect.Descriptor instead.
 func (*Comparison) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Comparison) GetBase() *Portion {
@@ -6550,7 +6731,7 @@ type Portion struct {
 
 func (x *Portion) Reset() {
 	*x = Portion{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6562,7 +6743,7 @@ func (x *Portion) String() string {
 func (*Portion) ProtoMessage() {}
 
 func (x *Portion) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6575,7 +6756,7 @@ func (x *Portion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Portion.ProtoReflect.Descriptor instead.
 func (*Portion) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Portion) GetCount() uint64 {
@@ -6610,7 +6791,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6622,7 +6803,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6635,7 +6816,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *StatusRequest) GetClusters() string {
@@ -6713,7 +6894,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6725,7 +6906,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6738,7 +6919,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -6968,7 +7149,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6980,7 +7161,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6993,7 +7174,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *GatewayStatus) GetClusters() []*ClusterStatus {
@@ -7023,7 +7204,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7035,7 +7216,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7048,7 +7229,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ClusterStatus) GetName() string {
@@ -7101,7 +7282,7 @@ type SharedSeriesRequest struct {
 
 func (x *SharedSeriesRequest) Reset() {
 	*x = SharedSeriesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7113,7 +7294,7 @@ func (x *SharedSeriesRequest) String() string {
 func (*SharedSeriesRequest) ProtoMessage() {}
 
 func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7126,7 +7307,7 @@ func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesRequest.ProtoReflect.Descriptor instead.
 func (*SharedSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
 }
 
 type SharedSeriesResponse struct {
@@ -7143,7 +7324,7 @@ type SharedSeriesResponse struct {
 
 func (x *SharedSeriesResponse) Reset() {
 	*x = SharedSeriesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7155,7 +7336,7 @@ func (x *SharedSeriesResponse) String() string {
 func (*SharedSeriesResponse) ProtoMessage() {}
 
 func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7168,7 +7349,7 @@ func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesResponse.ProtoReflect.Descriptor instead.
 func (*SharedSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *SharedSeriesResponse) GetSeries() []*SharedSeries {
@@ -7204,7 +7385,7 @@ type SharedSeries struct {
 
 func (x *SharedSeries) Reset() {
 	*x = SharedSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7216,7 +7397,7 @@ func (x *SharedSeries) String() string {
 func (*SharedSeries) ProtoMessage() {}
 
 func (x *SharedSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7229,7 +7410,7 @@ func (x *SharedSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeries.ProtoReflect.Descriptor instead.
 func (*SharedSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *SharedSeries) GetMetric() string {
@@ -7266,7 +7447,7 @@ type LogHold struct {
 
 func (x *LogHold) Reset() {
 	*x = LogHold{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7278,7 +7459,7 @@ func (x *LogHold) String() string {
 func (*LogHold) ProtoMessage() {}
 
 func (x *LogHold) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7291,7 +7472,7 @@ func (x *LogHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogHold.ProtoReflect.Descriptor instead.
 func (*LogHold) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *LogHold) GetMember() string {
@@ -7326,7 +7507,7 @@ type AlarmDetail struct {
 
 func (x *AlarmDetail) Reset() {
 	*x = AlarmDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7338,7 +7519,7 @@ func (x *AlarmDetail) String() string {
 func (*AlarmDetail) ProtoMessage() {}
 
 func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7351,7 +7532,7 @@ func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlarmDetail.ProtoReflect.Descriptor instead.
 func (*AlarmDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *AlarmDetail) GetAlarm() string {
@@ -7380,7 +7561,7 @@ type HeldBack struct {
 
 func (x *HeldBack) Reset() {
 	*x = HeldBack{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7392,7 +7573,7 @@ func (x *HeldBack) String() string {
 func (*HeldBack) ProtoMessage() {}
 
 func (x *HeldBack) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7405,7 +7586,7 @@ func (x *HeldBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldBack.ProtoReflect.Descriptor instead.
 func (*HeldBack) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *HeldBack) GetEntry() string {
@@ -7435,7 +7616,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7447,7 +7628,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7460,7 +7641,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *Limit) GetName() string {
@@ -7496,7 +7677,7 @@ type Tier struct {
 
 func (x *Tier) Reset() {
 	*x = Tier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7508,7 +7689,7 @@ func (x *Tier) String() string {
 func (*Tier) ProtoMessage() {}
 
 func (x *Tier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7521,7 +7702,7 @@ func (x *Tier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tier.ProtoReflect.Descriptor instead.
 func (*Tier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *Tier) GetWidth() string {
@@ -7566,7 +7747,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7578,7 +7759,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7591,7 +7772,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *Member) GetId() string {
@@ -7686,7 +7867,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7698,7 +7879,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7711,7 +7892,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *JoinRequest) GetId() string {
@@ -7783,7 +7964,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7795,7 +7976,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7808,7 +7989,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -7848,7 +8029,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7860,7 +8041,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7873,7 +8054,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *RemoveRequest) GetId() string {
@@ -7891,7 +8072,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7903,7 +8084,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7916,7 +8097,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
 }
 
 type TransferRequest struct {
@@ -7929,7 +8110,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7941,7 +8122,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7954,7 +8135,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *TransferRequest) GetId() string {
@@ -7973,7 +8154,7 @@ type TransferResponse struct {
 
 func (x *TransferResponse) Reset() {
 	*x = TransferResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7985,7 +8166,7 @@ func (x *TransferResponse) String() string {
 func (*TransferResponse) ProtoMessage() {}
 
 func (x *TransferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7998,7 +8179,7 @@ func (x *TransferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferResponse.ProtoReflect.Descriptor instead.
 func (*TransferResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *TransferResponse) GetLeaderId() string {
@@ -8016,7 +8197,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8028,7 +8209,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8041,7 +8222,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
 }
 
 type TokensResponse struct {
@@ -8054,7 +8235,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8066,7 +8247,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8079,7 +8260,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *TokensResponse) GetTokens() []*Token {
@@ -8112,7 +8293,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8124,7 +8305,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8137,7 +8318,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *Token) GetName() string {
@@ -8205,7 +8386,7 @@ type SetTokenRequest struct {
 
 func (x *SetTokenRequest) Reset() {
 	*x = SetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8217,7 +8398,7 @@ func (x *SetTokenRequest) String() string {
 func (*SetTokenRequest) ProtoMessage() {}
 
 func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8230,7 +8411,7 @@ func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTokenRequest.ProtoReflect.Descriptor instead.
 func (*SetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *SetTokenRequest) GetToken() *Token {
@@ -8272,7 +8453,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8284,7 +8465,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8297,7 +8478,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *RevokeTokenRequest) GetName() string {
@@ -8322,7 +8503,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8334,7 +8515,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8347,7 +8528,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
 }
 
 type PeerExportRequest struct {
@@ -8370,7 +8551,7 @@ type PeerExportRequest struct {
 
 func (x *PeerExportRequest) Reset() {
 	*x = PeerExportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8382,7 +8563,7 @@ func (x *PeerExportRequest) String() string {
 func (*PeerExportRequest) ProtoMessage() {}
 
 func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8395,7 +8576,7 @@ func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportRequest.ProtoReflect.Descriptor instead.
 func (*PeerExportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *PeerExportRequest) GetBody() []byte {
@@ -8453,7 +8634,7 @@ type PeerExportResponse struct {
 
 func (x *PeerExportResponse) Reset() {
 	*x = PeerExportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8465,7 +8646,7 @@ func (x *PeerExportResponse) String() string {
 func (*PeerExportResponse) ProtoMessage() {}
 
 func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8478,7 +8659,7 @@ func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportResponse.ProtoReflect.Descriptor instead.
 func (*PeerExportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *PeerExportResponse) GetBody() []byte {
@@ -8509,7 +8690,7 @@ type PeerRefusal struct {
 
 func (x *PeerRefusal) Reset() {
 	*x = PeerRefusal{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8521,7 +8702,7 @@ func (x *PeerRefusal) String() string {
 func (*PeerRefusal) ProtoMessage() {}
 
 func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8534,7 +8715,7 @@ func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerRefusal.ProtoReflect.Descriptor instead.
 func (*PeerRefusal) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *PeerRefusal) GetReason() string {
@@ -8575,7 +8756,7 @@ type PeerResetTokenRequest struct {
 
 func (x *PeerResetTokenRequest) Reset() {
 	*x = PeerResetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8587,7 +8768,7 @@ func (x *PeerResetTokenRequest) String() string {
 func (*PeerResetTokenRequest) ProtoMessage() {}
 
 func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8600,7 +8781,7 @@ func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenRequest.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *PeerResetTokenRequest) GetName() string {
@@ -8625,7 +8806,7 @@ type PeerResetTokenResponse struct {
 
 func (x *PeerResetTokenResponse) Reset() {
 	*x = PeerResetTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8637,7 +8818,7 @@ func (x *PeerResetTokenResponse) String() string {
 func (*PeerResetTokenResponse) ProtoMessage() {}
 
 func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8650,7 +8831,7 @@ func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenResponse.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
 }
 
 type RetentionRequest struct {
@@ -8664,7 +8845,7 @@ type RetentionRequest struct {
 
 func (x *RetentionRequest) Reset() {
 	*x = RetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8676,7 +8857,7 @@ func (x *RetentionRequest) String() string {
 func (*RetentionRequest) ProtoMessage() {}
 
 func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8689,7 +8870,7 @@ func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *RetentionRequest) GetRetention() string {
@@ -8709,7 +8890,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8721,7 +8902,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8734,7 +8915,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *SetRetentionRequest) GetRetention() string {
@@ -8754,7 +8935,7 @@ type RetentionResponse struct {
 
 func (x *RetentionResponse) Reset() {
 	*x = RetentionResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8766,7 +8947,7 @@ func (x *RetentionResponse) String() string {
 func (*RetentionResponse) ProtoMessage() {}
 
 func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8779,7 +8960,7 @@ func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionResponse.ProtoReflect.Descriptor instead.
 func (*RetentionResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *RetentionResponse) GetTiers() []*KeptTier {
@@ -8803,7 +8984,7 @@ type RetentionRule struct {
 
 func (x *RetentionRule) Reset() {
 	*x = RetentionRule{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8815,7 +8996,7 @@ func (x *RetentionRule) String() string {
 func (*RetentionRule) ProtoMessage() {}
 
 func (x *RetentionRule) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8828,7 +9009,7 @@ func (x *RetentionRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRule.ProtoReflect.Descriptor instead.
 func (*RetentionRule) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *RetentionRule) GetPattern() string {
@@ -8855,7 +9036,7 @@ type RetentionRulesRequest struct {
 
 func (x *RetentionRulesRequest) Reset() {
 	*x = RetentionRulesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8867,7 +9048,7 @@ func (x *RetentionRulesRequest) String() string {
 func (*RetentionRulesRequest) ProtoMessage() {}
 
 func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8880,7 +9061,7 @@ func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRulesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *RetentionRulesRequest) GetPreview() *RetentionRule {
@@ -8899,7 +9080,7 @@ type SetRetentionRuleRequest struct {
 
 func (x *SetRetentionRuleRequest) Reset() {
 	*x = SetRetentionRuleRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8911,7 +9092,7 @@ func (x *SetRetentionRuleRequest) String() string {
 func (*SetRetentionRuleRequest) ProtoMessage() {}
 
 func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8924,7 +9105,7 @@ func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRuleRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRuleRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *SetRetentionRuleRequest) GetRule() *RetentionRule {
@@ -8948,7 +9129,7 @@ type RetentionRulesResponse struct {
 
 func (x *RetentionRulesResponse) Reset() {
 	*x = RetentionRulesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8960,7 +9141,7 @@ func (x *RetentionRulesResponse) String() string {
 func (*RetentionRulesResponse) ProtoMessage() {}
 
 func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8973,7 +9154,7 @@ func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesResponse.ProtoReflect.Descriptor instead.
 func (*RetentionRulesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *RetentionRulesResponse) GetRules() []*RetentionRule {
@@ -9014,7 +9195,7 @@ type NameRetention struct {
 
 func (x *NameRetention) Reset() {
 	*x = NameRetention{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9026,7 +9207,7 @@ func (x *NameRetention) String() string {
 func (*NameRetention) ProtoMessage() {}
 
 func (x *NameRetention) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9039,7 +9220,7 @@ func (x *NameRetention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameRetention.ProtoReflect.Descriptor instead.
 func (*NameRetention) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *NameRetention) GetName() string {
@@ -9098,7 +9279,7 @@ type KeptTier struct {
 
 func (x *KeptTier) Reset() {
 	*x = KeptTier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9110,7 +9291,7 @@ func (x *KeptTier) String() string {
 func (*KeptTier) ProtoMessage() {}
 
 func (x *KeptTier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9123,7 +9304,7 @@ func (x *KeptTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptTier.ProtoReflect.Descriptor instead.
 func (*KeptTier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *KeptTier) GetWidth() string {
@@ -9197,7 +9378,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9209,7 +9390,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9222,7 +9403,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
 }
 
 type ClockResponse struct {
@@ -9244,7 +9425,7 @@ type ClockResponse struct {
 
 func (x *ClockResponse) Reset() {
 	*x = ClockResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9256,7 +9437,7 @@ func (x *ClockResponse) String() string {
 func (*ClockResponse) ProtoMessage() {}
 
 func (x *ClockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9269,7 +9450,7 @@ func (x *ClockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockResponse.ProtoReflect.Descriptor instead.
 func (*ClockResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *ClockResponse) GetClock() *timestamppb.Timestamp {
@@ -9315,7 +9496,7 @@ type AcceptClockRequest struct {
 
 func (x *AcceptClockRequest) Reset() {
 	*x = AcceptClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9327,7 +9508,7 @@ func (x *AcceptClockRequest) String() string {
 func (*AcceptClockRequest) ProtoMessage() {}
 
 func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9340,7 +9521,7 @@ func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
 }
 
 type SetClockRequest struct {
@@ -9353,7 +9534,7 @@ type SetClockRequest struct {
 
 func (x *SetClockRequest) Reset() {
 	*x = SetClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9365,7 +9546,7 @@ func (x *SetClockRequest) String() string {
 func (*SetClockRequest) ProtoMessage() {}
 
 func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9378,7 +9559,7 @@ func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClockRequest.ProtoReflect.Descriptor instead.
 func (*SetClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *SetClockRequest) GetTime() string {
@@ -9396,7 +9577,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9408,7 +9589,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9421,7 +9602,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
 }
 
 type VerifyResponse struct {
@@ -9436,7 +9617,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9448,7 +9629,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9461,7 +9642,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *VerifyResponse) GetId() string {
@@ -9487,7 +9668,7 @@ type VerificationRequest struct {
 
 func (x *VerificationRequest) Reset() {
 	*x = VerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9499,7 +9680,7 @@ func (x *VerificationRequest) String() string {
 func (*VerificationRequest) ProtoMessage() {}
 
 func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9512,7 +9693,7 @@ func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationRequest.ProtoReflect.Descriptor instead.
 func (*VerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *VerificationRequest) GetId() string {
@@ -9537,7 +9718,7 @@ type VerificationResponse struct {
 
 func (x *VerificationResponse) Reset() {
 	*x = VerificationResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9549,7 +9730,7 @@ func (x *VerificationResponse) String() string {
 func (*VerificationResponse) ProtoMessage() {}
 
 func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9562,7 +9743,7 @@ func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationResponse.ProtoReflect.Descriptor instead.
 func (*VerificationResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *VerificationResponse) GetId() string {
@@ -9625,7 +9806,7 @@ type MemberVerification struct {
 
 func (x *MemberVerification) Reset() {
 	*x = MemberVerification{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9637,7 +9818,7 @@ func (x *MemberVerification) String() string {
 func (*MemberVerification) ProtoMessage() {}
 
 func (x *MemberVerification) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9650,7 +9831,7 @@ func (x *MemberVerification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberVerification.ProtoReflect.Descriptor instead.
 func (*MemberVerification) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *MemberVerification) GetId() string {
@@ -9763,7 +9944,7 @@ type DamagedRecord struct {
 
 func (x *DamagedRecord) Reset() {
 	*x = DamagedRecord{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9775,7 +9956,7 @@ func (x *DamagedRecord) String() string {
 func (*DamagedRecord) ProtoMessage() {}
 
 func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9788,7 +9969,7 @@ func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRecord.ProtoReflect.Descriptor instead.
 func (*DamagedRecord) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *DamagedRecord) GetTable() string {
@@ -9823,7 +10004,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9835,7 +10016,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9848,7 +10029,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *CompactRequest) GetRun() uint64 {
@@ -9881,7 +10062,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9893,7 +10074,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9906,7 +10087,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *CompactResponse) GetId() string {
@@ -9975,7 +10156,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9987,7 +10168,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10000,7 +10181,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *BackupRequest) GetRead() string {
@@ -10023,7 +10204,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10035,7 +10216,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10048,7 +10229,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *BackupResponse) GetHead() *BackupHead {
@@ -10089,7 +10270,7 @@ type BackupHead struct {
 
 func (x *BackupHead) Reset() {
 	*x = BackupHead{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10101,7 +10282,7 @@ func (x *BackupHead) String() string {
 func (*BackupHead) ProtoMessage() {}
 
 func (x *BackupHead) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10114,7 +10295,7 @@ func (x *BackupHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHead.ProtoReflect.Descriptor instead.
 func (*BackupHead) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *BackupHead) GetId() string {
@@ -10162,7 +10343,7 @@ type BackupEnd struct {
 
 func (x *BackupEnd) Reset() {
 	*x = BackupEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10174,7 +10355,7 @@ func (x *BackupEnd) String() string {
 func (*BackupEnd) ProtoMessage() {}
 
 func (x *BackupEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10187,7 +10368,7 @@ func (x *BackupEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupEnd.ProtoReflect.Descriptor instead.
 func (*BackupEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *BackupEnd) GetSha256() []byte {
@@ -10209,7 +10390,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10221,7 +10402,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10234,7 +10415,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *UsageRequest) GetPattern() string {
@@ -10267,7 +10448,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10279,7 +10460,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10292,7 +10473,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *UsageResponse) GetId() string {
@@ -10346,7 +10527,7 @@ type NameUsage struct {
 
 func (x *NameUsage) Reset() {
 	*x = NameUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10358,7 +10539,7 @@ func (x *NameUsage) String() string {
 func (*NameUsage) ProtoMessage() {}
 
 func (x *NameUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10371,7 +10552,7 @@ func (x *NameUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameUsage.ProtoReflect.Descriptor instead.
 func (*NameUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *NameUsage) GetName() string {
@@ -10463,7 +10644,7 @@ type MemberUsage struct {
 
 func (x *MemberUsage) Reset() {
 	*x = MemberUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10475,7 +10656,7 @@ func (x *MemberUsage) String() string {
 func (*MemberUsage) ProtoMessage() {}
 
 func (x *MemberUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10488,7 +10669,7 @@ func (x *MemberUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberUsage.ProtoReflect.Descriptor instead.
 func (*MemberUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *MemberUsage) GetFileBytes() int64 {
@@ -10576,7 +10757,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10588,7 +10769,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10601,7 +10782,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -10707,7 +10888,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10719,7 +10900,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10732,7 +10913,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -10855,7 +11036,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10867,7 +11048,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10880,7 +11061,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -10928,7 +11109,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10940,7 +11121,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10953,7 +11134,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -10999,7 +11180,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11011,7 +11192,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11024,7 +11205,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -11156,7 +11337,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11168,7 +11349,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11181,7 +11362,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -11308,7 +11489,7 @@ type LaterEpoch struct {
 
 func (x *LaterEpoch) Reset() {
 	*x = LaterEpoch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11320,7 +11501,7 @@ func (x *LaterEpoch) String() string {
 func (*LaterEpoch) ProtoMessage() {}
 
 func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11333,7 +11514,7 @@ func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LaterEpoch.ProtoReflect.Descriptor instead.
 func (*LaterEpoch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *LaterEpoch) GetHistory() string {
@@ -11384,7 +11565,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11396,7 +11577,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11409,7 +11590,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -11448,7 +11629,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11460,7 +11641,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11473,7 +11654,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -11536,7 +11717,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11548,7 +11729,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11561,7 +11742,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -11678,7 +11859,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11690,7 +11871,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11703,7 +11884,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -11727,7 +11908,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11739,7 +11920,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11752,7 +11933,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -11815,7 +11996,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11827,7 +12008,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11840,7 +12021,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -11929,7 +12110,7 @@ type Hint struct {
 
 func (x *Hint) Reset() {
 	*x = Hint{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11941,7 +12122,7 @@ func (x *Hint) String() string {
 func (*Hint) ProtoMessage() {}
 
 func (x *Hint) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11954,7 +12135,7 @@ func (x *Hint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hint.ProtoReflect.Descriptor instead.
 func (*Hint) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *Hint) GetGiven() string {
@@ -12074,7 +12255,7 @@ type HintCondition struct {
 
 func (x *HintCondition) Reset() {
 	*x = HintCondition{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12086,7 +12267,7 @@ func (x *HintCondition) String() string {
 func (*HintCondition) ProtoMessage() {}
 
 func (x *HintCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12099,7 +12280,7 @@ func (x *HintCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintCondition.ProtoReflect.Descriptor instead.
 func (*HintCondition) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *HintCondition) GetLabel() string {
@@ -12135,7 +12316,7 @@ type SendersRequest struct {
 
 func (x *SendersRequest) Reset() {
 	*x = SendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12147,7 +12328,7 @@ func (x *SendersRequest) String() string {
 func (*SendersRequest) ProtoMessage() {}
 
 func (x *SendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12160,7 +12341,7 @@ func (x *SendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersRequest.ProtoReflect.Descriptor instead.
 func (*SendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *SendersRequest) GetName() string {
@@ -12191,7 +12372,7 @@ type SendersResponse struct {
 
 func (x *SendersResponse) Reset() {
 	*x = SendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12203,7 +12384,7 @@ func (x *SendersResponse) String() string {
 func (*SendersResponse) ProtoMessage() {}
 
 func (x *SendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12216,7 +12397,7 @@ func (x *SendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersResponse.ProtoReflect.Descriptor instead.
 func (*SendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
@@ -12275,7 +12456,7 @@ type SenderOutcome struct {
 
 func (x *SenderOutcome) Reset() {
 	*x = SenderOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12287,7 +12468,7 @@ func (x *SenderOutcome) String() string {
 func (*SenderOutcome) ProtoMessage() {}
 
 func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12300,7 +12481,7 @@ func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SenderOutcome.ProtoReflect.Descriptor instead.
 func (*SenderOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *SenderOutcome) GetName() string {
@@ -12415,7 +12596,7 @@ type SendersMember struct {
 
 func (x *SendersMember) Reset() {
 	*x = SendersMember{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12427,7 +12608,7 @@ func (x *SendersMember) String() string {
 func (*SendersMember) ProtoMessage() {}
 
 func (x *SendersMember) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12440,7 +12621,7 @@ func (x *SendersMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersMember.ProtoReflect.Descriptor instead.
 func (*SendersMember) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *SendersMember) GetId() string {
@@ -12477,7 +12658,7 @@ type PeerSendersRequest struct {
 
 func (x *PeerSendersRequest) Reset() {
 	*x = PeerSendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12489,7 +12670,7 @@ func (x *PeerSendersRequest) String() string {
 func (*PeerSendersRequest) ProtoMessage() {}
 
 func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12502,7 +12683,7 @@ func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersRequest.ProtoReflect.Descriptor instead.
 func (*PeerSendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *PeerSendersRequest) GetClusterId() string {
@@ -12536,7 +12717,7 @@ type PeerSendersResponse struct {
 
 func (x *PeerSendersResponse) Reset() {
 	*x = PeerSendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12548,7 +12729,7 @@ func (x *PeerSendersResponse) String() string {
 func (*PeerSendersResponse) ProtoMessage() {}
 
 func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12561,7 +12742,7 @@ func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersResponse.ProtoReflect.Descriptor instead.
 func (*PeerSendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *PeerSendersResponse) GetOutcomes() []*SenderOutcome {
@@ -12588,17 +12769,20 @@ type ChangesRequest struct {
 	From  string   `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
 	To    string   `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
 	// The most changes to list, from 1 to 1000. The default is 20.
-	Top           *int32 `protobuf:"varint,5,opt,name=top,proto3,oneof" json:"top,omitempty"`
-	Read          string `protobuf:"bytes,6,opt,name=read,proto3" json:"read,omitempty"`
-	MaxStaleness  string `protobuf:"bytes,7,opt,name=max_staleness,json=maxStaleness,proto3" json:"max_staleness,omitempty"`
-	Partial       *bool  `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
+	Top          *int32 `protobuf:"varint,5,opt,name=top,proto3,oneof" json:"top,omitempty"`
+	Read         string `protobuf:"bytes,6,opt,name=read,proto3" json:"read,omitempty"`
+	MaxStaleness string `protobuf:"bytes,7,opt,name=max_staleness,json=maxStaleness,proto3" json:"max_staleness,omitempty"`
+	Partial      *bool  `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
+	// As in QueryRequest, but the period is widened to whole buckets like from and to.
+	Period        string `protobuf:"bytes,8,opt,name=period,proto3" json:"period,omitempty"`
+	Tz            string `protobuf:"bytes,9,opt,name=tz,proto3" json:"tz,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12610,7 +12794,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12623,7 +12807,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *ChangesRequest) GetNames() []string {
@@ -12682,6 +12866,20 @@ func (x *ChangesRequest) GetPartial() bool {
 	return false
 }
 
+func (x *ChangesRequest) GetPeriod() string {
+	if x != nil {
+		return x.Period
+	}
+	return ""
+}
+
+func (x *ChangesRequest) GetTz() string {
+	if x != nil {
+		return x.Tz
+	}
+	return ""
+}
+
 // The counts of a ChangesResponse are exact and its intervals certified. The choice, the order and the times of
 // the changes are statistical evidence.
 type ChangesResponse struct {
@@ -12705,7 +12903,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12717,7 +12915,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12730,7 +12928,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *ChangesResponse) GetChanges() []*MetricChange {
@@ -12828,7 +13026,7 @@ type MetricChange struct {
 
 func (x *MetricChange) Reset() {
 	*x = MetricChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12840,7 +13038,7 @@ func (x *MetricChange) String() string {
 func (*MetricChange) ProtoMessage() {}
 
 func (x *MetricChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12853,7 +13051,7 @@ func (x *MetricChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricChange.ProtoReflect.Descriptor instead.
 func (*MetricChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *MetricChange) GetName() string {
@@ -12968,7 +13166,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12980,7 +13178,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12993,7 +13191,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *Period) GetFrom() *timestamppb.Timestamp {
@@ -13136,7 +13334,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x06number\x18\v \x01(\x04R\x06number\"G\n" +
 	"\x11AddValuesResponse\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x04R\x05count\x12\x1c\n" +
-	"\tduplicate\x18\x02 \x01(\bR\tduplicate\"\xb1\x06\n" +
+	"\tduplicate\x18\x02 \x01(\bR\tduplicate\"\xf7\x06\n" +
 	"\fQueryRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -13153,7 +13351,10 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\aexclude\x18\f \x03(\tR\aexclude\x12\x14\n" +
 	"\x05range\x18\r \x01(\tR\x05range\x12\x16\n" +
 	"\x06offset\x18\x0e \x01(\tR\x06offset\x12\x19\n" +
-	"\bgroup_by\x18\x0f \x03(\tR\agroupBy\x12\x17\n" +
+	"\bgroup_by\x18\x0f \x03(\tR\agroupBy\x12\x16\n" +
+	"\x06period\x18\x10 \x01(\tR\x06period\x12\x14\n" +
+	"\x05hours\x18\x11 \x03(\tR\x05hours\x12\x16\n" +
+	"\x06except\x18\x12 \x03(\tR\x06except\x12\x17\n" +
 	"\aat_most\x18\x14 \x03(\tR\x06atMost\x12\x14\n" +
 	"\x05below\x18\x15 \x03(\tR\x05below\x12\x18\n" +
 	"\abetween\x18\x16 \x03(\tR\abetween\x12\x14\n" +
@@ -13175,7 +13376,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\a_closedB\x0e\n" +
 	"\f_node_syntaxB\n" +
 	"\n" +
-	"\b_partial\"\x91\b\n" +
+	"\b_partial\"\xbf\b\n" +
 	"\rQueryResponse\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -13192,7 +13393,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\vquarantines\x18# \x01(\x05H\x01R\vquarantines\x88\x01\x01\x12\x17\n" +
 	"\x04vote\x18( \x01(\tH\x02R\x04vote\x88\x01\x01\x12 \n" +
 	"\tmax_share\x18) \x01(\tH\x03R\bmaxShare\x88\x01\x01\x12\x13\n" +
-	"\x02tz\x18- \x01(\tH\x04R\x02tz\x88\x01\x01\x12@\n" +
+	"\x02tz\x18- \x01(\tH\x04R\x02tz\x88\x01\x01\x12,\n" +
+	"\bcalendar\x18/ \x01(\v2\x10.dmt.v1.CalendarR\bcalendar\x12@\n" +
 	"\x0eutc_days_until\x18. \x01(\v2\x1a.google.protobuf.TimestampR\futcDaysUntil\x120\n" +
 	"\x05units\x182 \x01(\v2\x1a.google.protobuf.ListValueR\x05units\x121\n" +
 	"\tunmatched\x183 \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\x126\n" +
@@ -13206,7 +13408,15 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05_voteB\f\n" +
 	"\n" +
 	"_max_shareB\x05\n" +
-	"\x03_tz\"4\n" +
+	"\x03_tz\"\x9f\x01\n" +
+	"\bCalendar\x12\x1b\n" +
+	"\x06period\x18\x01 \x01(\tH\x00R\x06period\x88\x01\x01\x12\x17\n" +
+	"\x04step\x18\x02 \x01(\tH\x01R\x04step\x88\x01\x01\x12\x14\n" +
+	"\x05hours\x18\x03 \x03(\tR\x05hours\x12\x16\n" +
+	"\x06except\x18\x04 \x03(\tR\x06except\x12\x1b\n" +
+	"\tcovered_s\x18\x05 \x01(\x03R\bcoveredSB\t\n" +
+	"\a_periodB\a\n" +
+	"\x05_step\"4\n" +
 	"\vNodeMatches\x12%\n" +
 	"\x04list\x18\x01 \x03(\v2\x11.dmt.v1.NodeMatchR\x04list\"\xaf\x01\n" +
 	"\tNodeMatch\x12\x12\n" +
@@ -13254,7 +13464,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x12_nodes_upper_bound\"Z\n" +
 	"\vMissingNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x127\n" +
-	"\tlast_seen\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\blastSeen\"\x89\x05\n" +
+	"\tlast_seen\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\blastSeen\"\xb9\x05\n" +
 	"\x06Result\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -13271,8 +13481,11 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\bextremes\x182 \x01(\v2\x10.dmt.v1.ExtremesR\bextremes\x125\n" +
 	"\vresolutions\x183 \x01(\v2\x13.dmt.v1.ResolutionsR\vresolutions\x12/\n" +
 	"\x11nodes_upper_bound\x184 \x01(\bH\x00R\x0fnodesUpperBound\x88\x01\x01\x120\n" +
-	"\x05units\x18\t \x01(\v2\x1a.google.protobuf.ListValueR\x05unitsB\x14\n" +
-	"\x12_nodes_upper_bound\"b\n" +
+	"\x05units\x18\t \x01(\v2\x1a.google.protobuf.ListValueR\x05units\x12 \n" +
+	"\tcovered_s\x18\v \x01(\x03H\x01R\bcoveredS\x88\x01\x01B\x14\n" +
+	"\x12_nodes_upper_boundB\f\n" +
+	"\n" +
+	"_covered_s\"b\n" +
 	"\bExtremes\x12*\n" +
 	"\x03min\x18\x01 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x03min\x12*\n" +
 	"\x03max\x18\x02 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x03max\"7\n" +
@@ -13397,7 +13610,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x120\n" +
 	"\x05first\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05first\x12.\n" +
 	"\x04last\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x04last\x12\x18\n" +
-	"\abuckets\x18\x05 \x01(\x04R\abuckets\"\xd1\x02\n" +
+	"\abuckets\x18\x05 \x01(\x04R\abuckets\"\xf9\x02\n" +
 	"\x0fSketchesRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -13412,7 +13625,9 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	" \x01(\tR\x06offset\x12!\n" +
 	"\fmax_encoding\x18\v \x01(\rR\vmaxEncoding\x12$\n" +
 	"\vnode_syntax\x18\f \x01(\tH\x00R\n" +
-	"nodeSyntax\x88\x01\x01B\x0e\n" +
+	"nodeSyntax\x88\x01\x01\x12\x16\n" +
+	"\x06period\x18\r \x01(\tR\x06period\x12\x0e\n" +
+	"\x02tz\x18\x0e \x01(\tR\x02tzB\x0e\n" +
 	"\f_node_syntax\"\xb9\x02\n" +
 	"\x10SketchesResponse\x120\n" +
 	"\bsketches\x18\x01 \x03(\v2\x14.dmt.v1.BucketSketchR\bsketches\x12#\n" +
@@ -13505,7 +13720,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\x05ended\x12\x1d\n" +
 	"\acluster\x18\v \x01(\tH\x00R\acluster\x88\x01\x01B\n" +
 	"\n" +
-	"\b_cluster\"\x95\x03\n" +
+	"\b_cluster\"\xbd\x03\n" +
 	"\x0fOutliersRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -13522,7 +13737,9 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x06offset\x18\f \x01(\tR\x06offset\x12$\n" +
 	"\vnode_syntax\x18\r \x01(\tH\x01R\n" +
 	"nodeSyntax\x88\x01\x01\x12\x1d\n" +
-	"\apartial\x18' \x01(\bH\x02R\apartial\x88\x01\x01B\x06\n" +
+	"\apartial\x18' \x01(\bH\x02R\apartial\x88\x01\x01\x12\x16\n" +
+	"\x06period\x18\x0e \x01(\tR\x06period\x12\x0e\n" +
+	"\x02tz\x18\x0f \x01(\tR\x02tzB\x06\n" +
 	"\x04_topB\x0e\n" +
 	"\f_node_syntaxB\n" +
 	"\n" +
@@ -13571,7 +13788,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\n" +
 	"open_above\x18\x05 \x01(\bH\x01R\topenAbove\x88\x01\x01B\r\n" +
 	"\v_open_belowB\r\n" +
-	"\v_open_above\"\xa0\x04\n" +
+	"\v_open_above\"\xc8\x04\n" +
 	"\x0eExplainRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -13595,7 +13812,9 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"baseMetric\x12\x1d\n" +
 	"\n" +
 	"base_nodes\x18\x11 \x03(\tR\tbaseNodes\x12\x1d\n" +
-	"\apartial\x18' \x01(\bH\x02R\apartial\x88\x01\x01B\v\n" +
+	"\apartial\x18' \x01(\bH\x02R\apartial\x88\x01\x01\x12\x16\n" +
+	"\x06period\x18\x12 \x01(\tR\x06period\x12\x0e\n" +
+	"\x02tz\x18\x13 \x01(\tR\x02tzB\v\n" +
 	"\t_quantileB\x0e\n" +
 	"\f_node_syntaxB\n" +
 	"\n" +
@@ -14188,7 +14407,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fnotable_only\x18\x03 \x01(\bR\vnotableOnly\"z\n" +
 	"\x13PeerSendersResponse\x121\n" +
 	"\boutcomes\x18\x01 \x03(\v2\x15.dmt.v1.SenderOutcomeR\boutcomes\x120\n" +
-	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xe1\x01\n" +
+	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\x89\x02\n" +
 	"\x0eChangesRequest\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -14197,7 +14416,9 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x03top\x18\x05 \x01(\x05H\x00R\x03top\x88\x01\x01\x12\x12\n" +
 	"\x04read\x18\x06 \x01(\tR\x04read\x12#\n" +
 	"\rmax_staleness\x18\a \x01(\tR\fmaxStaleness\x12\x1d\n" +
-	"\apartial\x18' \x01(\bH\x01R\apartial\x88\x01\x01B\x06\n" +
+	"\apartial\x18' \x01(\bH\x01R\apartial\x88\x01\x01\x12\x16\n" +
+	"\x06period\x18\b \x01(\tR\x06period\x12\x0e\n" +
+	"\x02tz\x18\t \x01(\tR\x02tzB\x06\n" +
 	"\x04_topB\n" +
 	"\n" +
 	"\b_partial\"\xff\x02\n" +
@@ -14301,7 +14522,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 162)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 163)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -14326,156 +14547,157 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*AddValuesResponse)(nil),       // 20: dmt.v1.AddValuesResponse
 	(*QueryRequest)(nil),            // 21: dmt.v1.QueryRequest
 	(*QueryResponse)(nil),           // 22: dmt.v1.QueryResponse
-	(*NodeMatches)(nil),             // 23: dmt.v1.NodeMatches
-	(*NodeMatch)(nil),               // 24: dmt.v1.NodeMatch
-	(*MatchNodesRequest)(nil),       // 25: dmt.v1.MatchNodesRequest
-	(*MatchNodesResponse)(nil),      // 26: dmt.v1.MatchNodesResponse
-	(*QueryStreamResponse)(nil),     // 27: dmt.v1.QueryStreamResponse
-	(*QueryStreamEnd)(nil),          // 28: dmt.v1.QueryStreamEnd
-	(*Completeness)(nil),            // 29: dmt.v1.Completeness
-	(*MissingNode)(nil),             // 30: dmt.v1.MissingNode
-	(*Result)(nil),                  // 31: dmt.v1.Result
-	(*Extremes)(nil),                // 32: dmt.v1.Extremes
-	(*Resolutions)(nil),             // 33: dmt.v1.Resolutions
-	(*Resolution)(nil),              // 34: dmt.v1.Resolution
-	(*Votes)(nil),                   // 35: dmt.v1.Votes
-	(*Shape)(nil),                   // 36: dmt.v1.Shape
-	(*RangeCount)(nil),              // 37: dmt.v1.RangeCount
-	(*StatEstimate)(nil),            // 38: dmt.v1.StatEstimate
-	(*Histogram)(nil),               // 39: dmt.v1.Histogram
-	(*BinCount)(nil),                // 40: dmt.v1.BinCount
-	(*QuantileEstimate)(nil),        // 41: dmt.v1.QuantileEstimate
-	(*WatchRequest)(nil),            // 42: dmt.v1.WatchRequest
-	(*WatchResponse)(nil),           // 43: dmt.v1.WatchResponse
-	(*MetricsRequest)(nil),          // 44: dmt.v1.MetricsRequest
-	(*MetricsResponse)(nil),         // 45: dmt.v1.MetricsResponse
-	(*MetricInfo)(nil),              // 46: dmt.v1.MetricInfo
-	(*NodesRequest)(nil),            // 47: dmt.v1.NodesRequest
-	(*NodesResponse)(nil),           // 48: dmt.v1.NodesResponse
-	(*NodeInfo)(nil),                // 49: dmt.v1.NodeInfo
-	(*SketchesRequest)(nil),         // 50: dmt.v1.SketchesRequest
-	(*SketchesResponse)(nil),        // 51: dmt.v1.SketchesResponse
-	(*BucketSketch)(nil),            // 52: dmt.v1.BucketSketch
-	(*DeleteRequest)(nil),           // 53: dmt.v1.DeleteRequest
-	(*DeleteResponse)(nil),          // 54: dmt.v1.DeleteResponse
-	(*LostResolution)(nil),          // 55: dmt.v1.LostResolution
-	(*QuarantineRequest)(nil),       // 56: dmt.v1.QuarantineRequest
-	(*QuarantineResponse)(nil),      // 57: dmt.v1.QuarantineResponse
-	(*QuarantinesRequest)(nil),      // 58: dmt.v1.QuarantinesRequest
-	(*QuarantinesResponse)(nil),     // 59: dmt.v1.QuarantinesResponse
-	(*QuarantineInfo)(nil),          // 60: dmt.v1.QuarantineInfo
-	(*OutliersRequest)(nil),         // 61: dmt.v1.OutliersRequest
-	(*OutliersResponse)(nil),        // 62: dmt.v1.OutliersResponse
-	(*Outlier)(nil),                 // 63: dmt.v1.Outlier
-	(*Interval)(nil),                // 64: dmt.v1.Interval
-	(*ExplainRequest)(nil),          // 65: dmt.v1.ExplainRequest
-	(*ExplainResponse)(nil),         // 66: dmt.v1.ExplainResponse
-	(*ComparedWindow)(nil),          // 67: dmt.v1.ComparedWindow
-	(*Cause)(nil),                   // 68: dmt.v1.Cause
-	(*Mover)(nil),                   // 69: dmt.v1.Mover
-	(*QuantileChange)(nil),          // 70: dmt.v1.QuantileChange
-	(*Comparison)(nil),              // 71: dmt.v1.Comparison
-	(*Portion)(nil),                 // 72: dmt.v1.Portion
-	(*StatusRequest)(nil),           // 73: dmt.v1.StatusRequest
-	(*StatusResponse)(nil),          // 74: dmt.v1.StatusResponse
-	(*GatewayStatus)(nil),           // 75: dmt.v1.GatewayStatus
-	(*ClusterStatus)(nil),           // 76: dmt.v1.ClusterStatus
-	(*SharedSeriesRequest)(nil),     // 77: dmt.v1.SharedSeriesRequest
-	(*SharedSeriesResponse)(nil),    // 78: dmt.v1.SharedSeriesResponse
-	(*SharedSeries)(nil),            // 79: dmt.v1.SharedSeries
-	(*LogHold)(nil),                 // 80: dmt.v1.LogHold
-	(*AlarmDetail)(nil),             // 81: dmt.v1.AlarmDetail
-	(*HeldBack)(nil),                // 82: dmt.v1.HeldBack
-	(*Limit)(nil),                   // 83: dmt.v1.Limit
-	(*Tier)(nil),                    // 84: dmt.v1.Tier
-	(*Member)(nil),                  // 85: dmt.v1.Member
-	(*JoinRequest)(nil),             // 86: dmt.v1.JoinRequest
-	(*JoinResponse)(nil),            // 87: dmt.v1.JoinResponse
-	(*RemoveRequest)(nil),           // 88: dmt.v1.RemoveRequest
-	(*RemoveResponse)(nil),          // 89: dmt.v1.RemoveResponse
-	(*TransferRequest)(nil),         // 90: dmt.v1.TransferRequest
-	(*TransferResponse)(nil),        // 91: dmt.v1.TransferResponse
-	(*TokensRequest)(nil),           // 92: dmt.v1.TokensRequest
-	(*TokensResponse)(nil),          // 93: dmt.v1.TokensResponse
-	(*Token)(nil),                   // 94: dmt.v1.Token
-	(*SetTokenRequest)(nil),         // 95: dmt.v1.SetTokenRequest
-	(*RevokeTokenRequest)(nil),      // 96: dmt.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),     // 97: dmt.v1.RevokeTokenResponse
-	(*PeerExportRequest)(nil),       // 98: dmt.v1.PeerExportRequest
-	(*PeerExportResponse)(nil),      // 99: dmt.v1.PeerExportResponse
-	(*PeerRefusal)(nil),             // 100: dmt.v1.PeerRefusal
-	(*PeerResetTokenRequest)(nil),   // 101: dmt.v1.PeerResetTokenRequest
-	(*PeerResetTokenResponse)(nil),  // 102: dmt.v1.PeerResetTokenResponse
-	(*RetentionRequest)(nil),        // 103: dmt.v1.RetentionRequest
-	(*SetRetentionRequest)(nil),     // 104: dmt.v1.SetRetentionRequest
-	(*RetentionResponse)(nil),       // 105: dmt.v1.RetentionResponse
-	(*RetentionRule)(nil),           // 106: dmt.v1.RetentionRule
-	(*RetentionRulesRequest)(nil),   // 107: dmt.v1.RetentionRulesRequest
-	(*SetRetentionRuleRequest)(nil), // 108: dmt.v1.SetRetentionRuleRequest
-	(*RetentionRulesResponse)(nil),  // 109: dmt.v1.RetentionRulesResponse
-	(*NameRetention)(nil),           // 110: dmt.v1.NameRetention
-	(*KeptTier)(nil),                // 111: dmt.v1.KeptTier
-	(*ClockRequest)(nil),            // 112: dmt.v1.ClockRequest
-	(*ClockResponse)(nil),           // 113: dmt.v1.ClockResponse
-	(*AcceptClockRequest)(nil),      // 114: dmt.v1.AcceptClockRequest
-	(*SetClockRequest)(nil),         // 115: dmt.v1.SetClockRequest
-	(*VerifyRequest)(nil),           // 116: dmt.v1.VerifyRequest
-	(*VerifyResponse)(nil),          // 117: dmt.v1.VerifyResponse
-	(*VerificationRequest)(nil),     // 118: dmt.v1.VerificationRequest
-	(*VerificationResponse)(nil),    // 119: dmt.v1.VerificationResponse
-	(*MemberVerification)(nil),      // 120: dmt.v1.MemberVerification
-	(*DamagedRecord)(nil),           // 121: dmt.v1.DamagedRecord
-	(*CompactRequest)(nil),          // 122: dmt.v1.CompactRequest
-	(*CompactResponse)(nil),         // 123: dmt.v1.CompactResponse
-	(*BackupRequest)(nil),           // 124: dmt.v1.BackupRequest
-	(*BackupResponse)(nil),          // 125: dmt.v1.BackupResponse
-	(*BackupHead)(nil),              // 126: dmt.v1.BackupHead
-	(*BackupEnd)(nil),               // 127: dmt.v1.BackupEnd
-	(*UsageRequest)(nil),            // 128: dmt.v1.UsageRequest
-	(*UsageResponse)(nil),           // 129: dmt.v1.UsageResponse
-	(*NameUsage)(nil),               // 130: dmt.v1.NameUsage
-	(*MemberUsage)(nil),             // 131: dmt.v1.MemberUsage
-	(*StoredFile)(nil),              // 132: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 133: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 134: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 135: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 136: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 137: dmt.v1.HelloResponse
-	(*LaterEpoch)(nil),              // 138: dmt.v1.LaterEpoch
-	(*EntryMark)(nil),               // 139: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 140: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 141: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 142: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 143: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 144: dmt.v1.ErrorDetail
-	(*Hint)(nil),                    // 145: dmt.v1.Hint
-	(*HintCondition)(nil),           // 146: dmt.v1.HintCondition
-	(*SendersRequest)(nil),          // 147: dmt.v1.SendersRequest
-	(*SendersResponse)(nil),         // 148: dmt.v1.SendersResponse
-	(*SenderOutcome)(nil),           // 149: dmt.v1.SenderOutcome
-	(*SendersMember)(nil),           // 150: dmt.v1.SendersMember
-	(*PeerSendersRequest)(nil),      // 151: dmt.v1.PeerSendersRequest
-	(*PeerSendersResponse)(nil),     // 152: dmt.v1.PeerSendersResponse
-	(*ChangesRequest)(nil),          // 153: dmt.v1.ChangesRequest
-	(*ChangesResponse)(nil),         // 154: dmt.v1.ChangesResponse
-	(*MetricChange)(nil),            // 155: dmt.v1.MetricChange
-	(*Period)(nil),                  // 156: dmt.v1.Period
-	nil,                             // 157: dmt.v1.Cause.LabelsEntry
-	nil,                             // 158: dmt.v1.Cause.AliasesEntry
-	nil,                             // 159: dmt.v1.Mover.LabelsEntry
-	nil,                             // 160: dmt.v1.Mover.AliasesEntry
-	nil,                             // 161: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 162: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	(*timestamppb.Timestamp)(nil),   // 163: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 164: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 165: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 166: google.protobuf.Struct
+	(*Calendar)(nil),                // 23: dmt.v1.Calendar
+	(*NodeMatches)(nil),             // 24: dmt.v1.NodeMatches
+	(*NodeMatch)(nil),               // 25: dmt.v1.NodeMatch
+	(*MatchNodesRequest)(nil),       // 26: dmt.v1.MatchNodesRequest
+	(*MatchNodesResponse)(nil),      // 27: dmt.v1.MatchNodesResponse
+	(*QueryStreamResponse)(nil),     // 28: dmt.v1.QueryStreamResponse
+	(*QueryStreamEnd)(nil),          // 29: dmt.v1.QueryStreamEnd
+	(*Completeness)(nil),            // 30: dmt.v1.Completeness
+	(*MissingNode)(nil),             // 31: dmt.v1.MissingNode
+	(*Result)(nil),                  // 32: dmt.v1.Result
+	(*Extremes)(nil),                // 33: dmt.v1.Extremes
+	(*Resolutions)(nil),             // 34: dmt.v1.Resolutions
+	(*Resolution)(nil),              // 35: dmt.v1.Resolution
+	(*Votes)(nil),                   // 36: dmt.v1.Votes
+	(*Shape)(nil),                   // 37: dmt.v1.Shape
+	(*RangeCount)(nil),              // 38: dmt.v1.RangeCount
+	(*StatEstimate)(nil),            // 39: dmt.v1.StatEstimate
+	(*Histogram)(nil),               // 40: dmt.v1.Histogram
+	(*BinCount)(nil),                // 41: dmt.v1.BinCount
+	(*QuantileEstimate)(nil),        // 42: dmt.v1.QuantileEstimate
+	(*WatchRequest)(nil),            // 43: dmt.v1.WatchRequest
+	(*WatchResponse)(nil),           // 44: dmt.v1.WatchResponse
+	(*MetricsRequest)(nil),          // 45: dmt.v1.MetricsRequest
+	(*MetricsResponse)(nil),         // 46: dmt.v1.MetricsResponse
+	(*MetricInfo)(nil),              // 47: dmt.v1.MetricInfo
+	(*NodesRequest)(nil),            // 48: dmt.v1.NodesRequest
+	(*NodesResponse)(nil),           // 49: dmt.v1.NodesResponse
+	(*NodeInfo)(nil),                // 50: dmt.v1.NodeInfo
+	(*SketchesRequest)(nil),         // 51: dmt.v1.SketchesRequest
+	(*SketchesResponse)(nil),        // 52: dmt.v1.SketchesResponse
+	(*BucketSketch)(nil),            // 53: dmt.v1.BucketSketch
+	(*DeleteRequest)(nil),           // 54: dmt.v1.DeleteRequest
+	(*DeleteResponse)(nil),          // 55: dmt.v1.DeleteResponse
+	(*LostResolution)(nil),          // 56: dmt.v1.LostResolution
+	(*QuarantineRequest)(nil),       // 57: dmt.v1.QuarantineRequest
+	(*QuarantineResponse)(nil),      // 58: dmt.v1.QuarantineResponse
+	(*QuarantinesRequest)(nil),      // 59: dmt.v1.QuarantinesRequest
+	(*QuarantinesResponse)(nil),     // 60: dmt.v1.QuarantinesResponse
+	(*QuarantineInfo)(nil),          // 61: dmt.v1.QuarantineInfo
+	(*OutliersRequest)(nil),         // 62: dmt.v1.OutliersRequest
+	(*OutliersResponse)(nil),        // 63: dmt.v1.OutliersResponse
+	(*Outlier)(nil),                 // 64: dmt.v1.Outlier
+	(*Interval)(nil),                // 65: dmt.v1.Interval
+	(*ExplainRequest)(nil),          // 66: dmt.v1.ExplainRequest
+	(*ExplainResponse)(nil),         // 67: dmt.v1.ExplainResponse
+	(*ComparedWindow)(nil),          // 68: dmt.v1.ComparedWindow
+	(*Cause)(nil),                   // 69: dmt.v1.Cause
+	(*Mover)(nil),                   // 70: dmt.v1.Mover
+	(*QuantileChange)(nil),          // 71: dmt.v1.QuantileChange
+	(*Comparison)(nil),              // 72: dmt.v1.Comparison
+	(*Portion)(nil),                 // 73: dmt.v1.Portion
+	(*StatusRequest)(nil),           // 74: dmt.v1.StatusRequest
+	(*StatusResponse)(nil),          // 75: dmt.v1.StatusResponse
+	(*GatewayStatus)(nil),           // 76: dmt.v1.GatewayStatus
+	(*ClusterStatus)(nil),           // 77: dmt.v1.ClusterStatus
+	(*SharedSeriesRequest)(nil),     // 78: dmt.v1.SharedSeriesRequest
+	(*SharedSeriesResponse)(nil),    // 79: dmt.v1.SharedSeriesResponse
+	(*SharedSeries)(nil),            // 80: dmt.v1.SharedSeries
+	(*LogHold)(nil),                 // 81: dmt.v1.LogHold
+	(*AlarmDetail)(nil),             // 82: dmt.v1.AlarmDetail
+	(*HeldBack)(nil),                // 83: dmt.v1.HeldBack
+	(*Limit)(nil),                   // 84: dmt.v1.Limit
+	(*Tier)(nil),                    // 85: dmt.v1.Tier
+	(*Member)(nil),                  // 86: dmt.v1.Member
+	(*JoinRequest)(nil),             // 87: dmt.v1.JoinRequest
+	(*JoinResponse)(nil),            // 88: dmt.v1.JoinResponse
+	(*RemoveRequest)(nil),           // 89: dmt.v1.RemoveRequest
+	(*RemoveResponse)(nil),          // 90: dmt.v1.RemoveResponse
+	(*TransferRequest)(nil),         // 91: dmt.v1.TransferRequest
+	(*TransferResponse)(nil),        // 92: dmt.v1.TransferResponse
+	(*TokensRequest)(nil),           // 93: dmt.v1.TokensRequest
+	(*TokensResponse)(nil),          // 94: dmt.v1.TokensResponse
+	(*Token)(nil),                   // 95: dmt.v1.Token
+	(*SetTokenRequest)(nil),         // 96: dmt.v1.SetTokenRequest
+	(*RevokeTokenRequest)(nil),      // 97: dmt.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),     // 98: dmt.v1.RevokeTokenResponse
+	(*PeerExportRequest)(nil),       // 99: dmt.v1.PeerExportRequest
+	(*PeerExportResponse)(nil),      // 100: dmt.v1.PeerExportResponse
+	(*PeerRefusal)(nil),             // 101: dmt.v1.PeerRefusal
+	(*PeerResetTokenRequest)(nil),   // 102: dmt.v1.PeerResetTokenRequest
+	(*PeerResetTokenResponse)(nil),  // 103: dmt.v1.PeerResetTokenResponse
+	(*RetentionRequest)(nil),        // 104: dmt.v1.RetentionRequest
+	(*SetRetentionRequest)(nil),     // 105: dmt.v1.SetRetentionRequest
+	(*RetentionResponse)(nil),       // 106: dmt.v1.RetentionResponse
+	(*RetentionRule)(nil),           // 107: dmt.v1.RetentionRule
+	(*RetentionRulesRequest)(nil),   // 108: dmt.v1.RetentionRulesRequest
+	(*SetRetentionRuleRequest)(nil), // 109: dmt.v1.SetRetentionRuleRequest
+	(*RetentionRulesResponse)(nil),  // 110: dmt.v1.RetentionRulesResponse
+	(*NameRetention)(nil),           // 111: dmt.v1.NameRetention
+	(*KeptTier)(nil),                // 112: dmt.v1.KeptTier
+	(*ClockRequest)(nil),            // 113: dmt.v1.ClockRequest
+	(*ClockResponse)(nil),           // 114: dmt.v1.ClockResponse
+	(*AcceptClockRequest)(nil),      // 115: dmt.v1.AcceptClockRequest
+	(*SetClockRequest)(nil),         // 116: dmt.v1.SetClockRequest
+	(*VerifyRequest)(nil),           // 117: dmt.v1.VerifyRequest
+	(*VerifyResponse)(nil),          // 118: dmt.v1.VerifyResponse
+	(*VerificationRequest)(nil),     // 119: dmt.v1.VerificationRequest
+	(*VerificationResponse)(nil),    // 120: dmt.v1.VerificationResponse
+	(*MemberVerification)(nil),      // 121: dmt.v1.MemberVerification
+	(*DamagedRecord)(nil),           // 122: dmt.v1.DamagedRecord
+	(*CompactRequest)(nil),          // 123: dmt.v1.CompactRequest
+	(*CompactResponse)(nil),         // 124: dmt.v1.CompactResponse
+	(*BackupRequest)(nil),           // 125: dmt.v1.BackupRequest
+	(*BackupResponse)(nil),          // 126: dmt.v1.BackupResponse
+	(*BackupHead)(nil),              // 127: dmt.v1.BackupHead
+	(*BackupEnd)(nil),               // 128: dmt.v1.BackupEnd
+	(*UsageRequest)(nil),            // 129: dmt.v1.UsageRequest
+	(*UsageResponse)(nil),           // 130: dmt.v1.UsageResponse
+	(*NameUsage)(nil),               // 131: dmt.v1.NameUsage
+	(*MemberUsage)(nil),             // 132: dmt.v1.MemberUsage
+	(*StoredFile)(nil),              // 133: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 134: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 135: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 136: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 137: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 138: dmt.v1.HelloResponse
+	(*LaterEpoch)(nil),              // 139: dmt.v1.LaterEpoch
+	(*EntryMark)(nil),               // 140: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 141: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 142: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 143: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 144: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 145: dmt.v1.ErrorDetail
+	(*Hint)(nil),                    // 146: dmt.v1.Hint
+	(*HintCondition)(nil),           // 147: dmt.v1.HintCondition
+	(*SendersRequest)(nil),          // 148: dmt.v1.SendersRequest
+	(*SendersResponse)(nil),         // 149: dmt.v1.SendersResponse
+	(*SenderOutcome)(nil),           // 150: dmt.v1.SenderOutcome
+	(*SendersMember)(nil),           // 151: dmt.v1.SendersMember
+	(*PeerSendersRequest)(nil),      // 152: dmt.v1.PeerSendersRequest
+	(*PeerSendersResponse)(nil),     // 153: dmt.v1.PeerSendersResponse
+	(*ChangesRequest)(nil),          // 154: dmt.v1.ChangesRequest
+	(*ChangesResponse)(nil),         // 155: dmt.v1.ChangesResponse
+	(*MetricChange)(nil),            // 156: dmt.v1.MetricChange
+	(*Period)(nil),                  // 157: dmt.v1.Period
+	nil,                             // 158: dmt.v1.Cause.LabelsEntry
+	nil,                             // 159: dmt.v1.Cause.AliasesEntry
+	nil,                             // 160: dmt.v1.Mover.LabelsEntry
+	nil,                             // 161: dmt.v1.Mover.AliasesEntry
+	nil,                             // 162: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 163: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	(*timestamppb.Timestamp)(nil),   // 164: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 165: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 166: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 167: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	5,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
 	1,   // 1: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	4,   // 2: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	144, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	145, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	9,   // 4: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	8,   // 5: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	7,   // 6: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -14488,329 +14710,330 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	8,   // 13: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
 	18,  // 14: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
 	11,  // 15: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
-	163, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	163, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	163, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	163, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
-	31,  // 20: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
-	29,  // 21: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
-	163, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	164, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
-	23,  // 24: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	164, // 25: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	164, // 26: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	163, // 27: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
-	145, // 28: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
-	24,  // 29: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
-	23,  // 30: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
-	22,  // 31: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
-	31,  // 32: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
-	28,  // 33: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	163, // 34: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	163, // 35: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
-	30,  // 36: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	165, // 37: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	165, // 38: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	165, // 39: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	163, // 40: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	163, // 41: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	163, // 42: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	165, // 43: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	165, // 44: dmt.v1.Result.max:type_name -> google.protobuf.Value
-	41,  // 45: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	166, // 46: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
-	36,  // 47: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
-	35,  // 48: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
-	32,  // 49: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
-	33,  // 50: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	164, // 51: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
-	41,  // 52: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
-	41,  // 53: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
-	34,  // 54: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
-	41,  // 55: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
-	37,  // 56: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
-	38,  // 57: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
-	39,  // 58: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	165, // 59: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	165, // 60: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	165, // 61: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	165, // 62: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	165, // 63: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
-	40,  // 64: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
-	40,  // 65: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	165, // 66: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	165, // 67: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	165, // 68: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	165, // 69: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
-	21,  // 70: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
-	22,  // 71: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
-	46,  // 72: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	164, // 73: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	145, // 74: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
-	163, // 75: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	163, // 76: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
-	49,  // 77: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	164, // 78: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
-	164, // 79: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	163, // 80: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	163, // 81: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
-	52,  // 82: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
-	23,  // 83: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	164, // 84: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	145, // 85: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
-	163, // 86: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
-	163, // 87: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	163, // 88: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	55,  // 89: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	23,  // 90: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	163, // 91: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	163, // 92: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	163, // 93: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	163, // 94: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	55,  // 95: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	23,  // 96: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
-	60,  // 97: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	164, // 98: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	163, // 99: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	163, // 100: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	163, // 101: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	163, // 102: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	163, // 103: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	163, // 104: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	163, // 105: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	163, // 106: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	41,  // 107: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	64,  // 108: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	64,  // 109: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	63,  // 110: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	33,  // 111: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	23,  // 112: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	164, // 113: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	164, // 114: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	164, // 115: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	163, // 116: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
-	164, // 117: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
-	145, // 118: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
-	41,  // 119: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	41,  // 120: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	64,  // 121: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	165, // 122: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	165, // 123: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	165, // 124: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	165, // 125: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	68,  // 126: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
-	67,  // 127: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
-	67,  // 128: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
-	71,  // 129: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
-	71,  // 130: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	164, // 131: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	164, // 132: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
-	164, // 133: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	69,  // 134: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
-	70,  // 135: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	164, // 136: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
-	145, // 137: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
-	163, // 138: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	163, // 139: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	163, // 140: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	163, // 141: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
-	23,  // 142: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	163, // 143: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
-	157, // 144: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	158, // 145: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
-	71,  // 146: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
-	71,  // 147: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	159, // 148: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	160, // 149: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
-	71,  // 150: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
-	71,  // 151: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
-	72,  // 152: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
-	72,  // 153: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
-	41,  // 154: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	163, // 155: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	84,  // 156: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	85,  // 157: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	82,  // 158: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	83,  // 159: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	81,  // 160: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	163, // 161: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	80,  // 162: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	75,  // 163: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	76,  // 164: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	74,  // 165: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	79,  // 166: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	163, // 167: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	161, // 168: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	85,  // 169: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	94,  // 170: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	163, // 171: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	163, // 172: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	163, // 173: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	94,  // 174: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	100, // 175: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	111, // 176: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	106, // 177: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	106, // 178: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	106, // 179: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	110, // 180: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	163, // 181: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	163, // 182: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	163, // 183: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	163, // 184: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	163, // 185: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	163, // 186: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	163, // 187: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	163, // 188: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	85,  // 189: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	120, // 190: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	121, // 191: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	126, // 192: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	127, // 193: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	163, // 194: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	130, // 195: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	131, // 196: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	163, // 197: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	84,  // 198: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	46,  // 199: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	163, // 200: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	163, // 201: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	165, // 202: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	165, // 203: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	134, // 204: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	32,  // 205: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	33,  // 206: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	165, // 207: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	165, // 208: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	139, // 209: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	138, // 210: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	139, // 211: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	138, // 212: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	162, // 213: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	139, // 214: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	81,  // 215: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	139, // 216: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	145, // 217: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
-	146, // 218: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
-	149, // 219: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	150, // 220: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	164, // 221: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	163, // 222: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	163, // 223: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	149, // 224: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	163, // 225: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	155, // 226: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	163, // 227: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	163, // 228: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	164, // 229: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	164, // 230: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	163, // 231: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	156, // 232: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	156, // 233: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	68,  // 234: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	69,  // 235: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	163, // 236: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	163, // 237: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	41,  // 238: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	41,  // 239: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 240: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 241: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 242: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 243: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	42,  // 244: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	44,  // 245: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	47,  // 246: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	47,  // 247: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	50,  // 248: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	53,  // 249: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	56,  // 250: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	25,  // 251: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	58,  // 252: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	147, // 253: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	12,  // 254: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 255: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	61,  // 256: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	65,  // 257: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	153, // 258: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	73,  // 259: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	86,  // 260: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	88,  // 261: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	90,  // 262: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	103, // 263: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	104, // 264: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	107, // 265: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	108, // 266: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	112, // 267: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	114, // 268: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	115, // 269: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	92,  // 270: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	95,  // 271: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	96,  // 272: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	116, // 273: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	118, // 274: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	77,  // 275: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	128, // 276: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	122, // 277: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	124, // 278: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	136, // 279: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	140, // 280: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	142, // 281: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 282: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	135, // 283: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	98,  // 284: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	101, // 285: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	151, // 286: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	9,   // 287: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 288: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 289: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	27,  // 290: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	43,  // 291: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	45,  // 292: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	48,  // 293: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	48,  // 294: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	51,  // 295: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	54,  // 296: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	57,  // 297: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	26,  // 298: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	59,  // 299: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	148, // 300: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	13,  // 301: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 302: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	62,  // 303: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	66,  // 304: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	154, // 305: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	74,  // 306: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	87,  // 307: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	89,  // 308: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	91,  // 309: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	105, // 310: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	105, // 311: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	109, // 312: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	109, // 313: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	113, // 314: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	113, // 315: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	113, // 316: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	93,  // 317: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	94,  // 318: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	97,  // 319: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	117, // 320: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	119, // 321: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	78,  // 322: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	129, // 323: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	123, // 324: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	125, // 325: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	137, // 326: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	141, // 327: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	143, // 328: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 329: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	120, // 330: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	99,  // 331: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	102, // 332: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	152, // 333: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	287, // [287:334] is the sub-list for method output_type
-	240, // [240:287] is the sub-list for method input_type
-	240, // [240:240] is the sub-list for extension type_name
-	240, // [240:240] is the sub-list for extension extendee
-	0,   // [0:240] is the sub-list for field type_name
+	164, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	164, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	164, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	164, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	32,  // 20: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
+	30,  // 21: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
+	23,  // 22: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
+	164, // 23: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	165, // 24: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	24,  // 25: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	165, // 26: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	165, // 27: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	164, // 28: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
+	146, // 29: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
+	25,  // 30: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
+	24,  // 31: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
+	22,  // 32: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
+	32,  // 33: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
+	29,  // 34: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
+	164, // 35: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	164, // 36: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	31,  // 37: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
+	166, // 38: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	166, // 39: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	166, // 40: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	164, // 41: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	164, // 42: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	164, // 43: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	166, // 44: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	166, // 45: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	42,  // 46: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
+	167, // 47: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	37,  // 48: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
+	36,  // 49: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
+	33,  // 50: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
+	34,  // 51: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
+	165, // 52: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
+	42,  // 53: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
+	42,  // 54: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
+	35,  // 55: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
+	42,  // 56: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
+	38,  // 57: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
+	39,  // 58: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
+	40,  // 59: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
+	166, // 60: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	166, // 61: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	166, // 62: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	166, // 63: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	166, // 64: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	41,  // 65: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
+	41,  // 66: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
+	166, // 67: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	166, // 68: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	166, // 69: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	166, // 70: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	21,  // 71: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
+	22,  // 72: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
+	47,  // 73: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
+	165, // 74: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	146, // 75: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
+	164, // 76: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	164, // 77: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	50,  // 78: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
+	165, // 79: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
+	165, // 80: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	164, // 81: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	164, // 82: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	53,  // 83: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
+	24,  // 84: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	165, // 85: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	146, // 86: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
+	164, // 87: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
+	164, // 88: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	164, // 89: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	56,  // 90: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	24,  // 91: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
+	164, // 92: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	164, // 93: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	164, // 94: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	164, // 95: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	56,  // 96: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	24,  // 97: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
+	61,  // 98: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	165, // 99: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	164, // 100: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	164, // 101: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	164, // 102: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	164, // 103: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	164, // 104: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	164, // 105: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	164, // 106: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	164, // 107: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	42,  // 108: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	65,  // 109: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	65,  // 110: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	64,  // 111: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	34,  // 112: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	24,  // 113: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	165, // 114: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	165, // 115: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	165, // 116: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	164, // 117: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	165, // 118: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	146, // 119: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
+	42,  // 120: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	42,  // 121: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	65,  // 122: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	166, // 123: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	166, // 124: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	166, // 125: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	166, // 126: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	69,  // 127: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
+	68,  // 128: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
+	68,  // 129: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
+	72,  // 130: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	72,  // 131: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	165, // 132: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	165, // 133: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
+	165, // 134: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	70,  // 135: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
+	71,  // 136: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
+	165, // 137: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	146, // 138: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
+	164, // 139: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	164, // 140: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	164, // 141: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	164, // 142: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	24,  // 143: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	164, // 144: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	158, // 145: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	159, // 146: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	72,  // 147: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	72,  // 148: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	160, // 149: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	161, // 150: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	72,  // 151: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
+	72,  // 152: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
+	73,  // 153: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	73,  // 154: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	42,  // 155: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	164, // 156: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	85,  // 157: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	86,  // 158: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	83,  // 159: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	84,  // 160: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	82,  // 161: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	164, // 162: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	81,  // 163: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	76,  // 164: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	77,  // 165: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	75,  // 166: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	80,  // 167: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	164, // 168: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	162, // 169: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	86,  // 170: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	95,  // 171: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	164, // 172: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	164, // 173: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	164, // 174: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	95,  // 175: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	101, // 176: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	112, // 177: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	107, // 178: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	107, // 179: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	107, // 180: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	111, // 181: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	164, // 182: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	164, // 183: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	164, // 184: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	164, // 185: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	164, // 186: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	164, // 187: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	164, // 188: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	164, // 189: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	86,  // 190: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	121, // 191: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	122, // 192: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	127, // 193: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	128, // 194: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	164, // 195: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	131, // 196: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	132, // 197: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	164, // 198: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	85,  // 199: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	47,  // 200: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	164, // 201: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	164, // 202: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	166, // 203: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	166, // 204: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	135, // 205: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	33,  // 206: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	34,  // 207: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	166, // 208: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	166, // 209: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	140, // 210: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	139, // 211: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	140, // 212: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	139, // 213: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	163, // 214: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	140, // 215: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	82,  // 216: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	140, // 217: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	146, // 218: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
+	147, // 219: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
+	150, // 220: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	151, // 221: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	165, // 222: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	164, // 223: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	164, // 224: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	150, // 225: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	164, // 226: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	156, // 227: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	164, // 228: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	164, // 229: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	165, // 230: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	165, // 231: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	164, // 232: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	157, // 233: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	157, // 234: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	69,  // 235: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	70,  // 236: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	164, // 237: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	164, // 238: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	42,  // 239: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	42,  // 240: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 241: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 242: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 243: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 244: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	43,  // 245: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	45,  // 246: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	48,  // 247: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	48,  // 248: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	51,  // 249: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	54,  // 250: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	57,  // 251: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	26,  // 252: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	59,  // 253: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	148, // 254: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	12,  // 255: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 256: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	62,  // 257: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	66,  // 258: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	154, // 259: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	74,  // 260: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	87,  // 261: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	89,  // 262: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	91,  // 263: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	104, // 264: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	105, // 265: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	108, // 266: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	109, // 267: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	113, // 268: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	115, // 269: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	116, // 270: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	93,  // 271: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	96,  // 272: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	97,  // 273: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	117, // 274: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	119, // 275: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	78,  // 276: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	129, // 277: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	123, // 278: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	125, // 279: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	137, // 280: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	141, // 281: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	143, // 282: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 283: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	136, // 284: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	99,  // 285: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	102, // 286: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	152, // 287: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	9,   // 288: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 289: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 290: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	28,  // 291: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	44,  // 292: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	46,  // 293: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	49,  // 294: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	49,  // 295: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	52,  // 296: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	55,  // 297: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	58,  // 298: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	27,  // 299: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	60,  // 300: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	149, // 301: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	13,  // 302: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 303: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	63,  // 304: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	67,  // 305: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	155, // 306: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	75,  // 307: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	88,  // 308: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	90,  // 309: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	92,  // 310: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	106, // 311: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	106, // 312: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	110, // 313: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	110, // 314: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	114, // 315: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	114, // 316: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	114, // 317: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	94,  // 318: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	95,  // 319: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	98,  // 320: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	118, // 321: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	120, // 322: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	79,  // 323: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	130, // 324: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	124, // 325: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	126, // 326: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	138, // 327: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	142, // 328: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	144, // 329: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 330: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	121, // 331: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	100, // 332: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	103, // 333: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	153, // 334: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	288, // [288:335] is the sub-list for method output_type
+	241, // [241:288] is the sub-list for method input_type
+	241, // [241:241] is the sub-list for extension type_name
+	241, // [241:241] is the sub-list for extension extendee
+	0,   // [0:241] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -14820,52 +15043,53 @@ func file_dmt_v1_tracker_proto_init() {
 	}
 	file_dmt_v1_tracker_proto_msgTypes[20].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[21].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[23].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[22].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[24].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[28].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[30].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[33].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[37].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[25].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[29].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[31].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[34].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[38].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[40].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[43].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[45].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[39].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[41].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[44].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[46].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[49].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[52].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[47].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[50].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[53].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[55].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[57].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[59].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[54].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[56].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[58].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[60].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[63].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[61].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[64].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[65].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[67].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[66].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[68].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[72].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[69].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[73].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[119].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[122].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[129].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[74].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[120].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[123].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[130].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[132].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[131].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[133].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[139].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[134].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[140].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[143].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[141].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[144].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[146].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[148].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[152].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[154].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[145].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[147].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[149].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[153].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[155].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   162,
+			NumMessages:   163,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

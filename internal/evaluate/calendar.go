@@ -1,0 +1,47 @@
+package evaluate
+
+import (
+	"cmp"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Coverage states the time that the results of a query cover.
+type Coverage struct {
+	query    *window.Query
+	selected spanset.Measure
+}
+
+// NewCoverage returns the coverage of a validated query. If the query omits time, selected must have its
+// spans in all windows.
+func NewCoverage(q *window.Query, selected spanset.Set) Coverage {
+	return Coverage{query: q, selected: spanset.NewMeasure(selected)}
+}
+
+// SetSeconds sets the CoveredSeconds of results.
+func (c Coverage) SetSeconds(results []window.Result) {
+	if !c.query.OmitsTime() {
+		return
+	}
+	for i := range results {
+		results[i].CoveredSeconds = c.selected.SecondsIn(results[i].Span)
+	}
+}
+
+// Describe sets the Zone and the Calendar of an answer that has its Span.
+func (c Coverage) Describe(a *window.Answer) {
+	q := c.query
+	a.Zone = q.Steps(nil).Zone.Name
+	if !q.UsesCalendar() {
+		return
+	}
+
+	a.Zone = cmp.Or(q.Zone.Name, "UTC")
+	a.Calendar = &window.Calendar{Period: q.Period, Step: q.CalendarStep, Hours: q.Hours, Except: q.Except}
+	if q.OmitsTime() {
+		a.Calendar.CoveredSeconds = c.selected.SecondsIn(a.Span)
+	} else {
+		a.Calendar.CoveredSeconds = a.Span.Seconds()
+	}
+}

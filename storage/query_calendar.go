@@ -1,0 +1,210 @@
+package storage
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// A calendar changes a plan in two ways. Hours and exceptions remove time from the covers of its passes,
+// and their ends must lie between buckets. Periods and steps begin at local midnight, or at midnight UTC
+// where local midnight would split a bucket that is read.
+
+// selects reports whether the query's hours and exceptions leave the second at t.
+func (p *queryPlan) selects(t int64) bool {
+	return !p.query.OmitsTime() || spanset.Overlaps(p.selectedTime, window.Span{From: t, To: t + 1})
+}
+
+// splitsBucket reports whether a bound of a window at t would cut through a bucket that the query reads.
+func (p *queryPlan) splitsBucket(t int64) bool {
+	return p.grid.splitsBucket(t) && p.selects(t) && p.selects(t-1)
+}
+
+// selectTime sets selectedTime for all windows that the query can have in a span.
+func (p *queryPlan) selectTime(span window.Span) (err error) {
+	if !p.query.OmitsTime() {
+		return nil
+	}
+
+	// Each end may move to midnight UTC, and then to the end of a bucket.
+	margin := int64(window.Day + p.grid.tiers[len(p.grid.tiers)-1].Width)
+	span = window.Span{From: span.From - p.query.Reach() - margin, To: span.To + margin}
+	retained := window.Span{From: max(window.MinTime, p.grid.cutoffs[len(p.grid.cutoffs)-1]), To: window.MaxTime}
+	p.selectedTime, err = p.query.Spans(span.Intersect(retained))
+	return err
+}
+
+// calendarSteps returns the divisions of time whose boundaries the ends of the query's span may be.
+func (p *queryPlan) calendarSteps(splitsBucket func(int64) bool) (all []window.Steps) {
+	if unit := p.query.Period.Unit(); unit != 0 {
+		all = append(all, window.Query{CalendarStep: unit, Zone: p.query.Zone}.Steps(splitsBucket))
+	}
+	if p.query.CalendarStep != 0 {
+		all = append(all, p.query.Steps(splitsBucket))
+	}
+	return all
+}
+
+// alignSpan clips a span to the retention, and moves its ends so that it splits no bucket that the query reads.
+func (p *queryPlan) alignSpan(span window.Span) window.Span {
+	// Widening would add a whole day of another month. Moving the ends like the boundaries of steps
+	// makes a period equal to its step in a longer window.
+	moved := p.query.Span
+	for _, steps := range p.calendarSteps(p.splitsBucket) {
+		moved = window.Span{From: steps.Moved(moved.From), To: steps.Moved(moved.To)}
+	}
+
+	// An end that the values have given must not move, or some would be left out.
+	if span.From != p.query.Span.From {
+		moved.From = span.From
+	}
+	if span.To != p.query.Span.To {
+		moved.To = span.To
+	}
+	if !moved.Empty() {
+		span = moved
+	}
+	return p.widen(span)
+}
+
+// widen is rowGrid.alignOutward, but keeps an end that lies in omitted time.
+func (p *queryPlan) widen(span window.Span) window.Span {
+	aligned := p.grid.alignOutward(span)
+	if aligned.Empty() {
+		return aligned
+	}
+	if aligned.From < span.From && !p.selects(span.From) {
+		aligned.From = span.From
+	}
+	if !p.selects(span.To - 1) {
+		aligned.To = span.To
+	}
+	return aligned
+}
+
+// findUTCUntil returns window.Answer.UTCUntil.
+func (p *queryPlan) findUTCUntil() int64 {
+	until := p.query.Steps(p.splitsBucket).UTCUntil(p.span)
+	for _, steps := range p.calendarSteps(p.splitsBucket) {
+		until = max(until, steps.UTCUntil(p.span))
+	}
+	return until
+}
+
+// cutAtSteps divides the query's span at those boundaries of its calendar steps that split no bucket.
+// Covering each part alone lets the middle of a month use wide buckets.
+func (p *queryPlan) cutAtSteps() (parts []window.Span, _ error) {
+	steps := p.query.Steps(p.splitsBucket)
+	if steps.Number(p.span.To-1)-steps.Number(p.span.From) >= window.MaxPoints {
+		return nil, evaluate.LimitError("step", window.MaxPoints, "points")
+	}
+
+	rest := p.span
+	for t := steps.At(rest.From).To; t < rest.To; t = steps.At(t).To {
+		if !p.splitsBucket(t) {
+			parts = append(parts, window.Span{From: rest.From, To: t})
+			rest.From = t
+		}
+	}
+	return append(parts, rest), nil
+}
+
+// cover returns the stored buckets that make up the selected time in ascending, disjoint spans. For
+// tooWide, see rowGrid.appendCover. Hours and exceptions must have passed checkSelectedTime.
+func (p *queryPlan) cover(tooWide func(window.Width) bool, spans ...window.Span) (runs []window.Run) {
+	for _, span := range spans {
+		if !p.query.OmitsTime() {
+			runs = p.grid.appendCover(runs, span, tooWide)
+			continue
+		}
+
+		span.From = max(span.From, p.emptyBefore)
+		for part := range spanset.Within(p.selectedTime, span) {
+			runs = p.grid.appendCover(runs, part, tooWide)
+		}
+	}
+	return runs
+}
+
+// checkSelectedTime rejects hours and exceptions that would split a bucket in the span of the results.
+// It tolerates buckets before the first value, as in a young cluster, and sets plan.emptyBefore for them.
+func (p *planner) checkSelectedTime(plan *queryPlan) error {
+	plan.emptyBefore = window.MinTime
+	if !p.query.OmitsTime() || plan.resultSpan.Empty() {
+		return nil
+	}
+
+	var split window.Span // from the first to the last bucket that would be split
+	var firstEnd int64
+	for part := range spanset.Within(plan.selectedTime, plan.resultSpan) {
+		for _, end := range [...]int64{part.From, part.To} {
+			if !plan.grid.splitsBucket(end) {
+				continue
+			}
+			if split.Empty() {
+				firstEnd = end
+			}
+			split = spanset.Enclosing(split, plan.grid.alignOutward(window.Span{From: end, To: end + 1}))
+		}
+	}
+	if split.Empty() {
+		return nil
+	}
+
+	plan.emptyBefore = split.To
+	split.From = plan.grid.alignOutward(plan.resultSpan).From
+	if hadValues, err := p.hadValuesIn(split); !hadValues {
+		return err
+	}
+	return p.splitBucketError(plan, firstEnd)
+}
+
+// splitBucketError describes an end of the hours or an exception that splits a bucket, and names the earliest
+// time for which they work.
+func (p *planner) splitBucketError(plan *queryPlan, end int64) error {
+	grid := plan.grid
+
+	// Later weeks may need finer buckets than the query's own, such as after a clock change by half an hour.
+	later := window.Span{From: end - 1, To: max(plan.resultSpan.To, grid.cutoffs[0]) + 1}
+	spans, err := p.query.Spans(later)
+	if err != nil {
+		return err
+	}
+	earliest := end
+	for _, s := range spans {
+		for _, t := range [...]int64{s.From, s.To} {
+			if t != later.From && t != later.To && grid.splitsBucket(t) {
+				earliest = max(earliest, grid.findResolvedFrom(t))
+			}
+		}
+	}
+
+	e := &window.InputError{Field: "hours", Reason: window.ReasonNotAligned, Limit: window.FormatTime(earliest)}
+	subject := "these hours"
+	if slices.ContainsFunc(p.query.Except, func(s window.Span) bool { return s.From == end || s.To == end }) {
+		e.Field, subject = "except", "such exceptions"
+	}
+	bucket := grid.alignOutward(window.Span{From: end, To: end + 1})
+	e.Message = fmt.Sprintf("%s lies inside a bucket of %s, the finest kept for that time; %s work for windows from %s on",
+		window.FormatTime(end), window.FormatDuration(time.Duration(bucket.Seconds())*time.Second), subject, e.Limit)
+	if plan.rowKind == nodeRows {
+		e.Message += ", or perhaps earlier without selecting, listing or weighting nodes"
+	}
+	return e
+}
+
+// findResolvedFrom returns a time after the bucket that t splits, from which a tier is retained that has a bound
+// at such a time.
+func (g *rowGrid) findResolvedFrom(t int64) int64 {
+	from := g.alignOutward(window.Span{From: t, To: t + 1}).To
+	for i, tier := range slices.Backward(g.tiers) {
+		if tier.Width.Floor(t) == t {
+			return max(from, g.cutoffs[i])
+		}
+	}
+	return from
+}

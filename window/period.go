@@ -1,0 +1,169 @@
+package window
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// CalendarStep divides time into calendar weeks or months. The zero value does not divide it.
+type CalendarStep uint8
+
+const (
+	// Weekly steps begin on Monday at midnight.
+	Weekly CalendarStep = iota + 1
+	// Monthly steps begin on the first of a month at midnight.
+	Monthly
+)
+
+var calendarStepNames = [...]string{"", "week", "month"}
+
+// String returns "week" or "month", or the empty string for the zero value.
+func (c CalendarStep) String() string { return enumName(calendarStepNames[:], int(c)) }
+
+// ParseCalendarStep is the inverse of CalendarStep.String.
+func ParseCalendarStep(s string) (CalendarStep, error) {
+	i, err := parseEnum("step", s, calendarStepNames[:])
+	return CalendarStep(i), err
+}
+
+const (
+	weekWidth = 7 * Day
+
+	// firstMonday is 1969-12-29, the start of the week with the ordinal 0.
+	firstMonday = -3 * int64(Day)
+)
+
+// ordinalAt returns the ordinal of the week or month that contains a wall time; see Zone.wallToUnix.
+func (c CalendarStep) ordinalAt(wall int64) int64 {
+	if c == Weekly {
+		return weekWidth.Floor(wall-firstMonday) / int64(weekWidth)
+	}
+	year, month, _ := time.Unix(wall, 0).UTC().Date()
+	return int64(year)*12 + int64(month-time.January)
+}
+
+// startOf returns the wall time at which the week or month with an ordinal begins.
+func (c CalendarStep) startOf(ordinal int64) int64 {
+	if c == Weekly {
+		return firstMonday + ordinal*int64(weekWidth)
+	}
+	return time.Date(0, time.January+time.Month(ordinal), 1, 0, 0, 0, 0, time.UTC).Unix()
+}
+
+// CalendarPeriod names a calendar month, such as "2026-11", or an ISO 8601 week, such as "2026-W48". It may
+// also be "this-month", "last-month", "this-week" or "last-week".
+type CalendarPeriod string
+
+// Span returns the time of the period in a zone. Errors are *InputErrors with the field "period".
+func (p CalendarPeriod) Span(now time.Time, zone Zone) (Span, error) {
+	parsed, err := p.parse(now, zone)
+	if err != nil {
+		return Span{}, err
+	}
+	return parsed.span(zone)
+}
+
+// Previous returns the month or week before p. Errors are as for Span.
+func (p CalendarPeriod) Previous(now time.Time, zone Zone) (CalendarPeriod, error) {
+	parsed, err := p.parse(now, zone)
+	if err != nil {
+		return "", err
+	}
+
+	parsed.ordinal--
+	if _, err := parsed.span(zone); err != nil {
+		return "", err
+	}
+	return parsed.name(), nil
+}
+
+// Unit returns Weekly or Monthly, or 0 if p is empty or invalid.
+func (p CalendarPeriod) Unit() CalendarStep {
+	parsed, _ := p.parse(time.Time{}, Zone{}) // the zero value after an error
+	return parsed.unit
+}
+
+// parsedPeriod is one calendar step.
+type parsedPeriod struct {
+	unit    CalendarStep
+	ordinal int64
+}
+
+func (p CalendarPeriod) parse(now time.Time, zone Zone) (parsedPeriod, error) {
+	text := strings.ToLower(string(p))
+	first, second, _ := strings.Cut(text, "-")
+
+	if unit, _ := ParseCalendarStep(second); unit != 0 && (first == "this" || first == "last") {
+		current := Query{CalendarStep: unit, Zone: zone}.Steps(nil).Number(now.Unix())
+		if first == "last" {
+			current--
+		}
+		return parsedPeriod{unit, current}, nil
+	}
+
+	digits, isWeek := strings.CutPrefix(second, "w")
+	if len(first) != len("2026") || len(digits) != len("11") || !allDigits(first+digits) {
+		return parsedPeriod{}, inputErrorf("period", ReasonBadTime,
+			"%.40q is not a period; use 2026-11, 2026-W48, this-month, last-month, this-week or last-week", p)
+	}
+	year, _ := strconv.Atoi(first) // both are short numbers
+	number, _ := strconv.Atoi(digits)
+
+	// The first week of a year is the one with 4 January.
+	parsed := parsedPeriod{unit: Monthly}
+	if isWeek {
+		parsed.unit = Weekly
+	}
+	fourth := time.Date(year, time.January, 4, 0, 0, 0, 0, time.UTC)
+	parsed.ordinal = parsed.unit.ordinalAt(fourth.Unix()) + int64(number) - 1
+
+	if !strings.EqualFold(string(parsed.name()), text) {
+		return parsedPeriod{}, inputErrorf("period", ReasonRange, "the year %s has no %s %d", first, parsed.unit, number)
+	}
+	return parsed, nil
+}
+
+func (p parsedPeriod) name() CalendarPeriod {
+	start := time.Unix(p.unit.startOf(p.ordinal), 0).UTC()
+	if p.unit == Monthly {
+		return CalendarPeriod(start.Format("2006-01"))
+	}
+	year, week := start.ISOWeek()
+	return CalendarPeriod(fmt.Sprintf("%04d-W%02d", year, week))
+}
+
+func (p parsedPeriod) span(zone Zone) (Span, error) {
+	s := Query{CalendarStep: p.unit, Zone: zone}.Steps(nil).numbered(p.ordinal)
+	if s.From <= MinTime || s.To >= MaxTime { // these two stand for a missing start and end
+		return Span{}, inputErrorf("period", ReasonRange, "%s does not lie within the years 1 to 9999", p.name())
+	}
+	return s, nil
+}
+
+// resolvePeriod sets the span to the period, and gives the period its absolute name. A validated
+// query thus has both, and means the same at any later time.
+func (q *Query) resolvePeriod(now time.Time) error {
+	if q.Period == "" {
+		return nil
+	}
+
+	parsed, err := q.Period.parse(now, q.Zone)
+	if err != nil {
+		return err
+	}
+	span, err := parsed.span(q.Zone)
+	switch {
+	case err != nil:
+		return err
+	case q.Span != Span{} && q.Span != span:
+		return inputErrorf("period", ReasonConflict, `cannot be combined with "last", "from" or "to"`)
+	case q.Offset != 0:
+		return inputErrorf("offset", ReasonConflict, "cannot be combined with a period: name the earlier period")
+	}
+
+	q.Period = parsed.name()
+	q.Span = span
+	return nil
+}
