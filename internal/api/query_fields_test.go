@@ -298,7 +298,7 @@ func TestQueryFields_IgnoredOnesAreDocumented(t *testing.T) {
 		for _, field := range queryFieldNames() {
 			if slices.Contains(strings.Fields(r.ignored), field) {
 				ignored = append(ignored, field)
-			} else {
+			} else if !slices.Contains(strings.Fields(r.rejected), field) {
 				used = append(used, field)
 			}
 		}
