@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"math/big"
+	"slices"
 	"strconv"
 	"time"
 
@@ -17,6 +18,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -32,8 +35,9 @@ const (
 // sloArgs holds the flags of "dmt slo".
 type sloArgs struct {
 	cli.RequestFlags
-	request   dmtv1.QueryRequest
-	objective string
+	request          dmtv1.QueryRequest
+	objective        string
+	hasBudgetColumns bool
 }
 
 func newSLOCmd(s cli.Streams) *cobra.Command {
@@ -48,9 +52,13 @@ if the sender or the name gives the metric's unit. A plain number is in the metr
 
 The verdict is "met" or "missed" if the certified bounds prove it, and "undecided"
 otherwise. The exit code is 0 if met, 1 if missed, 6 if undecided and 3 without data.
-With --by node or --step, each result has its own verdict; the exit code is 1 if any is
-missed, or else 6 if any is undecided. If a part of the window has expired, the verdict
-covers only the rest, and a warning says so.
+With --by node, --group-by or --step, each result has its own verdict; the exit code is 1
+if any is missed, or else 6 if any is undecided. If a part of the window has expired, the
+verdict covers only the rest, and a warning says so.
+
+The error budget is the number of bad values that the objective allows among the values
+so far, and how many are used and left. With --step, slo also gives the verdict of the
+whole window, which does not affect the exit code, and the steps that used most.
 
 For classic histograms, --at-most is exact at their bucket edges. docs/querying.md
 describes the JSON output.`,
@@ -71,6 +79,9 @@ describes the JSON output.`,
 	querycmd.QueryFlags(cmd, &a.request)
 	querycmd.AlignFlag(cmd, &a.request.Align, "outward", "strict")
 	querycmd.ByFlag(cmd, &a.request.By, "one verdict")
+	querycmd.ExcludeFlag(cmd, &a.request.Exclude)
+	f.StringSliceVar(&a.request.GroupBy, "group-by", nil, "return one verdict per combination of values of these `labels`")
+	f.BoolVar(&a.hasBudgetColumns, "budget", false, "add the error budget of each result to the columns of the table or CSV")
 	f.StringVar(&a.request.Step, "step", "", "return one verdict per step of this `duration`")
 	a.RequestFlags.Flags(cmd)
 	a.PartialFlag(cmd, &a.Output)
@@ -98,7 +109,7 @@ func runSLO(ctx context.Context, s cli.Streams, a *sloArgs) error {
 		if err != nil && !errors.Is(err, client.ErrNoData) {
 			return err
 		}
-		v, verr := computeVerdicts(answer, objective)
+		v, verr := newSLOReport(answer, objective, q.HasSteps())
 		if verr != nil {
 			return verr
 		}
@@ -106,6 +117,9 @@ func runSLO(ctx context.Context, s cli.Streams, a *sloArgs) error {
 			return serr
 		}
 		if a.Format == "table" && err == nil {
+			if err := writeBudgets(s.Out, &a.Output, v.totals, v.hasSteps); err != nil {
+				return err
+			}
 			unit := querycmd.UnitFinder(c.Query).Unit(ctx, answer.Metric, answer.Span, answer.AllUnits())
 			if err := a.writeObjective(s.Out, q.Counts[0], objective, unit, v, answer); err != nil {
 				return err
@@ -121,22 +135,28 @@ func runSLO(ctx context.Context, s cli.Streams, a *sloArgs) error {
 }
 
 // writeObjective restates the objective if the unit is known, which exposes a threshold in the wrong unit. It also
-// does so if the verdict covers only a part of the window.
+// does so if the verdict covers only a part of the window, or if steps have verdicts of their own.
 func (a *sloArgs) writeObjective(
-	w io.Writer, good window.Range, objective sketch.Billionths, unit plot.Unit, v sloVerdicts, answer window.Answer,
+	w io.Writer, good window.Range, objective sketch.Billionths, unit plot.Unit, v sloReport, answer window.Answer,
 ) error {
-	if unit.String() == "" && answer.ExpiredBefore == 0 {
+	if unit.String() == "" && answer.ExpiredBefore == 0 && !v.hasSteps {
 		return nil
 	}
 
-	_, err := fmt.Fprintf(w, "\nThe objective that %s of the values are %s is %s %s.\n",
-		sloPercent(objective), querycmd.DescribeRange(good, unit), v.overall(), a.describeSpan(answer))
+	_, err := fmt.Fprintf(w, "\nThe objective that %s of the values are %s is %s.\n",
+		sloPercent(objective), querycmd.DescribeRange(good, unit), v.describe(a.describeSpan(answer)))
 	return err
 }
 
 // describeSpan names the time that a verdict covers.
 func (a *sloArgs) describeSpan(answer window.Answer) string {
 	text := "from " + a.Time(answer.Span.From) + " to " + a.Time(answer.Span.To)
+	if c := answer.Calendar; c != nil && len(c.Hours) > 0 {
+		text += " in the given hours"
+	}
+	if c := answer.Calendar; c != nil && len(c.Except) > 0 {
+		text += " without the exceptions"
+	}
 	if answer.ExpiredBefore != 0 {
 		text += " (earlier values have expired)"
 	}
@@ -155,77 +175,92 @@ func (a *sloArgs) parseObjective() (sketch.Billionths, error) {
 	return objective, nil
 }
 
-// sloVerdicts holds the verdict of each result, and the numbers of missed and undecided ones.
-type sloVerdicts struct {
-	verdictByResult             []string
-	missedCount, undecidedCount int
+// sloReport holds the budget of each result, and those of the whole window.
+type sloReport struct {
+	budgets  []errorBudget
+	totals   []sloTotal // one for each group and node
+	hasSteps bool
 }
 
-func computeVerdicts(answer window.Answer, objective sketch.Billionths) (sloVerdicts, error) {
-	var v sloVerdicts
+func newSLOReport(answer window.Answer, objective sketch.Billionths, hasSteps bool) (sloReport, error) {
+	v := sloReport{budgets: []errorBudget{}, hasSteps: hasSteps}
 	for _, r := range answer.Results {
 		if len(r.Counts) != 1 {
 			return v, fmt.Errorf("the cluster returned %d counts instead of 1; it may be running an older version", len(r.Counts))
 		}
-		verdict := sloVerdict(r.Counts[0].Ranks, r.Count, objective)
-		switch verdict {
-		case sloMissed:
-			v.missedCount++
-		case sloUndecided:
-			v.undecidedCount++
-		}
-		v.verdictByResult = append(v.verdictByResult, verdict)
+		v.budgets = append(v.budgets, newErrorBudget(r.Counts[0].Ranks, r.Count, objective))
 	}
+
+	v.totals = sumSteps(answer.Results, objective)
 	return v, nil
 }
 
-// sloVerdict decides whether enough of n values are good to meet the objective. Only a lower and an
-// upper bound on the number of good values are known. If the objective lies between them, the
-// verdict is undecided.
-func sloVerdict(good sketch.Ranks, n uint64, objective sketch.Billionths) string {
-	enough, rest := objective.Of(n)
-	if rest > 0 {
-		enough++ // round up to a whole number of values
-	}
-	switch {
-	case good.Lower >= enough:
-		return sloMet
-	case good.Upper < enough:
-		return sloMissed
-	}
-	return sloUndecided
+// sloVerdicts is a list of verdicts.
+type sloVerdicts []string
+
+func (v sloReport) ofResults() sloVerdicts { return lists.Map(v.budgets, errorBudget.verdict) }
+
+func (v sloReport) ofWholeWindow() sloVerdicts {
+	return lists.Map(v.totals, func(t sloTotal) string { return t.budget.verdict() })
 }
 
-// overall returns the combined verdict of all results, or "" if there are no results.
-func (v sloVerdicts) overall() string {
-	switch {
-	case len(v.verdictByResult) == 0:
-		return ""
-	case v.missedCount > 0:
-		return sloMissed
-	case v.undecidedCount > 0:
-		return sloUndecided
+// worst returns the combined verdict, or "" if the list is empty.
+func (l sloVerdicts) worst() string {
+	for _, verdict := range []string{sloMissed, sloUndecided, sloMet} {
+		if slices.Contains(l, verdict) {
+			return verdict
+		}
 	}
-	return sloMet
+	return ""
 }
 
-// exitError returns an error with the exit code for the overall verdict, or nil if the objective is
-// met.
-func (v sloVerdicts) exitError(metric window.Metric, span string) error {
-	of := ""
-	if n := len(v.verdictByResult); n > 1 {
-		of = fmt.Sprintf(": %d of %d results missed, %d undecided", v.missedCount, n, v.undecidedCount)
+// worstOrNil returns nil instead of "", which is null in JSON.
+func (l sloVerdicts) worstOrNil() *string {
+	if len(l) == 0 {
+		return nil
 	}
-	switch v.overall() {
+	return new(l.worst())
+}
+
+// tally counts the verdicts that are not "met".
+func (l sloVerdicts) tally(noun string) string {
+	counts := make(map[string]int)
+	for _, verdict := range l {
+		counts[verdict]++
+	}
+	return fmt.Sprintf("%d of %d %s missed, %d undecided", counts[sloMissed], len(l), noun, counts[sloUndecided])
+}
+
+// describe returns the verdict of a span. With steps, it gives that of the whole span first, because a bad day
+// need not spoil the month.
+func (v sloReport) describe(span string) string {
+	results := v.ofResults()
+	switch {
+	case len(results) == 1:
+		return results.worst() + " " + span
+	case !v.hasSteps:
+		return results.worst() + " " + span + ": " + results.tally("results")
+	case len(v.totals) == 1:
+		return v.ofWholeWindow().worst() + " " + span + " as a whole; " + results.tally("steps")
+	}
+
+	whole := v.ofWholeWindow()
+	return whole.worst() + " " + span + " as a whole: " + whole.tally("results") + "; " + results.tally("steps")
+}
+
+// exitError returns an error with the exit code for the worst verdict of any result, or nil if all are met.
+func (v sloReport) exitError(metric window.Metric, span string) error {
+	err := fmt.Errorf("the objective for %s is %s", metric, v.describe(span))
+	switch v.ofResults().worst() {
 	case sloMissed:
-		return cli.Failuref("the objective for %s is missed %s%s", metric, span, of)
+		return cli.Failuref("%v", err)
 	case sloUndecided:
-		return cli.ExitError{Code: cli.ExitUndecided, Err: fmt.Errorf("the objective for %s is undecided %s%s", metric, span, of)}
+		return cli.ExitError{Code: cli.ExitUndecided, Err: err}
 	}
 	return nil
 }
 
-func (a *sloArgs) show(s cli.Streams, good window.Range, objective sketch.Billionths, v sloVerdicts, answer window.Answer) error {
+func (a *sloArgs) show(s cli.Streams, good window.Range, objective sketch.Billionths, v sloReport, answer window.Answer) error {
 	if a.Format != "json" {
 		return a.Write(s.Out, a.table(objective, v, answer), nil)
 	}
@@ -233,17 +268,26 @@ func (a *sloArgs) show(s cli.Streams, good window.Range, objective sketch.Billio
 	if err != nil {
 		return err
 	}
+
+	type wholeWindow struct {
+		Verdict *string    `json:"verdict"`
+		Results []sloTotal `json:"results"`
+	}
+	verdicts := v.ofResults()
 	object := struct {
 		Range           string          `json:"range"`
 		Objective       json.RawMessage `json:"objective"`
 		Verdict         *string         `json:"verdict"`
 		Verdicts        []string        `json:"verdicts"`
 		Answer          json.RawMessage `json:"answer"`
+		Budgets         []errorBudget   `json:"budgets"`
+		Whole           *wholeWindow    `json:"whole,omitempty"`
 		MissingClusters []string        `json:"missing_clusters,omitempty"`
-	}{good.String(), json.RawMessage(objective.String()), nil, append([]string{}, v.verdictByResult...), raw, a.MissingClusters}
-	if all := v.overall(); all != "" {
-		object.Verdict = &all
+	}{good.String(), json.RawMessage(objective.String()), verdicts.worstOrNil(), append([]string{}, verdicts...), raw, v.budgets, nil, a.MissingClusters}
+	if v.hasSteps {
+		object.Whole = &wholeWindow{v.ofWholeWindow().worstOrNil(), append([]sloTotal{}, v.totals...)}
 	}
+
 	e := json.NewEncoder(s.Out)
 	e.SetEscapeHTML(false) // match the JSON output of "dmt query"
 	return e.Encode(object)
@@ -251,8 +295,21 @@ func (a *sloArgs) show(s cli.Streams, good window.Range, objective sketch.Billio
 
 // table returns one row per result. CSV shows good values as counts, and the text table as
 // percentages.
-func (a *sloArgs) table(objective sketch.Billionths, v sloVerdicts, answer window.Answer) cli.Table {
+func (a *sloArgs) table(objective sketch.Billionths, v sloReport, answer window.Answer) cli.Table {
 	t := cli.Table{Header: []string{"from", "to", "node", "nodes", "count", "good", "value", "lower", "upper", "objective", "verdict"}}
+
+	// Scripts may count the columns of CSV, so there the labels come last.
+	isGrouped, labelsColumn := len(a.request.GroupBy) > 0, 2
+	if a.Format == "csv" {
+		labelsColumn = len(t.Header)
+	}
+	if isGrouped {
+		t.Header = slices.Insert(t.Header, labelsColumn, "labels")
+	}
+	if a.hasBudgetColumns {
+		t.Header = append(t.Header, budgetColumns(a.Format)...)
+	}
+
 	number := func(count, n uint64, mode big.RoundingMode) string {
 		if a.Format == "csv" {
 			return strconv.FormatUint(count, 10)
@@ -265,9 +322,19 @@ func (a *sloArgs) table(objective sketch.Billionths, v sloVerdicts, answer windo
 		if a.Format == "table" {
 			text = sloPercent(objective)
 		}
-		t.Add(a.Time(r.Span.From), a.Time(r.Span.To), r.Node, a.NodeCount(r.Nodes, r.NodesUpperBound),
+		row := []string{
+			a.Time(r.Span.From), a.Time(r.Span.To), r.Node, a.NodeCount(r.Nodes, r.NodesUpperBound),
 			strconv.FormatUint(r.Count, 10), querycmd.RangeName(c.Range),
-			number(c.Value, r.Count, big.ToNearestEven), number(c.Lower, r.Count, big.ToZero), number(c.Upper, r.Count, big.AwayFromZero), text, v.verdictByResult[i])
+			number(c.Value, r.Count, big.ToNearestEven), number(c.Lower, r.Count, big.ToZero), number(c.Upper, r.Count, big.AwayFromZero),
+			text, v.budgets[i].verdict(),
+		}
+		if isGrouped {
+			row = slices.Insert(row, labelsColumn, display.Labels(r.Labels))
+		}
+		if a.hasBudgetColumns {
+			row = append(row, v.budgets[i].cells(a.Format)...)
+		}
+		t.Add(row...)
 	}
 	return t
 }

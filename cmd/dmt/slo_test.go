@@ -1,13 +1,16 @@
 package main
 
 import (
+	"cmp"
 	"math/big"
+	"slices"
 	"strconv"
 	"testing"
 
 	"pgregory.net/rapid"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
+	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -29,8 +32,51 @@ func TestSLOVerdict_HoldsForEveryPossibleCount(t *testing.T) {
 		} else if !enough(upper) {
 			want = sloMissed
 		}
-		if got := sloVerdict(sketch.Ranks{Lower: lower, Upper: upper, Value: lower}, n, objective); got != want {
+		if got := newErrorBudget(sketch.Ranks{Lower: lower, Upper: upper, Value: lower}, n, objective).verdict(); got != want {
 			t.Fatalf("%d to %d of %d against %v is %s, want %s", lower, upper, n, objective, got, want)
+		}
+	})
+}
+
+// The true numbers of bad values are drawn first, and the bounds around them.
+func TestSumSteps_BoundsTheBudgetOfTheWholeWindow(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		objective := sketch.Billionths(rapid.Uint32Range(1, 1_000_000_000).Draw(t, "objective"))
+		var results []window.Result
+		count, bad := make(map[string]uint64), make(map[string]uint64)
+		for _, node := range []string{"a", "b"} {
+			for step := range rapid.Int64Range(1, 8).Draw(t, "steps") {
+				n := rapid.Uint64Range(1, 100).Draw(t, "n")
+				good := rapid.Uint64Range(0, n).Draw(t, "good")
+				ranks := sketch.Ranks{Value: good, Lower: rapid.Uint64Range(0, good).Draw(t, "lower"), Upper: rapid.Uint64Range(good, n).Draw(t, "upper")}
+				results = append(results, window.Result{Node: node, Span: window.Span{From: step, To: step + 1}, Count: n, Counts: []window.RangeCount{{Ranks: ranks}}})
+				count[node] += n
+				bad[node] += n - good
+			}
+		}
+
+		totals := sumSteps(results, objective)
+		if len(totals) != 2 {
+			t.Fatalf("got %d totals of two nodes", len(totals))
+		}
+		for _, total := range totals {
+			n, used := count[total.node], bad[total.node]
+			allowed := n * uint64(sketch.Whole-objective) / uint64(sketch.Whole)
+			if b := total.budget; total.count != n || b.allowed != allowed || b.used.Value != used || b.used.Lower > used || b.used.Upper < used {
+				t.Fatalf("%d values with the budget %+v, want %d with %d of %d used", total.count, b, n, used, allowed)
+			}
+
+			left := total.budget.left()
+			lower, _ := strconv.Atoi(left.Lower)
+			upper, _ := strconv.Atoi(left.Upper)
+			if want := int(allowed) - int(used); left.Value != strconv.Itoa(want) || lower > want || upper < want {
+				t.Fatalf("%+v are left, want %d", left, want)
+			}
+
+			isWorstFirst := slices.IsSortedFunc(total.costly, func(a, b costlyStep) int { return cmp.Compare(b.used.Value, a.used.Value) })
+			if !isWorstFirst || len(total.costly) > maxCostlySteps || used > 0 && len(total.costly) == 0 {
+				t.Fatalf("the costliest steps are %+v", total.costly)
+			}
 		}
 	})
 }

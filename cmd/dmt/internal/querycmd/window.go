@@ -39,9 +39,14 @@ func AlignFlag(cmd *cobra.Command, align *string, words ...string) {
 	cli.ChoiceVar(cmd, align, "align", "if the window is not aligned to buckets: outward widens it, strict rejects it", words...)
 }
 
+// ExcludeFlag declares --exclude.
+func ExcludeFlag(cmd *cobra.Command, exclude *[]string) {
+	cmd.Flags().StringArrayVar(exclude, "exclude", nil, "exclude nodes by name or `glob`; may be repeated")
+}
+
 // OffsetFlags declares --exclude and --offset.
 func OffsetFlags(cmd *cobra.Command, exclude *[]string, offset *string) {
-	cmd.Flags().StringArrayVar(exclude, "exclude", nil, "exclude nodes by name or `glob`; may be repeated")
+	ExcludeFlag(cmd, exclude)
 	cmd.Flags().StringVar(offset, "offset", "", "move the window this `duration` into the past")
 }
 

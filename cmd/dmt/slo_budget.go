@@ -1,0 +1,222 @@
+package main
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"io"
+	"math"
+	"slices"
+	"strconv"
+
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// maxCostlySteps is the number of steps that are named for using most of a budget.
+const maxCostlySteps = 5
+
+// errorBudget compares the bad values among some values with the number that an objective allows.
+type errorBudget struct {
+	allowed uint64
+	used    sketch.Ranks
+}
+
+func newErrorBudget(good sketch.Ranks, n uint64, objective sketch.Billionths) errorBudget {
+	enough, rest := objective.Of(n)
+	if rest > 0 {
+		enough++ // round up to a whole number of values
+	}
+	return errorBudget{allowed: n - enough, used: sketch.Ranks{Value: n - good.Value, Lower: n - good.Upper, Upper: n - good.Lower}}
+}
+
+// verdict is undecided if the allowed number lies between the bounds of the used one.
+func (b errorBudget) verdict() string {
+	switch {
+	case b.used.Upper <= b.allowed:
+		return sloMet
+	case b.used.Lower > b.allowed:
+		return sloMissed
+	}
+	return sloUndecided
+}
+
+// boundedCount is an estimated number of values with its certified bounds. They are decimal strings, like the
+// counts of the API.
+type boundedCount struct {
+	Value string `json:"value"`
+	Lower string `json:"lower"`
+	Upper string `json:"upper"`
+}
+
+func boundedCountOf(r sketch.Ranks) boundedCount {
+	return boundedCount{strconv.FormatUint(r.Value, 10), strconv.FormatUint(r.Lower, 10), strconv.FormatUint(r.Upper, 10)}
+}
+
+// String returns the count if it is exact, and otherwise its bounds.
+func (c boundedCount) String() string {
+	if c.Lower == c.Upper {
+		return c.Value
+	}
+	return c.Lower + " to " + c.Upper
+}
+
+// left is negative if the budget is overspent.
+func (b errorBudget) left() boundedCount {
+	after := func(used uint64) string {
+		if used > b.allowed {
+			return "-" + strconv.FormatUint(used-b.allowed, 10)
+		}
+		return strconv.FormatUint(b.allowed-used, 10)
+	}
+	return boundedCount{Value: after(b.used.Value), Lower: after(b.used.Upper), Upper: after(b.used.Lower)}
+}
+
+func (b errorBudget) MarshalJSON() ([]byte, error) {
+	return json.Marshal(struct {
+		Allowed uint64       `json:"allowed,string"`
+		Used    boundedCount `json:"used"`
+		Left    boundedCount `json:"left"`
+	}{b.allowed, boundedCountOf(b.used), b.left()})
+}
+
+// budgetColumns returns the names of the columns that --budget adds.
+func budgetColumns(format string) []string {
+	if format == "csv" {
+		return []string{"allowed", "used", "used_lower", "used_upper", "left", "left_lower", "left_upper"}
+	}
+	return []string{"allowed", "used", "left"}
+}
+
+// cells returns the cells under budgetColumns.
+func (b errorBudget) cells(format string) []string {
+	allowed, used, left := strconv.FormatUint(b.allowed, 10), boundedCountOf(b.used), b.left()
+	if format == "csv" {
+		return []string{allowed, used.Value, used.Lower, used.Upper, left.Value, left.Lower, left.Upper}
+	}
+	return []string{allowed, used.String(), left.String()}
+}
+
+// sloTotal describes one group and node over the whole window.
+type sloTotal struct {
+	labels []window.Label
+	node   string
+	count  uint64
+	budget errorBudget
+	costly []costlyStep // the steps with most bad values, worst first
+}
+
+type costlyStep struct {
+	span window.Span
+	used sketch.Ranks
+}
+
+// sumSteps adds up the steps of each group and node, which are adjacent in results. Unlike a second query without
+// steps, the sum describes the same snapshot. Its bounds are certain, because each value is in one step.
+func sumSteps(results []window.Result, objective sketch.Billionths) (totals []sloTotal) {
+	for len(results) > 0 {
+		total := sloTotal{labels: results[0].Labels, node: results[0].Node}
+		var good sketch.Ranks
+		for ; len(results) > 0 && results[0].Node == total.node && slices.Equal(results[0].Labels, total.labels); results = results[1:] {
+			r, ranks := results[0], results[0].Counts[0].Ranks
+			total.count += r.Count
+			good.Value += ranks.Value
+			good.Lower += ranks.Lower
+			good.Upper += ranks.Upper
+
+			if used := newErrorBudget(ranks, r.Count, objective).used; used.Upper > 0 {
+				total.costly = append(total.costly, costlyStep{r.Span, used})
+			}
+		}
+
+		slices.SortStableFunc(total.costly, func(a, b costlyStep) int {
+			return cmp.Or(cmp.Compare(b.used.Value, a.used.Value), cmp.Compare(b.used.Upper, a.used.Upper))
+		})
+		total.costly = total.costly[:min(len(total.costly), maxCostlySteps)]
+		total.budget = newErrorBudget(good, total.count, objective)
+		totals = append(totals, total)
+	}
+	return totals
+}
+
+func (t sloTotal) MarshalJSON() ([]byte, error) {
+	type stepJSON struct {
+		From string       `json:"from"`
+		To   string       `json:"to"`
+		Used boundedCount `json:"used"`
+	}
+	steps := []stepJSON{}
+	for _, s := range t.costly {
+		steps = append(steps, stepJSON{window.FormatTime(s.span.From), window.FormatTime(s.span.To), boundedCountOf(s.used)})
+	}
+
+	labels := make(map[string]string)
+	for _, l := range t.labels {
+		labels[l.Name] = l.Value
+	}
+	return json.Marshal(struct {
+		Labels   map[string]string `json:"labels,omitempty"`
+		Node     string            `json:"node"`
+		Count    uint64            `json:"count,string"`
+		Verdict  string            `json:"verdict"`
+		Budget   errorBudget       `json:"budget"`
+		TopSteps []stepJSON        `json:"top_steps"`
+	}{labels, t.node, t.count, t.budget.verdict(), t.budget, steps})
+}
+
+// seriesCells returns the cells that name the group and the node.
+func (t sloTotal) seriesCells() []string {
+	if len(t.labels) == 0 {
+		return []string{t.node}
+	}
+	return []string{display.Labels(t.labels), t.node}
+}
+
+// writeBudgets prints the budgets of the whole window as a table, and with hasSteps the costliest steps as another.
+func writeBudgets(w io.Writer, o *cli.Output, totals []sloTotal, hasSteps bool) error {
+	series := []string{"node"}
+	if len(totals[0].labels) > 0 {
+		series = []string{"labels", "node"}
+	}
+
+	budgets := cli.Table{Header: slices.Concat(series, []string{"count"}, budgetColumns(o.Format), []string{"verdict"})}
+	steps := cli.Table{Header: slices.Concat([]string{"from", "to"}, series, []string{"used", "of_allowed"})}
+	for _, t := range totals {
+		count := strconv.FormatUint(t.count, 10)
+		budgets.Add(slices.Concat(t.seriesCells(), []string{count}, t.budget.cells(o.Format), []string{t.budget.verdict()})...)
+
+		for _, s := range t.costly {
+			span := lists.Map([]int64{s.span.From, s.span.To}, o.Time)
+			steps.Add(slices.Concat(span, t.seriesCells(), []string{boundedCountOf(s.used).String(), t.budget.formatShare(s.used)})...)
+		}
+	}
+
+	err := writeTitled(w, "Error budget of the whole window, in bad values:", budgets)
+	if err != nil || !hasSteps || len(steps.Rows) == 0 {
+		return err
+	}
+	return writeTitled(w, "The steps that used most of it:", steps)
+}
+
+// formatShare formats some bad values as a percentage of the allowed ones. Bounds are rounded outward.
+func (b errorBudget) formatShare(used sketch.Ranks) string {
+	if b.allowed == 0 {
+		return "-"
+	}
+
+	percent := func(n uint64) float64 { return 100 * float64(n) / float64(b.allowed) }
+	if used.Exact() {
+		return fmt.Sprintf("%.1f %%", percent(used.Value))
+	}
+	return fmt.Sprintf("%.1f to %.1f %%", math.Floor(10*percent(used.Lower))/10, math.Ceil(10*percent(used.Upper))/10)
+}
+
+func writeTitled(w io.Writer, title string, t cli.Table) error {
+	if _, err := fmt.Fprintf(w, "\n%s\n", title); err != nil {
+		return err
+	}
+	return t.WriteText(w)
+}
