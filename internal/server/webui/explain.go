@@ -74,7 +74,7 @@ func offerExplanation(form url.Values, span, marked window.Span) *pageLink {
 	if span.From == window.MinTime {
 		return nil
 	}
-	link := explainLink(form, "last", "", "at", "", "from", formatURLTime(span.From), "to", formatURLTime(span.To))
+	link := explainLink(withoutWindow(form), "at", "", "from", formatURLTime(span.From), "to", formatURLTime(span.To))
 	return &pageLink{Text: text, Link: link}
 }
 
@@ -123,7 +123,7 @@ func (ui *UI) parseExplainQuery(form url.Values) (q window.ExplainQuery, err err
 		return q, err
 	}
 
-	request.Last = ""
+	request.Last, request.Period = "", ""
 	request.From, request.To = form.Get("base_from"), form.Get("base_to")
 	base, err := api.QueryFromProto(request, ui.Reader.Now())
 	if in, ok := errors.AsType[*window.InputError](err); ok {
@@ -250,7 +250,8 @@ func (ui *UI) readCause(ctx context.Context, q window.Query, e window.Explanatio
 		q.Nodes, q.NodeSyntax = []string{c.Node}, window.LiteralNodes
 	}
 	for i, span := range []window.Span{e.Base.Span, e.Current.Span} {
-		q.Metric, q.Span = c.Metric, span // the page uses one selector for both windows
+		q.Metric = c.Metric // the page uses one selector for both windows
+		q.Period, q.Span = "", span
 		_, err := ui.Reader.EachSeries(ctx, q, ui.Reader.Now(), func(series explain.Series) error {
 			var s sketch.Sketch
 			err := s.UnmarshalBinary(series.Sketch)
@@ -271,7 +272,7 @@ func causeLink(form url.Values, e window.Explanation, c window.Cause, now int64)
 	if c.Selected.Current.Count == 0 {
 		span = e.Base.Span
 	}
-	form = withParams(withoutBase(form), "metric", string(c.Metric), "quantile", "", "last", "")
+	form = withParams(withoutWindow(withoutBase(form)), "metric", string(c.Metric), "quantile", "")
 	if c.Node != "" {
 		form.Set("node", nodeParameter(c.Node))
 	}

@@ -83,8 +83,17 @@ func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeatmap bool
 // begins with the first value, as one of all time does.
 func (ui *UI) parseGraphQuery(ctx context.Context, form url.Values, now time.Time) (window.Query, error) {
 	q, err := api.QueryFromProto(queryFromForm(form), now)
-	if err != nil || q.Span.From != window.MinTime || q.Span.IsAll() {
+	if err != nil {
 		return q, err
+	}
+	if q.OmitsTime() || q.CalendarStep != 0 {
+		return q, &window.InputError{
+			Field: api.CalendarField(api.QueryToProto(q)), Reason: window.ReasonConflict,
+			Message: `a graph has equal steps without gaps; use "dmt query" or the HTTP API for this window`,
+		}
+	}
+	if q.Span.From != window.MinTime || q.Span.IsAll() {
+		return q, nil
 	}
 
 	if first := ui.firstValueTime(ctx, q.Metric); first < q.Span.To {

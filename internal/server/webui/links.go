@@ -25,6 +25,9 @@ var presetWindows = []struct{ last, text string }{
 	{"15m", "15 minutes"}, {"1h", "hour"}, {"6h", "6 hours"}, {"1d", "day"}, {"7d", "7 days"}, {"30d", "30 days"}, {allTime, "all time"},
 }
 
+// presetPeriods lists the calendar periods that the page offers.
+var presetPeriods = []string{"this-week", "last-week", "this-month", "last-month"}
+
 // defaultWindow is the value of the URL parameter "last" if the URL specifies no window.
 const defaultWindow = "1h"
 
@@ -52,11 +55,20 @@ func metricLink(form url.Values, changes ...string) string {
 	return "./metric?" + withParams(form, changes...).Encode()
 }
 
-// windowLinks returns the links to the preset windows.
+// withoutWindow returns a copy of form without the parameters that choose the window.
+func withoutWindow(form url.Values) url.Values {
+	return withParams(form, "last", "", "period", "", "from", "", "to", "")
+}
+
+// windowLinks returns the links to the preset windows and periods.
 func windowLinks(form url.Values) []pageLink {
 	var links []pageLink
+	others := withParams(withoutWindow(form), "at", "")
 	for _, w := range presetWindows {
-		links = append(links, pageLink{w.text, metricLink(form, "last", w.last, "from", "", "to", "", "at", ""), w.last == form.Get("last")})
+		links = append(links, pageLink{w.text, metricLink(others, "last", w.last), w.last == form.Get("last")})
+	}
+	for _, period := range presetPeriods {
+		links = append(links, pageLink{strings.ReplaceAll(period, "-", " "), metricLink(others, "period", period), period == form.Get("period")})
 	}
 	return links
 }
@@ -76,7 +88,7 @@ func panAndZoomLinks(form url.Values, span, marked window.Span, now int64) []pag
 			from, to = from-late, now
 		}
 		if from >= window.MinTime && to-from > 0 && (from != span.From || to != span.To) {
-			links = append(links, pageLink{Text: text, Link: metricLink(form, "last", "", "from", formatURLTime(from), "to", formatURLTime(to))})
+			links = append(links, pageLink{Text: text, Link: metricLink(withoutWindow(form), "from", formatURLTime(from), "to", formatURLTime(to))})
 		}
 	}
 	add("Earlier", span.From-length, span.From)
@@ -143,7 +155,7 @@ func (ui *UI) findDataOutsideWindow(ctx context.Context, form url.Values, zone *
 	span := res.Span
 	from := max(span.From, span.To-int64(time.Hour/time.Second))
 	return &dataOutsideWindowView{formatPageTime(span.From, zone), formatPageTime(span.To, zone), []pageLink{
-		{Text: "Show the latest data", Link: metricLink(form, "last", "", "at", "", "from", formatURLTime(from), "to", formatURLTime(span.To))},
-		{Text: "Show all data", Link: metricLink(form, "last", allTime, "at", "", "from", "", "to", "")},
+		{Text: "Show the latest data", Link: metricLink(withoutWindow(form), "at", "", "from", formatURLTime(from), "to", formatURLTime(span.To))},
+		{Text: "Show all data", Link: metricLink(withoutWindow(form), "last", allTime, "at", "")},
 	}}
 }

@@ -31,6 +31,7 @@ type metricView struct {
 	P99                 string
 	Tail                pageLink // link that shows or hides the p99 line in the chart
 	zone                *time.Location
+	Period              string // the URL parameter of that name
 	Windows, PanAndZoom []pageLink
 	Filters             []filterView
 	// the user's search within a filter menu: the menu's label name and the search text
@@ -100,13 +101,16 @@ func pageTitleOf(selector string) string {
 	return selector
 }
 
-// normaliseWindow leaves form with either "last", or "from" and "to", and without a step.
+// normaliseWindow leaves form with only one of "from" and "to", "last" and "period", and without a step.
 func normaliseWindow(form url.Values) {
 	form.Del("step")
 	switch {
 	case form.Get("from") != "" || form.Get("to") != "":
 		form.Del("last")
-	case form.Get("last") == "":
+		form.Del("period")
+	case form.Get("last") != "":
+		form.Del("period")
+	case form.Get("period") == "":
 		form.Set("last", defaultWindow)
 	}
 }
@@ -116,7 +120,7 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, e
 	normaliseWindow(form)
 	v := &metricView{
 		layoutView: ui.newLayout(pageTitleOf(form.Get("metric"))), Metric: form.Get("metric"), Nodes: form.Get("node"), TZ: form.Get("tz"),
-		Last: form.Get("last"), Begin: form.Get("from"), End: form.Get("to"), P99: form.Get("p99"), By: form.Get("by"),
+		Last: form.Get("last"), Period: form.Get("period"), Begin: form.Get("from"), End: form.Get("to"), P99: form.Get("p99"), By: form.Get("by"),
 		Partial: form.Get("partial"), Graph: form.Get(graphParam), GroupSort: form.Get(groupSortParam),
 	}
 	compare := form.Has(compareAllParam)
@@ -258,7 +262,8 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	tableQuery := queryFromForm(form)
 	if !marked.Empty() {
 		v.Marked = &pageLink{Text: "Back to the whole window", Link: metricLink(form, "at", "")}
-		tableQuery.Last, tableQuery.From, tableQuery.To = "", formatURLTime(marked.From), formatURLTime(marked.To)
+		tableQuery.Last, tableQuery.Period = "", ""
+		tableQuery.From, tableQuery.To = formatURLTime(marked.From), formatURLTime(marked.To)
 	}
 	if err := ui.fillSummary(ctx, v, form, tableQuery, compare); err != nil {
 		return err

@@ -306,6 +306,7 @@ func queryFromForm(form url.Values) *dmtv1.QueryRequest {
 	q := &dmtv1.QueryRequest{
 		Metric: form.Get("metric"), Last: form.Get("last"), From: form.Get("from"), To: form.Get("to"),
 		Step: form.Get("step"), Read: window.Stale.String(), Tz: form.Get("tz"),
+		Period: form.Get("period"), Hours: form["hours"], Except: form["except"],
 	}
 	if q.Last == allTime {
 		q.Last = ""

@@ -1,0 +1,229 @@
+package server_test
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"io"
+	"net/http"
+	"path"
+	"strings"
+	"testing"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/client/clustertest"
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// startWithMonths returns a cluster with one value in January 2026, and two in February: on a Monday at 10:00
+// UTC, and in its last half hour. The clock of a bubble shows 4 March.
+func startWithMonths(t *testing.T) *clustertest.Cluster {
+	c := startCluster(t, 1, clustertest.Options{Raft: raftfsm.Options{Tiers: window.StandardTiers()}})
+	for i, at := range []string{"2026-01-15T10:00Z", "2026-02-16T10:00Z", "2026-02-28T23:30Z"} {
+		unix, err := window.ParseTime(at, time.Time{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		addAt(t, c, "lat", "web-1", unix, int64(i+1))
+	}
+	return c
+}
+
+func TestCalendar_OverHTTP(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := dial(t, startWithMonths(t).Addr(0))
+		f := func(method, fields string, wantStatus int, wants ...string) {
+			t.Helper()
+			status, body := c.post(method, `{"metric":"lat",`+fields+`}`)
+			for _, want := range wants {
+				if status != wantStatus || !strings.Contains(body, want) {
+					t.Errorf("%s with %s = %d %s, want %d and %s", method, fields, status, body, wantStatus, want)
+				}
+			}
+		}
+		f("Query", `"period":"last-month"`, 200, `"count":"2"`, `"tz":"UTC"`, `"calendar":{"period":"2026-02","hours":[],"except":[],"covered_s":"2419200"}`)
+		f("Query", `"period":"2026-02","tz":"Europe/Berlin"`, 200, `"count":"1"`, `"from":"2026-01-31T23:00:00Z"`)
+		f("Query", `"step":"month","hours":["Mon-Fri 09:00-17:00"]`, 200, `"count":"1"`, `"step":"month"`)
+		f("Query", `"period":"2026-02","tz":"+01:00","except":["2026-02-16 11:00/2026-02-16 12:00"]`, 200,
+			`"results":[]`, `"except":["2026-02-16T10:00:00Z/2026-02-16T11:00:00Z"]`)
+		f("Query", `"except":["2026-02-16"]`, 400, `"except"`, "FROM/TO")
+		f("Query", `"step":"year"`, 400, "or week or month")
+		f("Query", `"from":"0002-01-01","step":"week"`, 400, "more than 11000 points")
+		f("Query", `"from":"0002-01-01","hours":["Mon"]`, 400, "more than 100000 spans")
+
+		// Minutes are kept for 30 days. Earlier buckets matter only from the first value on.
+		f("Query", `"period":"2026-01","hours":["09:05-17:00"]`, 400, "not_aligned", "a bucket of 10m", "from 2026-02-02T12:30:00Z on")
+		f("Query", `"period":"2026-01","except":["2026-01-15T11:05Z/2026-01-15T12:00Z"]`, 400, `"except"`, "from 2026-02-02T12:30:00Z on")
+		f("Query", `"from":"2020-01-01","hours":["Mon-Fri 09:30-17:00"]`, 200, `"count":"2"`)
+		f("Query", `"period":"2026-01","tz":"Asia/Kathmandu","align":"strict"`, 400, "not_aligned")
+
+		f("Outliers", `"period":"2026-02","tz":"Europe/Berlin"`, 200, `"from":"2026-01-31T23:00:00Z"`, `"count":"1"`)
+		f("Explain", `"period":"2026-02"`, 200, `"from":"2026-01-01T00:00:00Z"`, `"to":"2026-03-01T00:00:00Z"`)
+		if status, body := c.post("Changes", `{"period":"last-week"}`); status != 200 || !strings.Contains(body, `"from":"2026-02-23T00:00:00Z"`) {
+			t.Errorf("changes of the last week = %d %s, want a start on 23 February", status, body)
+		}
+	})
+}
+
+func TestCalendar_RejectsHoursInsideCoarseValues(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 1)
+		start := time.Date(2026, 3, 2, 9, 0, 0, 0, time.UTC).Unix()
+		coarse := &dmtv1.Entry{Metric: "lat", Node: "a", Start: start, WidthS: 3600, Sketch: sketchOf(t, 7, 1)}
+		if _, err := dial(t, c.Addr(0)).tracker().Ingest(t.Context(), ingestRequest(batchOf(1, 1, coarse))); err != nil {
+			t.Fatal(err)
+		}
+
+		_, err := c.Client().Query(t.Context(), window.Query{Metric: "lat", Period: "this-week", Hours: []string{"09:30-17:00"}})
+		if refused, ok := errors.AsType[*client.RefusedError](err); !ok || refused.Limit != "2026-03-02T10:00:00Z" {
+			t.Errorf("hours inside a coarse bucket give %v, want a rejection that names its end", err)
+		}
+	})
+}
+
+func TestCalendar_OtherReadsResolvePeriodsAndRejectGaps(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := connectTo(t, serveWithoutCalendar(t, startWithMonths(t).Addr(0)), "")
+		q := window.Query{Metric: "lat", Period: "last-month", Zone: window.ZoneOf(time.FixedZone("+01:00", 3600))}
+		count := func() (outliers, explained, exported uint64, errs [3]error) {
+			o, outliersErr := c.Outliers(t.Context(), window.OutliersQuery{Query: q})
+			e, explainErr := c.Explain(t.Context(), window.ExplainQuery{Query: q})
+			errs = [3]error{outliersErr, explainErr}
+			for part, err := range c.Sketches(t.Context(), q) {
+				exported, errs[2] = exported+uint64(len(part)), err
+			}
+			return o.Count, e.All.Current.Count + e.All.Base.Count, exported, errs
+		}
+
+		if outliers, explained, exported, errs := count(); outliers != 1 || explained != 2 || exported != 1 || errors.Join(errs[:]...) != nil {
+			t.Errorf("got %d, %d and %d values, %v; want 1, 2 with January, and 1", outliers, explained, exported, errs)
+		}
+
+		q.Hours = []string{"Mon"}
+		_, _, _, errs := count()
+		for i, err := range errs {
+			if refused, ok := errors.AsType[*client.RefusedError](err); !ok || refused.Field != "hours" {
+				t.Errorf("read %d with hours gives %v, want a rejection", i, err)
+			}
+		}
+	})
+}
+
+// serveWithoutCalendar returns the address of a proxy that makes a member treat queries as version 0.5.0 does.
+func serveWithoutCalendar(t *testing.T, address string) string {
+	proxy := proxyTo(t, address)
+	return serveInBubble(t, func(w http.ResponseWriter, r *http.Request) {
+		var m proto.Message
+		query, read, watch := new(dmtv1.QueryRequest), new(dmtv1.ReadRequest), new(dmtv1.WatchRequest)
+		switch path.Base(r.URL.Path) {
+		case "Query", "QueryStream":
+			m = query
+		case "Read":
+			m = read
+		case "Watch":
+			m = watch
+		default:
+			proxy(w, r)
+			return
+		}
+
+		body, _ := io.ReadAll(r.Body) // Unmarshal reports a truncated one
+		isStream := strings.HasPrefix(r.Header.Get("Content-Type"), "application/connect+")
+		if isStream {
+			body = body[5:]
+		}
+		if err := proto.Unmarshal(body, m); err != nil {
+			t.Error(err)
+		}
+		for _, q := range []*dmtv1.QueryRequest{query, read.Query, watch.Query} {
+			if q != nil {
+				q.Period, q.Hours, q.Except = "", nil, nil
+				q.Step = strings.Replace(q.Step, "month", "no duration", 1)
+			}
+		}
+
+		body, _ = proto.Marshal(m) // it was just decoded
+		if isStream {
+			body = append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(body))), body...)
+		}
+		r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
+		proxy(w, r)
+	})
+}
+
+var calendarQueries = map[string]window.Query{
+	"period": {Metric: "lat", Period: "2026-02"},
+	"step":   {Metric: "lat", CalendarStep: window.Monthly},
+	"hours":  {Metric: "lat", Hours: []string{"Mon"}},
+	"except": {Metric: "lat", Except: []window.Span{{From: 0, To: 86400}}},
+}
+
+func TestCalendar_IsNotIgnoredByAnOlderMember(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := connectTo(t, serveWithoutCalendar(t, startWithMonths(t).Addr(0)), "")
+		for field, q := range calendarQueries {
+			errs := make(map[string]error)
+			_, errs["Query"] = c.Query(t.Context(), q)
+			for _, errs["QueryStream"] = range c.QueryStream(t.Context(), q) {
+				break
+			}
+			for _, errs["Watch"] = range c.Watch(t.Context(), q, client.WatchOptions{}) {
+				break
+			}
+
+			for method, err := range errs {
+				if refused, ok := errors.AsType[*client.RefusedError](err); !ok || refused.Reason != api.ReasonMemberTooOld || refused.Field != field {
+					t.Errorf("%s with %s gives %v, want a member that is too old", method, field, err)
+				}
+			}
+		}
+	})
+}
+
+func TestCalendar_IsNotIgnoredByAnOlderCluster(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		home, far := startWithMonths(t), startWithMonths(t)
+		old := serveWithoutCalendar(t, far.Addr(0))
+		outdated := dial(t, startGateway(t, withCluster("far", old), home).Addr())
+		halfUpgraded := dial(t, startGateway(t, withCluster("far", old, far.Addr(0)), home).Addr())
+
+		for field, q := range calendarQueries {
+			_, err := outdated.tracker().Query(t.Context(), connect.NewRequest(api.QueryToProto(q)))
+			wantReason(t, err, api.ReasonClusterOutdated, "does not support calendar windows ("+field+")")
+
+			res, err := halfUpgraded.tracker().Query(t.Context(), connect.NewRequest(api.QueryToProto(q)))
+			if err != nil || res.Msg.GetResults()[0].GetNodes() != 2 {
+				t.Errorf("%s with one new member gives %v, %v; want the values of both clusters", field, res, err)
+			}
+		}
+	})
+}
+
+func TestPage_OffersPeriods(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := dial(t, startWithMonths(t).Addr(0))
+		wantPage(t, c, "/metric?metric=lat&from=2026-01-01", 200, `metric=lat&amp;period=last-month">last month<`, "period=this-week")
+		wantPage(t, c, "/metric?metric=lat&period=last-month", 200, "2 values of 1 node from 2026-02-01", `name="period" value="last-month"`, "?last=1h&amp;metric=lat\"")
+		wantPage(t, c, "/metric?metric=lat&period=last-month&tz=Europe/Berlin", 200, "1 value of 1 node from 2026-02-01")
+		wantPage(t, c, "/metric?metric=lat&period=last-month&at=2026-02-16/2026-02-17", 200, "1 value of 1 node from 2026-02-16")
+		wantPage(t, c, "/metric?metric=lat&period=last-month&from=2026-01-01", 200, "3 values")
+		wantPage(t, c, "/explain?metric=lat&period=last-month", 200, "2026-01-01")
+		wantPage(t, c, "/plot.svg?metric=lat&period=2026-W08", 200, "<svg")
+		wantPage(t, c, "/metric?metric=lat&period=2026-13", 400, "has no month 13")
+		wantPage(t, c, "/plot.svg?metric=lat&hours=Mon", 400, "without gaps")
+		wantPage(t, c, "/plot.svg?metric=lat&step=month", 400, "equal steps")
+	})
+}
