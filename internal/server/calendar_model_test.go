@@ -148,7 +148,8 @@ func (m *calendarModel) randomQuery() (window.Query, referenceCalendar) {
 	c := referenceCalendar{zone: zone}
 	q := window.Query{Metric: "lat", Zone: window.ZoneOf(zone), Quantiles: []float64{0.5, 0.99}, Method: window.NearestRank}
 
-	switch from := m.randomTime(); r.IntN(8) {
+	from := m.randomTime()
+	switch r.IntN(8) {
 	case 0:
 	case 1:
 		q.Span = window.Span{From: window.MinTime, To: from + 86400}
