@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -27,10 +28,10 @@ func (r Ranked) Compare(o Ranked) int {
 	y, yIsTime := o.Unit.normalise(o.Value.Float64())
 
 	return cmp.Or(
-		falseFirst(xIsTime, yIsTime),
+		display.FalseFirst(xIsTime, yIsTime),
 		cmp.Compare(x, y),
 		r.Value.Cmp(o.Value), // large integers may be equal as floats
-		falseFirst(r.IsOpenAbove, o.IsOpenAbove),
+		display.FalseFirst(r.IsOpenAbove, o.IsOpenAbove),
 	)
 }
 
@@ -51,14 +52,4 @@ func OrderByQuantile(name string, q float64) func(a, b window.Result) int {
 		e, _ := r.Quantile(q)
 		return RankEstimate(e, Unit{})
 	})
-}
-
-func falseFirst(a, b bool) int {
-	switch {
-	case a == b:
-		return 0
-	case a:
-		return 1
-	}
-	return -1
 }

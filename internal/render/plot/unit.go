@@ -81,19 +81,15 @@ func CommonUnit(name string, stated []string) Unit {
 // MixedUnits returns the units of a result for a warning, with "none" for values that state no unit. It returns nil
 // if all values have the same unit.
 func MixedUnits(name string, stated []string) []string {
-	// Stated units may differ although neither has a symbol, such as {request} and {byte}.
-	others, hasNone := slices.Clone(stated), len(stated) > 0 && stated[0] == ""
-	if hasNone {
-		others = others[1:]
-	}
-
 	switch {
-	case len(others) < 2 && len(DistinctUnits(name, stated)) < 2:
+	case len(stated) < 2:
 		return nil
-	case hasNone:
-		return append(others, "none")
+	case stated[0] != "": // stated units differ even if neither has a symbol, such as {request} and {byte}
+		return slices.Clone(stated)
+	case len(stated) == 2 && len(DistinctUnits(name, stated)) == 1: // the name implies the stated unit
+		return nil
 	}
-	return others
+	return append(slices.Clone(stated[1:]), "none")
 }
 
 // normalise converts v to the smallest multiple of its unit, so that values in minutes and in milliseconds

@@ -1,6 +1,9 @@
 package plot
 
-import "testing"
+import (
+	"slices"
+	"testing"
+)
 
 func TestUnit_Format(t *testing.T) {
 	f := func(name, stated, text, want string) {
@@ -27,4 +30,20 @@ func TestUnit_Format(t *testing.T) {
 	f("ratio", "1", "0.5", "0.5")
 	f("seconds", "", "0.5", "0.5")
 	f("status", "", "200", "200")
+}
+
+func TestMixedUnits_NamesOnlyUnitsThatDiffer(t *testing.T) {
+	f := func(stated []string, want ...string) {
+		t.Helper()
+		if got := MixedUnits("lat_seconds", stated); !slices.Equal(got, want) {
+			t.Errorf("MixedUnits(lat_seconds, %q) = %q, want %q", stated, got, want)
+		}
+	}
+	f(nil)
+	f([]string{""})
+	f([]string{"ms"})
+	f([]string{"", "s"})
+	f([]string{"", "ms"}, "ms", "none")
+	f([]string{"", "s", "seconds"}, "s", "seconds", "none")
+	f([]string{"{byte}", "{request}"}, "{byte}", "{request}")
 }

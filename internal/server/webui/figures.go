@@ -205,7 +205,7 @@ func compareQuantiles(quantile func(*figures) sketch.Estimate) func(a, b metricS
 func compareFigures(compare func(a, b *figures) int) func(a, b metricSummary) int {
 	return func(a, b metricSummary) int {
 		if !a.hasFigures() || !b.hasFigures() {
-			return trueFirst(a.hasFigures(), b.hasFigures())
+			return display.FalseFirst(b.hasFigures(), a.hasFigures())
 		}
 		return compare(a.figures, b.figures)
 	}

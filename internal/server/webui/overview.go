@@ -14,6 +14,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -137,7 +138,7 @@ func (ui *UI) fillMetricTable(
 	if v.IsRankedByFigure {
 		v.WithoutFigures, err = ui.addFigures(ctx, rows, figuresTime)
 		sort()
-		slices.SortStableFunc(rows, func(a, b metricSummary) int { return trueFirst(a.hasFigures(), b.hasFigures()) })
+		slices.SortStableFunc(rows, func(a, b metricSummary) int { return display.FalseFirst(b.hasFigures(), a.hasFigures()) })
 	} else {
 		sort()
 		v.WithoutFigures, err = ui.addFigures(ctx, listed, figuresTime)

@@ -46,14 +46,3 @@ func sortTable[T any](list []T, columns []columnSpec[T], by string, link func(by
 	}
 	return headers
 }
-
-// trueFirst compares two booleans.
-func trueFirst(a, b bool) int {
-	switch {
-	case a == b:
-		return 0
-	case a:
-		return -1
-	}
-	return 1
-}
