@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -26,8 +27,7 @@ func (p *planner) findExpiry(plan *queryPlan) (before int64, _ error) {
 	q := &p.query
 	cutoff := p.snapshotState.oldestRetainedTime(plan.rowKind)
 
-	// A query without a start asks for the values that there are.
-	if q.Span.IsAll() || q.Span.From == window.MinTime && cutoff < q.Span.To {
+	if federation.IgnoresExpiry(q.Span, cutoff) {
 		return 0, nil
 	}
 

@@ -135,8 +135,7 @@ func (f *fanOut) expiredBefore(q window.Query) (before int64) {
 		}
 
 		switch {
-		case q.Span.IsAll(), cutoff == window.MinTime:
-		case q.Span.From == window.MinTime && q.Span.To > cutoff:
+		case cutoff == window.MinTime, federation.IgnoresExpiry(q.Span, cutoff):
 		case q.Span.From-int64(q.Range/time.Second) < cutoff:
 			before = max(before, cutoff)
 		}
