@@ -27,7 +27,7 @@ func (db *DB) RetentionRules() retention.Rules {
 func (db *DB) KeptFromOf(name string) int64 {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.appliedState.forName(name).oldestRetainedTime(nodeRows)
+	return db.appliedState.oldestRetainedTimeOf(name, nodeRows)
 }
 
 // ExpiredNames returns the sorted names that may have lost values of an absolute span, because their fleet rows have
@@ -167,6 +167,11 @@ func (v *view) restrictToName(name string) {
 // liftRestrictionToName undoes restrictToName.
 func (v *view) liftRestrictionToName() {
 	v.snapshotState = cmp.Or(v.stateOfAllNames, v.snapshotState)
+}
+
+// oldestRetainedTimeOf is oldestRetainedTime for one name.
+func (s *state) oldestRetainedTimeOf(text string, kind rowKind) int64 {
+	return max(s.oldestRetainedTime(kind), s.ruleCutoff(text))
 }
 
 // rowDropCutoffOf is rowDropCutoff for one name. The sweep does not wait for the tier's cutoff.

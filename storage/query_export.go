@@ -317,7 +317,7 @@ func (v *view) walk(ctx context.Context, fn func(Row) error) error {
 			if err != nil {
 				return err
 			}
-			retained := v.snapshotState.forName(m.retainedName()).retainedSpan(fleetRows)
+			retained := window.Span{From: v.snapshotState.oldestRetainedTimeOf(m.retainedName(), fleetRows), To: window.MaxTime}
 			if w.metricsByCutoff[retained.From] == nil {
 				w.metricsByCutoff[retained.From] = new(rows.NodeSet)
 			}
