@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"testing"
 	"time"
 
@@ -60,6 +61,49 @@ func TestQuery_ProbesStopAtTheRowLimit(t *testing.T) {
 	byPattern := window.Query{Span: spanOf(0, 1000), Nodes: []string{"a*"}, ByNode: true}
 	f(byPattern, 1000, 0, 0)
 	f(byPattern, 30, 2, 0) // in doubt, the units conflict
+}
+
+func TestQuery_AssumesExpiryAtTheRowLimit(t *testing.T) {
+	f := newRuleFixture(t)
+	old := f.today - 9*secondsPerDay
+
+	// The selected node is as old as the label sets, but joins them only after the cutoff.
+	f.ingest(newDelta("orders", "new", old, 1))
+	for pod := range 50 {
+		metric := fmt.Sprintf(`debug{pod="%d"}`, pod)
+		f.ingest(newDelta(metric, "old", old, 1), newDelta(metric, "new", f.today, 1))
+	}
+	f.limit("debug", 2)
+
+	q := checkedQuery(t, window.Query{Metric: "debug{*}", Span: spanOf(old, f.today+10), Nodes: []string{"n*"}})
+	for maxRows, want := range map[int]int64{1000: 0, 30: f.KeptFromOf("debug")} {
+		f.queryLimits.maxRows = maxRows
+		if got, err := f.queryExpiry(ctx, queryRequest{query: q}); got != want || err != nil {
+			t.Errorf("queryExpiry with %d rows = %d, %v; want %d", maxRows, got, err, want)
+		}
+	}
+}
+
+func TestQuery_AssumesUnitsBehindTotalsAtTheRowLimit(t *testing.T) {
+	db := variantsDB{newDB(t), t}
+	db.apply(Entry{Kind: KindFormat, Format: ClusterFormat4})
+
+	// One total merges all label sets. Those without a unit have values before and after the window, but not in it.
+	db.add(newDelta(`lat{__res_unit="s"}`, "a", 100, 1))
+	for route := range 50 {
+		metric := fmt.Sprintf(`lat{route="%d"}`, route)
+		db.add(newDelta(metric, "a", 0, 1), newDelta(metric, "a", 200, 1))
+	}
+	mustFlush(t, db.DB)
+	mustBuild(t, db.DB)
+
+	for maxRows, want := range map[int][]string{1000: {"s"}, 30: {"", "s"}} {
+		db.queryLimits.maxRows = maxRows
+		a := mustQuery(t, db.DB, window.Query{Metric: "lat{*}", Span: spanOf(100, 110)})
+		if a.Count() != 1 || !slices.Equal(a.AllUnits(), want) {
+			t.Errorf("with %d rows: %d values with the units %q, want 1 with %q", maxRows, a.Count(), a.AllUnits(), want)
+		}
+	}
 }
 
 // A list for each group would take memory in proportion to groups times nodes.
