@@ -2,9 +2,12 @@ package storage
 
 import (
 	"context"
+	"errors"
+	"math"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -42,22 +45,69 @@ func (p *planner) findExpiry(plan *queryPlan) (before int64, _ error) {
 		return 0, nil
 	}
 
-	hadValues, err := p.hadValuesIn(expired)
+	// The bounds in memory may end with the start of a series' last bucket, so search whole buckets.
+	hadValues, err := p.hadValuesIn(expired.Outward(p.cluster.Tiers.Base()))
 	if !hadValues {
 		return 0, err
 	}
 	return cutoff, nil
 }
 
+// nodeTestsPerLabelSet is about how many nodes a pattern can test in the time of reading one label set. With more,
+// hadValuesIn tests all past nodes for small names too. With fewer, it reads more label sets before it does.
+const nodeTestsPerLabelSet = 16
+
+// errTooManyCandidates ends a search of findSeriesIn.
+var errTooManyCandidates = errors.New("too many label sets to search")
+
 // hadValuesIn reports whether a span overlaps the time from the first to the last value of a selected series.
 // The bounds in memory depend on when a member started, so they only supply candidates. The counters decide:
 // they are replicated, and include expired values.
 func (p *planner) hadValuesIn(span window.Span) (bool, error) {
 	filter := p.nodeFilter
+
+	// A pattern usually selects a node of the first label sets. If it does not, it may select only newer nodes.
+	// Resolving it saves reading every past label set, but tests the past nodes of all names.
+	maxLabelSets := math.MaxInt
+	if !filter.selectsAll() && filter.listedSet == nil {
+		maxLabelSets = int(p.nodes.Len() / nodeTestsPerLabelSet)
+	}
+	err := p.findSeriesIn(span, filter.listedSet, maxLabelSets)
+	if errors.Is(err, errTooManyCandidates) {
+		err = p.findSeriesOfActiveNodes(span)
+	}
+
+	if p.probe.reachedRowLimit(err) {
+		return true, nil // a needless warning does less harm than a missing one
+	}
+	return wasFound(err)
+}
+
+// findSeriesOfActiveNodes is findSeriesIn for the selected nodes that may have values of any name in the span.
+func (p *planner) findSeriesOfActiveNodes(span window.Span) error {
+	active, err := p.activeNodes(overlapping(span))
+	if err != nil {
+		return err
+	}
+
+	selected := p.nodeFilter.filter(active.AppendTo(nil))
+	if len(selected) == 0 {
+		return nil
+	}
+	return p.findSeriesIn(span, newNodeSet(selected), math.MaxInt)
+}
+
+// findSeriesIn returns errFound if hadValuesIn is true. If nodes is not nil, it skips the label sets without them.
+// It returns errTooManyCandidates instead of reading more than maxLabelSets.
+func (p *planner) findSeriesIn(span window.Span, nodes *rows.NodeSet, maxLabelSets int) error {
+	filter := p.nodeFilter
 	series := filter.chooseSeries(!filter.selectsAll())
 	timeByNode := make(map[uint32]window.Span)
 
-	err := p.selection.selected.eachIn(span, filter.listedSet, forEachMetric(func(m *metric) error {
+	return p.selection.selected.eachIn(span, nodes, forEachMetric(func(m *metric) error {
+		if maxLabelSets--; maxLabelSets < 0 {
+			return errTooManyCandidates
+		}
 		t, err := p.probe.readMetric(m)
 		if err != nil {
 			return err
@@ -87,8 +137,4 @@ func (p *planner) hadValuesIn(span window.Span) (bool, error) {
 		}
 		return nil
 	}))
-	if p.probe.reachedRowLimit(err) {
-		return true, nil // a needless warning does less harm than a missing one
-	}
-	return wasFound(err)
 }
