@@ -67,7 +67,7 @@ for a new token in that file, for up to --timeout after the end of stdin.`,
 		},
 	}
 	cmd.Flags().StringVar(&a.node, "node", "", "`id` of the node that measured the values")
-	cmd.Flags().StringVar(&a.at, "at", "", "`time` of the measurement (default now)")
+	a.TimeVar(cmd, &a.at, "at", "time of the measurement (default now)")
 	a.RequestFlags.Flags(cmd)
 	return cmd
 }
@@ -168,6 +168,9 @@ func (a *addArgs) parse(now time.Time) (window.Metric, time.Time, error) {
 	}
 	if a.at == "" {
 		return metric, time.Time{}, nil
+	}
+	if err := a.ResolveTimes(now); err != nil {
+		return "", time.Time{}, err
 	}
 	unix, err := window.ParseTime(a.at, now)
 	if err != nil {

@@ -62,9 +62,9 @@ docs/changes.md describes the output.`,
 	}
 
 	r, f := &a.request, cmd.Flags()
-	f.StringVar(&r.Last, "last", "", "search the window of this `duration` that ends now (default 1h)")
-	f.StringVar(&r.From, "from", "", "start `time` of the window")
-	f.StringVar(&r.To, "to", "", "end `time` of the window (exclusive)")
+	a.WindowVars(cmd, &r.Last, &r.From, &r.To)
+	f.Lookup("last").Usage = "search the window of this `duration` that ends now (default 1h)"
+	a.PeriodVar(cmd, &r.Period)
 	f.Int32Var(&a.top, "top", window.DefaultChanges, "`number` of changes to list, at least 1")
 	querycmd.FreshFlags(cmd, &r.Read, &r.MaxStaleness)
 	a.RequestFlags.Flags(cmd)
@@ -73,7 +73,12 @@ docs/changes.md describes the output.`,
 }
 
 func runChanges(ctx context.Context, s cli.Streams, a *changesArgs) error {
-	q, err := api.ChangesQueryFromProto(&a.request, time.Now())
+	now := time.Now()
+	period, err := a.ReplacePeriod(now, "")
+	if err != nil {
+		return err
+	}
+	q, err := api.ChangesQueryFromProto(&a.request, now)
 	if err != nil {
 		return err
 	}
@@ -89,6 +94,7 @@ func runChanges(ctx context.Context, s cli.Streams, a *changesArgs) error {
 		} else if err == nil {
 			err = a.writeText(s.Out, changes)
 		}
+		a.NotePeriod(s.Err, period, changes.Span)
 		querycmd.WarnSenders(s.Err, changes.Warnings)
 
 		switch {

@@ -43,6 +43,7 @@ a log clock that has run ahead.`,
 
 func newClockSetCmd(s cli.Streams) *cobra.Command {
 	a := &clockArgs{}
+	var timeText string
 	cmd := &cobra.Command{
 		Use:   "set TIME",
 		Short: "Reset a log clock that has run ahead",
@@ -60,7 +61,12 @@ alarm cutoff_ahead names.`,
 		Example: "  dmt clock set now\n  dmt clock set 2026-11-23T10:00Z",
 		Args:    cli.ExactArgs("TIME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			unix, err := window.ParseTime(args[0], time.Now())
+			timeText = args[0]
+			now := time.Now()
+			if err := a.ResolveTimes(now); err != nil {
+				return err
+			}
+			unix, err := window.ParseTime(timeText, now)
 			if err != nil {
 				return cli.UsageError{Err: err}
 			}
@@ -69,6 +75,7 @@ alarm cutoff_ahead names.`,
 			})
 		},
 	}
+	a.TimeArg(cmd, &timeText, "TIME")
 	a.Flags(cmd)
 	return cmd
 }

@@ -38,6 +38,9 @@ usual.
 --node and the window flags limit the deletion; without them the whole metric is
 deleted. A selector such as 'paths_us{*}' applies it to every matching metric.
 
+A time without a zone is in UTC, unless --tz names a zone; "dmt load" reads such times as
+local. The prompt and --dry-run show the window in local time too.
+
 The window must start and end on bucket boundaries. Otherwise it is rejected, and the
 error suggests the nearest valid window. --align outward and --last use that window
 automatically.
@@ -50,6 +53,7 @@ Delete asks for confirmation on a terminal; scripts must pass --yes. docs/deleti
 explains the effect on fleet-wide results, and how far back single nodes can be deleted.`,
 		Example: `  dmt delete latency_us --node web-7 --last 1h
   dmt delete latency_us --node 'canary-*' --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --yes
+  dmt delete latency_us --from '2026-11-23 09:00' --to '2026-11-23 10:00' --tz local
   dmt delete latency_ms --yes
   dmt delete 'paths_us{*}' --yes`,
 		Args: cli.ExactArgs("METRIC"),
@@ -59,7 +63,7 @@ explains the effect on fleet-wide results, and how far back single nodes can be 
 		},
 	}
 	r := &a.request
-	querycmd.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
+	querycmd.WindowFlags(cmd, &a.Times, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
 	querycmd.AlignFlag(cmd, &r.Align, "", "strict", "outward")
 	a.confirmFlags.addFlags(cmd)
 	a.RequestFlags.Flags(cmd)
@@ -73,14 +77,19 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 		return err
 	}
 	r.WholeMetric = clearNodePatternsIfAllMatch(r) && r.GetLast() == "" && r.GetFrom() == "" && r.GetTo() == ""
-	d, err := api.DeletionFromProto(r, time.Now())
+
+	now := time.Now()
+	if err := a.ResolveTimes(now); err != nil {
+		return err
+	}
+	d, err := api.DeletionFromProto(r, now)
 	if err != nil {
 		return err
 	}
 	if !a.canConfirm(s) {
 		return cli.Usagef("no terminal for confirmation: pass --yes to delete")
 	}
-	if proceed, err := a.confirm(ctx, s, &a.RequestFlags, d, deletePrompt(d)); !proceed {
+	if proceed, err := a.confirm(ctx, s, &a.RequestFlags, d, deletePrompt(&a.Times, d)); !proceed {
 		return err
 	}
 	deletion := toClientDeletion(d)
@@ -322,9 +331,9 @@ func printAffectedCounts(s cli.Streams, o *cli.Output, verb, metric string, done
 }
 
 // deletePrompt returns the confirmation prompt for d.
-func deletePrompt(d api.Deletion) string {
+func deletePrompt(t *cli.Times, d api.Deletion) string {
 	if d.Span.IsAll() && len(d.Nodes) == 0 {
 		return "Delete the whole metric " + cli.Printable(string(d.Metric)) + "?"
 	}
-	return "Delete " + describeSelection(d) + "?"
+	return "Delete " + describeSelection(t, d) + "?"
 }

@@ -167,15 +167,15 @@ func showDryRun(ctx context.Context, s cli.Streams, a *cli.RequestFlags, d api.D
 			querycmd.NoteMatches(s.Err, "--node", []window.NodeMatch{m})
 		}
 	}
-	cli.Notef(s.Err, "dry run for %s: nothing was changed", describeSelection(d))
+	cli.Notef(s.Err, "dry run for %s: nothing was changed", describeSelection(&a.Times, d))
 	return a.Write(s.Out, t, &dmtv1.MatchNodesResponse{Matches: api.NodeMatchesToProto(matches)})
 }
 
 // describeSelection formats the metric, nodes and span of d for a prompt.
-func describeSelection(d api.Deletion) string {
+func describeSelection(t *cli.Times, d api.Deletion) string {
 	nodes := "every node"
 	if len(d.Nodes) > 0 {
 		nodes = cli.Printable(strings.Join(d.Nodes, ", "))
 	}
-	return fmt.Sprintf("%s on %s, %s", cli.Printable(string(d.Metric)), nodes, d.Span)
+	return fmt.Sprintf("%s on %s, %s", cli.Printable(string(d.Metric)), nodes, t.DescribeSpan(d.Span))
 }

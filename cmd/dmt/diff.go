@@ -43,7 +43,8 @@ func newDiffCmd(s cli.Streams) *cobra.Command {
 		Long: `Diff compares the median of a metric, or another quantile, with a base. The base can be
 another window (--base-offset, or --base-from and --base-to), another metric (the second
 argument), other nodes (--base-node), or a combination. All other flags apply to both
-sides.
+sides, also --hours and --except. With --period and no other base, the base is the month
+or week before. --base-offset moves a period by a fixed duration, not by the calendar.
 
 It prints the difference (current - base) and the ratio (current / base), each with a
 certified interval. The verdict is "up" or "down" if the intervals prove it, and
@@ -52,6 +53,7 @@ certified interval. The verdict is "up" or "down" if the intervals prove it, and
 docs/querying.md describes the JSON output.`,
 		Example: `  dmt diff latency_us --last 1h --base-offset 1d
   dmt diff latency_us --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --base-from 2026-11-22T10:00Z --base-to 2026-11-22T11:00Z
+  dmt diff latency_us --period last-month --hours 'Mon-Fri 09:00-17:00' -q p99
   dmt diff latency_us --node web-1 --base-node web-2 -q 0.99
   dmt diff latency_us rtt_ms -o json`,
 		Args: oneOrTwoMetrics,
@@ -66,6 +68,7 @@ docs/querying.md describes the JSON output.`,
 		},
 	}
 	a.flags(cmd)
+	querycmd.HoursFlags(cmd, &a.current)
 	return cmd
 }
 
@@ -78,11 +81,12 @@ func oneOrTwoMetrics(cmd *cobra.Command, args []string) error {
 
 func (a *diffArgs) flags(cmd *cobra.Command) {
 	r, f := &a.current, cmd.Flags()
-	querycmd.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
+	querycmd.WindowFlags(cmd, &a.Times, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
+	a.PeriodVar(cmd, &r.Period)
 	f.StringVar(&a.offset, "base-offset", "", "use the window this `duration` earlier as the base")
 	a.aliasOffset(cmd)
-	f.StringVar(&a.base.From, "base-from", "", "start `time` of the base window")
-	f.StringVar(&a.base.To, "base-to", "", "end `time` of the base window (exclusive)")
+	a.TimeVar(cmd, &a.base.From, "base-from", "start of the base window")
+	a.TimeVar(cmd, &a.base.To, "base-to", "end of the base window (exclusive)")
 	f.StringArrayVar(&a.base.Nodes, "base-node", nil, "node name or `glob` for the base; may be repeated")
 	a.quantile = 0.5
 	cli.QuantileVar(f, &a.quantile, "quantile", "q", "`quantile` to compare: 0 to 1, or a form like p99 or 99%")
@@ -135,6 +139,7 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 		if err := a.show(s, &d); err != nil {
 			return err
 		}
+		d.noteCalendars(s.Err, &a.Output)
 		d.warnUnmatchedNodes(s.Err)
 		d.warnUnequalClusters(s.Err)
 		d.warnUnequalUnits(s.Err)
@@ -162,11 +167,42 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 func baseQueryError(err error) error {
 	refused, ok := errors.AsType[*client.RefusedError](err)
 	if !ok || refused.Reason != window.ReasonBadGlob {
-		return fmt.Errorf("base: %w", err)
+		return baseError{err}
 	}
 	// Flag parsing cannot catch a malformed pattern, because it may be the name of a node.
 	refused.Field = "base_" + refused.Field
 	return refused
+}
+
+// baseError is an error of the base query. It formats its cause late, after cli.NameFlag has renamed the field.
+type baseError struct{ cause error }
+
+func (e baseError) Error() string { return "base: " + e.cause.Error() }
+func (e baseError) Unwrap() error { return e.cause }
+
+// noteCalendars states the time that each side covers, and warns if only one has UTC days.
+func (c *diffResult) noteCalendars(to io.Writer, o *cli.Output) {
+	current, base := o.CalendarNotes(c.current.result), o.CalendarNotes(c.base.result)
+	if slices.Equal(current, base) {
+		o.NoteCalendar(to, c.current.result)
+	} else {
+		for _, note := range current {
+			cli.Notef(to, "current: %s", note)
+		}
+		for _, note := range base {
+			cli.Notef(to, "base: %s", note)
+		}
+	}
+
+	currentIsUTC, baseIsUTC := c.current.result.UTCUntil != 0, c.base.result.UTCUntil != 0
+	if currentIsUTC != baseIsUTC {
+		side := "base"
+		if currentIsUTC {
+			side = "current"
+		}
+		cli.Notef(to, "warning: only the %s period has fallen back to UTC days, so the sides begin at different times of day; "+
+			"--tz UTC treats both alike", side)
+	}
 }
 
 // warnUnmatchedNodes reports the names and patterns of both sides that match no node.
@@ -203,11 +239,12 @@ func (a *diffArgs) queries(now time.Time) (current, base window.Query, err error
 		return current, base, err
 	}
 	ownWindow := a.base.From != "" || a.base.To != ""
+	hasBase := a.hasBase()
 	switch {
 	case a.offset != "" && ownWindow:
 		return current, base, cli.Usagef("--base-offset cannot be combined with --base-from or --base-to")
-	case a.offset == "" && !ownWindow && len(a.base.Nodes) == 0 && a.base.Metric == a.current.Metric:
-		return current, base, cli.Usagef("nothing to compare with: pass a second metric, --base-offset, --base-from and --base-to, or --base-node")
+	case !hasBase && current.Period == "":
+		return current, base, cli.Usagef("nothing to compare with: pass a second metric, --base-offset, --base-from and --base-to, --base-node, or --period")
 	case len(a.base.Nodes) == 0:
 		a.base.Nodes = a.current.Nodes
 	}
@@ -223,16 +260,27 @@ func (a *diffArgs) queries(now time.Time) (current, base window.Query, err error
 	comparison := window.ExplainQuery{Query: current, BaseMetric: base.Metric, BaseNodes: base.Nodes}
 	switch {
 	case ownWindow:
+		comparison.Period = ""
 		comparison.BaseSpan = base.Span
 	case a.offset != "":
+		comparison.Period = ""
 		comparison.BaseOffset, err = parseBaseOffset(a.offset, current.Span)
+	case !hasBase:
+		var previous cli.Period
+		previous, err = cli.Period{Name: current.Period, Zone: current.Zone}.Previous()
+		comparison.Period, comparison.BaseSpan = previous.Name, previous.Span
 	}
 	return current, comparison.Base(current.Span), err
 }
 
+// hasBase reports whether the arguments or a flag choose the base.
+func (a *diffArgs) hasBase() bool {
+	return a.offset+a.base.From+a.base.To != "" || len(a.base.Nodes) > 0 || a.base.Metric != a.current.Metric
+}
+
 func (a *diffArgs) parseComparedQuery(r *dmtv1.QueryRequest, now time.Time) (window.Query, error) {
 	r.Quantiles, r.Read, r.MaxStaleness = []float64{a.quantile}, a.readLevel, a.maxStaleness
-	q, err := api.QueryFromProto(r, now)
+	q, err := a.ReadQuery(r, now)
 	if err == nil {
 		q.Span, err = q.Span.At(now)
 	}

@@ -23,15 +23,20 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
+type explainArgs struct {
+	diffArgs
+	period, basePeriod cli.Period
+}
+
 func newExplainCmd(s cli.Streams) *cobra.Command {
-	a := &diffArgs{}
+	a := &explainArgs{}
 	cmd := &cobra.Command{
 		Use:   "explain METRIC [BASE-METRIC]",
 		Short: "Name the labels that moved a quantile",
 		Long: `Explain compares a quantile with a base, and names the selectors that account for its
 change. Each has up to three conditions on labels or the node. The flags are those of
-"dmt diff", and the default base is the preceding window. Write METRIC as 'name{*}' to
-search all its label sets.
+"dmt diff", without --hours and --except. The default base is the preceding window, or the
+month or week before --period. Write METRIC as 'name{*}' to search all its label sets.
 
 For each selector it prints the share of the values and the quantile before and after,
 the quantile of everything else, whether the series became slower or only busier, and the
@@ -49,26 +54,45 @@ The verdict is "localised", "everywhere", "unchanged" or "undecided", and the ex
   dmt explain 'latency_us{route=~"/cart.*"}' --last 10m --node 'web-*' --json`,
 		Args: oneOrTwoMetrics,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			r := &dmtv1.ExplainRequest{
-				Metric: args[0], BaseMetric: strings.Join(args[1:], ""), Quantile: &a.quantile, Read: a.readLevel, MaxStaleness: a.maxStaleness,
-				Last: a.current.Last, From: a.current.From, To: a.current.To, BaseOffset: a.offset, BaseFrom: a.base.From, BaseTo: a.base.To,
-				Nodes: a.current.Nodes, BaseNodes: a.base.Nodes, NodeSyntax: a.current.NodeSyntax,
-				Vote: a.current.Vote, MaxShare: a.current.MaxShare,
-			}
+			a.current.Metric, a.base.Metric = args[0], args[len(args)-1]
 			shared := cli.GivenFlags(cmd, func(name string) bool {
 				return cli.IsConnectionFlag(name) || slices.Contains([]string{"partial", "read", "vote", "max-share"}, name)
 			})
 			a.warnOldOffset(s.Err)
-			return runExplain(cmd.Context(), s, &a.RequestFlags, r, shared)
+			return runExplain(cmd.Context(), s, a, shared)
 		},
 	}
 	a.flags(cmd)
 	return cmd
 }
 
+// parseQuery builds the query from the flags and validates it.
+func (a *explainArgs) parseQuery(now time.Time) (_ window.ExplainQuery, err error) {
+	if a.period, err = a.ReplacePeriod(now, ""); err != nil {
+		return window.ExplainQuery{}, err
+	}
+	if a.period.Name != "" && !a.hasBase() {
+		if a.basePeriod, err = a.period.Previous(); err != nil {
+			return window.ExplainQuery{}, err
+		}
+		a.base.From, a.base.To = window.FormatTime(a.basePeriod.Span.From), window.FormatTime(a.basePeriod.Span.To)
+	}
+
+	r := &dmtv1.ExplainRequest{
+		Metric: a.current.Metric, Quantile: &a.quantile, Read: a.readLevel, MaxStaleness: a.maxStaleness,
+		Last: a.current.Last, From: a.current.From, To: a.current.To, BaseOffset: a.offset, BaseFrom: a.base.From, BaseTo: a.base.To,
+		Nodes: a.current.Nodes, BaseNodes: a.base.Nodes, NodeSyntax: a.current.NodeSyntax,
+		Vote: a.current.Vote, MaxShare: a.current.MaxShare,
+	}
+	if a.base.Metric != a.current.Metric {
+		r.BaseMetric = a.base.Metric
+	}
+	return api.ExplainFromProto(r, now)
+}
+
 // runExplain prints an explanation. sharedFlags are added to the queries that it suggests.
-func runExplain(ctx context.Context, s cli.Streams, a *cli.RequestFlags, r *dmtv1.ExplainRequest, sharedFlags []string) error {
-	q, err := api.ExplainFromProto(r, time.Now())
+func runExplain(ctx context.Context, s cli.Streams, a *explainArgs, sharedFlags []string) error {
+	q, err := a.parseQuery(time.Now())
 	if err != nil {
 		return err
 	}
@@ -88,6 +112,10 @@ func runExplain(ctx context.Context, s cli.Streams, a *cli.RequestFlags, r *dmtv
 		}
 		if a.Format == "csv" {
 			noteMovers(s.Err, e)
+		}
+		a.NotePeriod(s.Err, a.period, e.Current.Span)
+		if a.basePeriod.Name != "" {
+			cli.Notef(s.Err, "base: %s", a.PeriodNote(a.basePeriod, e.Base.Span))
 		}
 		querycmd.WarnUnmatched(s.Err, e.Current.Unmatched)
 		if len(q.BaseNodes) > 0 {

@@ -25,6 +25,8 @@ type exportArgs struct {
 	stall    cli.StallLimit
 	request  dmtv1.SketchesRequest
 	savePath string
+	output   cli.Output // reads times, and formats them for notes
+	period   cli.Period
 }
 
 func newExportCmd(s cli.Streams) *cobra.Command {
@@ -57,7 +59,8 @@ docs/load.md describes the line format.`,
 		},
 	}
 	r := &a.request
-	querycmd.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
+	querycmd.WindowFlags(cmd, &a.output.Times, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
+	a.output.PeriodVar(cmd, &r.Period)
 	querycmd.OffsetFlags(cmd, &r.Exclude, &r.Offset)
 	querycmd.AlignFlag(cmd, &r.Align, "outward", "strict")
 	querycmd.FreshFlags(cmd, &r.Read, &r.MaxStaleness)
@@ -68,8 +71,12 @@ docs/load.md describes the line format.`,
 	return cmd
 }
 
-func runExport(ctx context.Context, s cli.Streams, a *exportArgs) error {
-	q, err := api.SketchesFromProto(&a.request, time.Now())
+func runExport(ctx context.Context, s cli.Streams, a *exportArgs) (err error) {
+	now := time.Now()
+	if a.period, err = a.output.ReplacePeriod(now, a.request.Offset); err != nil {
+		return err
+	}
+	q, err := api.SketchesFromProto(&a.request, now)
 	if err != nil {
 		return err
 	}
@@ -79,12 +86,19 @@ func runExport(ctx context.Context, s cli.Streams, a *exportArgs) error {
 func exportQuery(ctx context.Context, s cli.Streams, op *cli.Operation, a *exportArgs, q window.Query) error {
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		ctx, last := api.WithRawResponse(ctx)
+		covered := a.period.Span
+		parts := widenToBuckets(&covered, c.Sketches(ctx, q))
+
 		var err error
 		if a.savePath == "" || a.savePath == "-" {
-			err = exportTo(op, s.Out, q.Metric, c.Sketches(ctx, q))
+			err = exportTo(op, s.Out, q.Metric, parts)
 		} else {
-			err = writeFileAtomic(a.savePath, func(f *os.File) error { return exportTo(op, f, q.Metric, c.Sketches(ctx, q)) })
+			err = writeFileAtomic(a.savePath, func(f *os.File) error { return exportTo(op, f, q.Metric, parts) })
 		}
+		if err == nil || errors.Is(err, client.ErrNoData) {
+			a.output.NotePeriod(s.Err, a.period, covered)
+		}
+
 		end, ok := (*last).(*dmtv1.SketchesResponse)
 		if ok {
 			querycmd.WarnUnmatched(s.Err, api.NodeMatchesFromProto(end.GetUnmatched()))
@@ -99,6 +113,21 @@ func exportQuery(ctx context.Context, s cli.Streams, op *cli.Operation, a *expor
 		}
 		return err
 	})
+}
+
+// widenToBuckets yields the parts, and extends span to contain their buckets.
+func widenToBuckets(span *window.Span, parts iter.Seq2[[]client.StoredSketch, error]) iter.Seq2[[]client.StoredSketch, error] {
+	return func(yield func([]client.StoredSketch, error) bool) {
+		for part, err := range parts {
+			for i := range part {
+				span.From = min(span.From, part[i].Start.Unix())
+				span.To = max(span.To, part[i].Start.Add(part[i].Width).Unix())
+			}
+			if !yield(part, err) {
+				return
+			}
+		}
+	}
 }
 
 // exportBufferBytes is the amount of output buffered per write. It equals the capacity of a pipe,

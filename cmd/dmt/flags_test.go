@@ -1,6 +1,8 @@
 package main
 
 import (
+	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/spf13/cobra"
@@ -33,5 +35,42 @@ func TestFlags_DurationsAcceptDays(t *testing.T) {
 	walk(newRootCmd(cli.Streams{}))
 	if seen == 0 {
 		t.Error("no command has a flag with a duration")
+	}
+}
+
+// Every command that takes a time has --tz, and declares the time through cli.Times.
+func TestFlags_TimesHaveZone(t *testing.T) {
+	timeName := regexp.MustCompile(`(^|-)(from|to|at|since|until|before|after|expires)$`)
+	seen := 0
+
+	var walk func(cmd *cobra.Command)
+	walk = func(cmd *cobra.Command) {
+		takesTime := strings.Contains(cmd.Use, "TIME")
+		cmd.Flags().VisitAll(func(f *pflag.Flag) {
+			placeholder, _ := pflag.UnquoteUsage(f)
+			if placeholder != "time" && (placeholder != "string" || !timeName.MatchString(f.Name)) {
+				return
+			}
+
+			takesTime = true
+			if f.Value.Type() != "time" && cmd.Name() != "load" { // its times are local, like those of its files
+				t.Errorf("%s --%s is not declared with TimeVar", cmd.CommandPath(), f.Name)
+			}
+		})
+
+		if takesTime {
+			seen++
+			if cmd.Flags().Lookup("tz") == nil {
+				t.Errorf("%s takes a time, but has no --tz", cmd.CommandPath())
+			}
+		}
+		for _, c := range cmd.Commands() {
+			walk(c)
+		}
+	}
+	walk(newRootCmd(cli.Streams{}))
+
+	if seen < 19 {
+		t.Errorf("%d commands take a time, want at least 19", seen)
 	}
 }

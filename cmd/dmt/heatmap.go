@@ -45,27 +45,20 @@ round step that fits the width. The exit code is 3 if the window has no data.`,
 		},
 	}
 	a.addFlags(cmd)
-	a.ZoneFlag(cmd)
 	cmd.Flags().StringVar(&a.step, "step", querycmd.AutoStep, "`duration` of each column, or auto")
 	return cmd
 }
 
 func runHeatmap(ctx context.Context, s cli.Streams, a *heatmapArgs) error {
-	if a.step != querycmd.AutoStep {
-		a.request.Step = a.step
+	if err := querycmd.SetPlotStep(&a.request, a.step); err != nil {
+		return err
 	}
 	if err := querycmd.ConvertThresholds(ctx, &a.RequestFlags, &a.request); err != nil {
 		return err
 	}
 
-	now := time.Now()
-	q, err := a.ReadQuery(&a.request, now)
+	q, err := querycmd.ReadPlotQuery(&a.Times, &a.request, time.Now())
 	if err != nil {
-		return err
-	}
-	// Convert a relative span such as --last to absolute times now. The automatic step must be
-	// chosen for the same span that is queried.
-	if q.Span, err = q.Span.At(now); err != nil {
 		return err
 	}
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
@@ -78,7 +71,6 @@ func runHeatmap(ctx context.Context, s cli.Streams, a *heatmapArgs) error {
 				return werr
 			}
 		}
-		a.NoteZone(s.Err, answer)
 		querycmd.NoteCounts(s.Err, &a.Output, answer)
 		if err != nil {
 			return querycmd.NoData(answer)

@@ -29,7 +29,7 @@ type histogramArgs struct {
 
 func (a *histogramArgs) addFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
-	querycmd.QueryFlags(cmd, &a.request)
+	querycmd.QueryFlags(cmd, &a.Times, &a.request)
 	f.IntVar(&a.binCount, "bins", 20, "maximum `number` of bins; edges are round numbers")
 	f.StringSliceVar(&a.request.Edges, "edges", nil, "explicit bin `edges`, ascending, such as 0.1,0.5 or 100ms,500ms, instead of --bins")
 	a.request.Closed = new(string)
@@ -77,6 +77,7 @@ docs/querying.md describes the JSON and CSV output.`,
 		Example: `  dmt histogram latency_us --last 1h
   dmt histogram latency_us --edges 0,100,500,1000,5000 --by node
   dmt histogram latency_us --bins 50 --scale log --save latency.svg
+  dmt histogram latency_us --period last-week --hours 'Mon-Fri 09:00-17:00'
   dmt histogram latency_us -o csv`,
 		Args: cli.ExactArgs("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -88,6 +89,7 @@ docs/querying.md describes the JSON and CSV output.`,
 		},
 	}
 	a.addFlags(cmd)
+	querycmd.HoursFlags(cmd, &a.request)
 	querycmd.ByFlag(cmd, &a.request.By, "one histogram")
 	return cmd
 }
@@ -97,7 +99,7 @@ func runHistogram(ctx context.Context, s cli.Streams, a *histogramArgs) error {
 		return err
 	}
 
-	q, err := api.QueryFromProto(&a.request, time.Now())
+	q, err := a.ReadQuery(&a.request, time.Now())
 	if err != nil {
 		return err
 	}

@@ -52,7 +52,8 @@ the window has no data.`,
 		},
 	}
 	r, f := &a.request, cmd.Flags()
-	querycmd.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
+	querycmd.WindowFlags(cmd, &a.Times, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
+	a.PeriodVar(cmd, &r.Period)
 	querycmd.OffsetFlags(cmd, &r.Exclude, &r.Offset)
 	querycmd.AlignFlag(cmd, &r.Align, "outward", "strict")
 	querycmd.FreshFlags(cmd, &r.Read, &r.MaxStaleness)
@@ -65,7 +66,12 @@ the window has no data.`,
 
 func runOutliers(ctx context.Context, s cli.Streams, a *outliersArgs) error {
 	a.request.Top = &a.top
-	q, err := api.OutliersFromProto(&a.request, time.Now())
+	now := time.Now()
+	period, err := a.ReplacePeriod(now, a.request.Offset)
+	if err != nil {
+		return err
+	}
+	q, err := api.OutliersFromProto(&a.request, now)
 	if err != nil {
 		return err
 	}
@@ -84,6 +90,7 @@ func runOutliers(ctx context.Context, s cli.Streams, a *outliersArgs) error {
 			}
 		}
 
+		a.NotePeriod(s.Err, period, o.Span)
 		querycmd.WarnUnmatched(s.Err, o.Unmatched)
 		querycmd.WarnSenders(s.Err, o.Warnings)
 		querycmd.WarnAllUnits(s.Err, o.Metric, o.AllUnits, o.Units)

@@ -13,7 +13,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 type plotArgs struct {
@@ -46,11 +45,10 @@ magnitude; --scale overrides this. The exit code is 3 if the window has no data.
 			return runPlot(cmd.Context(), s, a)
 		},
 	}
-	querycmd.QueryFlags(cmd, &a.request)
+	querycmd.QueryFlags(cmd, &a.output.Times, &a.request)
 	f := cmd.Flags()
 	f.StringVar(&a.step, "step", querycmd.AutoStep, "`duration` between points, or auto")
 	f.BoolVar(&a.output.UTC, "utc", false, "show times in UTC instead of local time")
-	a.output.ZoneFlag(cmd)
 	querycmd.VoteFlags(cmd, &a.request)
 	a.Picture.Flags(cmd)
 	a.Connection.Flags(cmd)
@@ -62,18 +60,22 @@ func runPlot(ctx context.Context, s cli.Streams, a *plotArgs) error {
 	if err := a.Check(s); err != nil {
 		return err
 	}
-	q, err := a.parseQuery(time.Now())
+	if err := querycmd.SetPlotStep(&a.request, a.step); err != nil {
+		return err
+	}
+	a.request.Quantiles = plot.Quantiles()
+	q, err := querycmd.ReadPlotQuery(&a.output.Times, &a.request, time.Now())
 	if err != nil {
 		return err
 	}
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		answer, step, err := a.Query(ctx, c, q)
+		a.output.NoteCalendar(s.Err, answer)
 		querycmd.WarnUnmatched(s.Err, answer.Unmatched)
 		querycmd.WarnSenders(s.Err, answer.Warnings)
 		if err != nil {
 			return err
 		}
-		a.output.NoteZone(s.Err, answer)
 		querycmd.WarnUnits(s.Err, answer)
 		querycmd.ExplainQuantiles(s.Err, &a.output, answer)
 		answer.Metric = a.output.Title(answer.Metric)
@@ -87,21 +89,4 @@ func runPlot(ctx context.Context, s cli.Streams, a *plotArgs) error {
 		o := plot.TerminalOptions{Scale: scale, Zone: a.output.Location(), Colour: s.OutTerminal && os.Getenv("NO_COLOR") == ""}
 		return a.Draw(s, series, o, fmt.Sprintf(": %s of %v", cli.Count(uint64(len(series.Points)), "point"), series.Step))
 	})
-}
-
-// parseQuery builds the query from the flags. A step of 0 means auto.
-func (a *plotArgs) parseQuery(now time.Time) (window.Query, error) {
-	a.request.Step = a.step
-	if a.step == querycmd.AutoStep {
-		a.request.Step = ""
-	}
-	a.request.Quantiles = plot.Quantiles()
-	q, err := a.output.ReadQuery(&a.request, now)
-	if err != nil {
-		return q, err
-	}
-	// Convert a relative span such as --last to absolute times now. The automatic step must be
-	// chosen for the same span that is queried.
-	q.Span, err = q.Span.At(now)
-	return q, err
 }

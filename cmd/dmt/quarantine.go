@@ -71,7 +71,7 @@ docs/deleting.md for details.`,
 
 func (a *quarantineArgs) addFlags(cmd *cobra.Command) {
 	r, f := &a.request, cmd.Flags()
-	querycmd.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
+	querycmd.WindowFlags(cmd, &a.Times, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
 	querycmd.AlignFlag(cmd, &r.Align, "", "strict", "outward")
 	f.StringVar(&r.Reason, "reason", "", "`reason` to show in the quarantine list")
 	f.StringVar(&r.By, "by", "", "`user` to show in the quarantine list (default: the current user)")
@@ -82,7 +82,11 @@ func (a *quarantineArgs) addFlags(cmd *cobra.Command) {
 // runQuarantine quarantines the selected values, or releases them for "dmt release".
 func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error {
 	r := &a.request
-	d, err := api.QuarantineFromProto(r, time.Now())
+	now := time.Now()
+	if err := a.ResolveTimes(now); err != nil {
+		return err
+	}
+	d, err := api.QuarantineFromProto(r, now)
 	if err != nil {
 		return err
 	}
@@ -93,7 +97,7 @@ func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error 
 	if !a.canConfirm(s) {
 		return cli.Usagef("no terminal for confirmation: pass --yes to proceed")
 	}
-	if proceed, err := a.confirm(ctx, s, &a.RequestFlags, d, verb+" "+describeSelection(d)+"?"); !proceed {
+	if proceed, err := a.confirm(ctx, s, &a.RequestFlags, d, verb+" "+describeSelection(&a.Times, d)+"?"); !proceed {
 		return err
 	}
 	// --by defaults to the name of the operating system's user, if that is available

@@ -43,11 +43,17 @@ shown as, for example, "above 10".
 --sort and --top rank the results of --group-by or --by node. With --step, they rank
 them over the whole window, and show all steps of the first --top groups.
 
+--period, --step week, --step month, --hours and --except follow the calendar of --tz, or
+else of the local zone. With one of them, all times without a zone are in that zone, and
+a note states the time that the result covers. --utc changes only how times are shown.
+
 docs/querying.md describes results, selectors such as 'name{*}', steps, counts and
 votes.`,
 		Example: `  dmt query latency_us --last 1h -q 0.5,0.9,0.99
   dmt query latency_us --node 'web-*' --by node --json
-  dmt query latency_us --by node --sort p99 --top 3`,
+  dmt query latency_us --by node --sort p99 --top 3
+  dmt query latency_us --from 2026-01-01 --step month -q p99
+  dmt query latency_us --period last-month --hours 'Mon-Fri 09:00-17:00'`,
 		SuggestFor: []string{"quantile", "percentile", "median", "top", "promql"},
 		Args:       cli.ExactArgs("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -65,20 +71,20 @@ votes.`,
 // addFlags registers the query, connection and output flags.
 func (a *queryArgs) addFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
-	querycmd.QueryFlags(cmd, &a.request)
+	querycmd.QueryFlags(cmd, &a.Times, &a.request)
+	querycmd.HoursFlags(cmd, &a.request)
 	querycmd.OffsetFlags(cmd, &a.request.Exclude, &a.request.Offset)
 	querycmd.AlignFlag(cmd, &a.request.Align, "outward", "strict")
 	f.StringSliceVarP(&a.quantiles, "quantile", "q", []string{"0.5"}, "`quantiles`: 0 to 1, or forms like p99 or 99%")
 	cli.AliasFlag(cmd, "quantiles", "quantile")
 	querycmd.ByFlag(cmd, &a.request.By, "one result")
 	f.StringSliceVar(&a.request.GroupBy, "group-by", nil, "return one result per combination of values of these `labels`")
-	f.StringVar(&a.request.Step, "step", "", "return one result per step of this `duration`")
+	f.StringVar(&a.request.Step, "step", "", "return one result per step of this `duration`, or per calendar week or month")
 	f.StringVar(&a.request.Range, "range", "", "with --step: compute each result over this `duration`, ending with the step")
 	f.BoolVar(&a.request.Quarantined, "quarantined", false, `query only the values excluded by "dmt quarantine"`)
 	querycmd.ShapeFlags(cmd, &a.request)
 	querycmd.VoteFlags(cmd, &a.request)
 	a.RequestFlags.Flags(cmd)
-	a.ZoneFlag(cmd)
 }
 
 func runQuery(ctx context.Context, s cli.Streams, a *queryArgs) error {
@@ -169,7 +175,7 @@ func (a *queryArgs) parseQuery(now time.Time) (window.Query, error) {
 	}
 	// The cluster checks the step and alignment again, because the width of its finest bucket is
 	// not known here.
-	return a.ReadQuery(&a.request, now)
+	return a.ReadQueryWithLocalDays(&a.request, now)
 }
 
 // streamByNode runs a per-node query and prints results as they arrive.

@@ -76,13 +76,14 @@ describes the JSON output.`,
 	f.StringSliceVar(&a.request.Below, "below", nil, "values < this `number` are good")
 	f.StringArrayVar(&a.request.Between, "between", nil, "values in this `range`, such as '[10,20)', are good")
 	f.StringVar(&a.objective, "objective", "", "`fraction` of values that must be good, such as 0.99 or 99%")
-	querycmd.QueryFlags(cmd, &a.request)
+	querycmd.QueryFlags(cmd, &a.Times, &a.request)
+	querycmd.HoursFlags(cmd, &a.request)
 	querycmd.AlignFlag(cmd, &a.request.Align, "outward", "strict")
 	querycmd.ByFlag(cmd, &a.request.By, "one verdict")
 	querycmd.ExcludeFlag(cmd, &a.request.Exclude)
 	f.StringSliceVar(&a.request.GroupBy, "group-by", nil, "return one verdict per combination of values of these `labels`")
 	f.BoolVar(&a.hasBudgetColumns, "budget", false, "add the error budget of each result to the columns of the table or CSV")
-	f.StringVar(&a.request.Step, "step", "", "return one verdict per step of this `duration`")
+	f.StringVar(&a.request.Step, "step", "", "return one verdict per step of this `duration`, or per calendar week or month")
 	a.RequestFlags.Flags(cmd)
 	a.PartialFlag(cmd, &a.Output)
 	return cmd
@@ -97,7 +98,7 @@ func runSLO(ctx context.Context, s cli.Streams, a *sloArgs) error {
 		return err
 	}
 
-	q, err := api.QueryFromProto(&a.request, time.Now())
+	q, err := a.ReadQuery(&a.request, time.Now())
 	if err != nil {
 		return err
 	}

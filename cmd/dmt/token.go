@@ -54,7 +54,7 @@ type tokenCreateArgs struct {
 	cli.Connection
 	secretOutput
 	token   client.Token
-	expires string
+	expires expiryFlag
 }
 
 func newTokenCreateCmd(s cli.Streams) *cobra.Command {
@@ -79,30 +79,39 @@ can also be limited to certain nodes.`,
 	cli.ChoiceVar(cmd, &a.token.Role, "role", "role of the token", "", client.RoleRead, client.RoleWrite, client.RoleAdmin, client.RoleMetrics)
 	f.StringArrayVar(&a.token.Metrics, "metric", nil, "allow only metrics that match this `glob`; may be repeated")
 	f.StringArrayVar(&a.token.Nodes, "node", nil, "allow only nodes that match this `glob` (escape [ and \\ with \\); may be repeated")
-	f.StringVar(&a.expires, "expires", "", "expiry, as a `time` or a duration like 90d (default: never)")
+	a.expires.declare(cmd, "expiry, as a time or a duration like 90d (default: never)")
 	a.Connection.Flags(cmd)
 	a.secretOutput.addFlags(cmd)
 	return cmd
 }
 
-// parseExpires parses --expires as a duration from now or as a time. It returns the zero time if
-// text is empty.
-func parseExpires(text string) (time.Time, error) {
-	if text == "" {
-		return time.Time{}, nil
+// expiryFlag holds --expires and --tz.
+type expiryFlag struct {
+	times cli.Times
+	text  string
+}
+
+func (e *expiryFlag) declare(cmd *cobra.Command, usage string) {
+	e.times.TimeVar(cmd, &e.text, "expires", usage)
+}
+
+// parse reads the flag as a duration from now or as a time. It returns the zero time if the flag is empty.
+func (e *expiryFlag) parse(now time.Time) (time.Time, error) {
+	if err := e.times.ResolveTimes(now); err != nil || e.text == "" {
+		return time.Time{}, err
 	}
-	now := time.Now()
-	if validity, err := window.ParseDuration(text); err == nil {
+
+	if validity, err := window.ParseDuration(e.text); err == nil {
 		return now.Add(validity), nil
 	}
-	if unix, err := window.ParseTime(text, now); err == nil {
+	if unix, err := window.ParseTime(e.text, now); err == nil {
 		return time.Unix(unix, 0), nil
 	}
-	return time.Time{}, cli.BadFlagf("expires", "%q is neither a time like 2027-01-31T12:00Z nor a duration like 90d", text)
+	return time.Time{}, cli.BadFlagf("expires", "%q is neither a time like 2027-01-31T12:00Z nor a duration like 90d", e.text)
 }
 
 func runTokenCreate(ctx context.Context, s cli.Streams, a *tokenCreateArgs) (err error) {
-	if a.token.Expires, err = parseExpires(a.expires); err != nil {
+	if a.token.Expires, err = a.expires.parse(time.Now()); err != nil {
 		return err
 	}
 	return a.createAndWrite(s, a.token.Name, func(existing string) (secret string, err error) {
@@ -120,7 +129,7 @@ type tokenRotateArgs struct {
 	secretOutput
 	name             string
 	keepOldSecretFor time.Duration
-	expires          string
+	expires          expiryFlag
 }
 
 func newTokenRotateCmd(s cli.Streams) *cobra.Command {
@@ -143,7 +152,7 @@ The token keeps its expiry unless --expires is given. An expired token requires
 		},
 	}
 	cli.DurationVar(cmd.Flags(), &a.keepOldSecretFor, "keep-old", 24*time.Hour, "how long the previous secret stays valid")
-	cmd.Flags().StringVar(&a.expires, "expires", "", "new expiry, as a `time` or a duration like 90d (default: unchanged)")
+	a.expires.declare(cmd, "new expiry, as a time or a duration like 90d (default: unchanged)")
 	a.Connection.Flags(cmd)
 	a.secretOutput.addFlags(cmd)
 	return cmd
@@ -153,7 +162,7 @@ func runTokenRotate(ctx context.Context, s cli.Streams, a *tokenRotateArgs) erro
 	if a.keepOldSecretFor < 0 {
 		return cli.BadFlagf("keep-old", "%v is negative", a.keepOldSecretFor)
 	}
-	expires, err := parseExpires(a.expires)
+	expires, err := a.expires.parse(time.Now())
 	if err != nil {
 		return err
 	}

@@ -29,7 +29,8 @@ func newWatchCmd(s cli.Streams) *cobra.Command {
 		Use:   "watch METRIC",
 		Short: "Show a query's result live as it changes",
 		Long: `Watch prints the result of a query, and prints it again whenever it changes. It runs
-until Ctrl-C, or until it has printed --answers results.
+until Ctrl-C, or until it has printed --answers results. A window such as --last 1h or
+--period this-month moves with the present.
 
 docs/querying.md describes the display and the machine-readable output.`,
 		Example: `  dmt watch latency_us --last 1m -q 0.5,0.99 --every 5s`,
@@ -62,6 +63,7 @@ func runWatch(ctx context.Context, s cli.Streams, a *watchArgs, picture bool) er
 	if picture && view.plotFits() {
 		view.drawsPlot, q.Quantiles = true, plot.Quantiles()
 	}
+	q = a.withGivenPeriod(q)
 	a.OnWatchOutage = func(err error) {
 		if err != nil {
 			cli.Notef(view.notesOut, "warning: updates have stopped, retrying: %v", err)
@@ -80,6 +82,16 @@ func runWatch(ctx context.Context, s cli.Streams, a *watchArgs, picture bool) er
 	return a.WithAddresses(errors.Join(err, c.Close(context.WithoutCancel(ctx))))
 }
 
+// withGivenPeriod undoes the resolution of a period such as this-month, so that the member resolves it
+// again for each result.
+func (a *watchArgs) withGivenPeriod(q window.Query) window.Query {
+	if q.Period != "" {
+		q.Period = window.CalendarPeriod(a.request.Period)
+		q.Span = window.Span{}
+	}
+	return q
+}
+
 // checkQuery runs the query once, so that errors are reported immediately instead of leaving an
 // empty screen.
 func (a *watchArgs) checkQuery(ctx context.Context, s cli.Streams, c *client.Client, q window.Query) error {
@@ -93,6 +105,7 @@ func (a *watchArgs) checkQuery(ctx context.Context, s cli.Streams, c *client.Cli
 	answer, err := c.Query(ctx, q)
 	querycmd.WarnUnmatched(s.Err, answer.Unmatched)
 	if errors.Is(err, client.ErrNoData) || errors.Is(err, client.ErrUnknownMetric) {
+		a.NoteCalendar(s.Err, answer)
 		cli.Notef(s.Err, "no data for %s yet; waiting", q.Metric)
 		if errors.Is(err, client.ErrUnknownMetric) { // other hints are among the warnings of the results
 			a.noteUnknown(ctx, s, c, err)

@@ -31,9 +31,8 @@ type watchView struct {
 
 	shownResultCount int
 	sparklineValues  []float64 // recent values of the first quantile, for the sparkline
-	// time before which the previous result had UTC days instead of local days; kept so that the
-	// note about this is not repeated
-	lastEndOfUTCSteps int64
+	// notes on the time that the previous result covered, which are not repeated
+	previousCalendarNotes []string
 	// units of the values in the previous result, to avoid repeating the warning about mixed units
 	unitsOfPreviousResult []string
 	previousWarnings      []string
@@ -57,12 +56,17 @@ func newWatchView(s cli.Streams, a *watchArgs, q window.Query) *watchView {
 	return v
 }
 
-// plotFits reports whether the terminal has a column for every step of the query.
+// plotFits reports whether the terminal has a column for every step of the query. Calendar weeks and months
+// are never drawn.
 func (v *watchView) plotFits() bool {
 	span, err := v.query.Span.At(v.now())
 	if err != nil || span.IsAll() || !v.isTerminal || v.query.Step < time.Second {
 		return false
 	}
+	if v.query.Period.Unit() == window.Monthly { // a later month may be longer
+		span.To = span.From + int64(31*window.Day+window.Hour)
+	}
+
 	columns, _ := v.terminalSize()
 	return plot.Steps(span, window.Width(v.query.Step/time.Second)) <= columns-plot.Margin
 }
@@ -73,11 +77,14 @@ func (v *watchView) show(u client.Update) error {
 	if v.isTerminal {
 		return v.draw(u)
 	}
-	// Repeat the note about UTC days only if their end has moved, which happens once a day.
-	if u.UTCUntil != v.lastEndOfUTCSteps {
-		v.lastEndOfUTCSteps = u.UTCUntil
-		v.output.NoteZone(v.notesOut, u.Answer)
+	calendarNotes := v.output.CalendarNotes(u.Answer)
+	for _, note := range calendarNotes {
+		if !slices.Contains(v.previousCalendarNotes, note) {
+			cli.Notef(v.notesOut, "%s", note)
+		}
 	}
+	v.previousCalendarNotes = calendarNotes
+
 	if units := querycmd.MixedUnits(u.Answer); !slices.Equal(units, v.unitsOfPreviousResult) {
 		v.unitsOfPreviousResult = units
 		querycmd.WarnUnits(v.notesOut, u.Answer)
@@ -123,9 +130,9 @@ func (v *watchView) draw(u client.Update) error {
 	var b bytes.Buffer
 	b.WriteString("\x1b[H\x1b[J") // move the cursor to the top left and clear the screen
 	fmt.Fprintf(&b, "%s  %s\n", cli.Cell(string(u.Metric)), v.headline(u))
-	v.output.NoteZone(&b, u.Answer)
-	if u.UTCUntil != 0 {
-		rows -= 2 // the note about the time zone takes two lines on most terminals
+	for _, note := range v.output.CalendarNotes(u.Answer) {
+		cli.Notef(&b, "%s", note)
+		rows -= 1 + len(note)/max(1, columns)
 	}
 	querycmd.WarnUnmatched(&b, u.Unmatched)
 	querycmd.WarnSenders(&b, u.Warnings)

@@ -89,6 +89,9 @@ var flagEnvPolicies = map[string]flagEnvPolicy{
 	// a command change more data.
 	"accept-damage": harmlessFlag, "force": harmlessFlag, "yes": harmlessFlag,
 	"by": harmlessFlag, "ended": harmlessFlag, "reason": harmlessFlag,
+
+	// DMT_TZ may be set for "dmt load". Other commands warn if they read a time as UTC for lack of a zone.
+	"tz": harmlessFlag,
 }
 
 // overriddenBy maps a flag to the flags that conflict with it. If one of those is on the command

@@ -23,10 +23,9 @@ import (
 
 // Output holds the output flags and formats results accordingly.
 type Output struct {
-	Format string         // table, json or csv
-	UTC    bool           // show times in UTC in tables too; JSON and CSV always do
-	tz     string         // value of --tz, for queries with steps of whole days
-	zone   *time.Location // parsed from tz; nil if --tz is unset
+	Format string // table, json or csv
+	UTC    bool   // show times in UTC in tables too; JSON and CSV always do
+	Times         // tables use the zone of --tz
 
 	MissingClusters []string // sorted names of the clusters that the result lacks; see Connection.PartialFlag
 	noteUpperBounds func()   // notes once that node counts are upper bounds
@@ -42,11 +41,13 @@ func (o *Output) Flags(cmd *cobra.Command) {
 	})
 }
 
+const tableTimeLayout = "2006-01-02 15:04:05 -0700"
+
 // Time formats a Unix time: in the display zone in a table, and as RFC 3339 in UTC otherwise or
 // with --utc.
 func (o *Output) Time(unix int64) string {
 	if o.Format == "table" && !o.UTC {
-		return time.Unix(unix, 0).In(o.Location()).Format("2006-01-02 15:04:05 -0700")
+		return time.Unix(unix, 0).In(o.Location()).Format(tableTimeLayout)
 	}
 	return time.Unix(unix, 0).UTC().Format(time.RFC3339)
 }

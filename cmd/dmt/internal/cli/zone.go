@@ -1,20 +1,81 @@
 package cli
 
 import (
-	"io"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
-	"github.com/spf13/cobra"
-
 	"github.com/distributed-median-tracker/dmt/internal/api"
-	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// ZoneFlag declares --tz.
-func (o *Output) ZoneFlag(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&o.tz, "tz", "", "time `zone` for daily steps, tables and times without a zone: local, UTC, Europe/Berlin, +01:00")
+// ParseLocation returns the zone that --tz names.
+func ParseLocation(name string) (*time.Location, error) {
+	if name == "" || strings.EqualFold(name, "local") {
+		return time.Local, nil
+	}
+	l, err := api.LoadZone(name)
+	return l, window.InField(err, "--tz")
+}
+
+// parseZoneFlag is ParseLocation for a flag's Set method. The empty name leaves the flag unset.
+func parseZoneFlag(name string) (*time.Location, error) {
+	if name == "" {
+		return nil, nil
+	}
+
+	l, err := ParseLocation(name)
+	if in, ok := errors.AsType[*window.InputError](err); ok {
+		return nil, errors.New(in.Message) // FlagError names the flag
+	}
+	return l, err
+}
+
+func formatZoneFlag(l *time.Location) string {
+	switch l {
+	case nil:
+		return ""
+	case time.Local: // its name may be a path, which --tz rejects
+		return "local"
+	}
+	return l.String()
+}
+
+// zoneName returns a name such as Europe/Berlin. Go names the local zone "Local", or by the path of its file,
+// unless TZ is a name.
+func zoneName(l *time.Location) string {
+	switch name := l.String(); {
+	case name == "Local":
+		return zoneNameOfFile("/etc/localtime")
+	case filepath.IsAbs(name):
+		return zoneNameOfFile(name)
+	default:
+		return name
+	}
+}
+
+// zoneNameOfFile returns the name of a file in a zone database, or of the file that it links to. A copy of
+// such a file does not contain its name.
+func zoneNameOfFile(path string) string {
+	// The first link has the name that was chosen. A further one may lead to another city with the same rules.
+	candidates := []string{path}
+	if target, err := os.Readlink(path); err == nil {
+		candidates = append(candidates, target)
+	}
+	if target, err := filepath.EvalSymlinks(path); err == nil {
+		candidates = append(candidates, target)
+	}
+
+	for _, candidate := range candidates {
+		if _, name, ok := strings.Cut(candidate, "zoneinfo/"); ok {
+			return strings.TrimPrefix(name, "posix/")
+		}
+	}
+	return "local time"
 }
 
 // Location returns the time zone for displaying times.
@@ -28,41 +89,35 @@ func (o *Output) Location() *time.Location {
 	return time.Local
 }
 
-// ReadQuery parses a query request, and chooses the time zone in which steps of whole days begin.
-// That is the zone of --tz. Without --tz, it is the local zone if --from is written with the local
-// UTC offset.
-func (o *Output) ReadQuery(r *dmtv1.QueryRequest, now time.Time) (q window.Query, err error) {
-	if o.tz != "" {
-		if o.zone, err = ParseLocation(o.tz); err != nil {
-			return q, err
+// DescribeSpan formats an absolute span for a confirmation. It gives the span in UTC, and also in the zone of
+// --tz and in local time where they differ.
+func (t *Times) DescribeSpan(s window.Span) string {
+	text := s.String()
+	if s.IsAll() {
+		return text
+	}
+
+	shown := []string{formatSpanIn(s, time.UTC)}
+	for _, zone := range []*time.Location{t.zone, time.Local} {
+		if zone == nil {
+			continue
 		}
-		return api.QueryIn(r, now, o.zone)
+		if inZone := formatSpanIn(s, zone); !slices.Contains(shown, inZone) {
+			shown = append(shown, inZone)
+			text += fmt.Sprintf(" (%s in %s)", inZone, zoneName(zone))
+		}
 	}
-	if q, err = api.QueryFromProto(r, now); err != nil || r.From == "" {
-		return q, err
-	}
-	from, form, err := window.ReadTime(r.From, now, time.UTC)
-	_, offset := from.Zone()
-	// A "Z" suffix means UTC, even if the local offset is also zero on that day.
-	if _, local := from.Local().Zone(); form == window.TimeZoned && from.Location() != time.UTC && offset == local {
-		q.Zone = window.ZoneOf(time.Local)
-	}
-	return q, err
+	return text
 }
 
-// NoteZone prints a note if the oldest steps of a result are UTC days instead of days in the
-// requested time zone. It prints nothing for JSON output, which has a field for this.
-func (o *Output) NoteZone(to io.Writer, answer window.Answer) {
-	if answer.UTCUntil != 0 && o.Format != "json" {
-		Notef(to, "steps until %s are UTC days: the buckets retained for that time are too wide to align with midnight in %s", o.Time(answer.UTCUntil), Cell(answer.Zone))
+// formatSpanIn leaves out an open end.
+func formatSpanIn(s window.Span, zone *time.Location) string {
+	var words []string
+	if s.From != window.MinTime {
+		words = append(words, "from", time.Unix(s.From, 0).In(zone).Format(tableTimeLayout))
 	}
-}
-
-// ParseLocation returns the zone that --tz names.
-func ParseLocation(name string) (*time.Location, error) {
-	if name == "" || strings.EqualFold(name, "local") {
-		return time.Local, nil
+	if s.To != window.MaxTime {
+		words = append(words, "until", time.Unix(s.To, 0).In(zone).Format(tableTimeLayout))
 	}
-	l, err := api.LoadZone(name)
-	return l, window.InField(err, "--tz")
+	return strings.Join(words, " ")
 }

@@ -51,7 +51,7 @@ func (a *Args) DeclareFlags(cmd *cobra.Command) {
 	f.StringVar(&a.fileOptions.Node, "node", "", "`node` for files without a node column")
 	f.StringArrayVar(&a.fileOptions.LabelColumns, "label-column", nil, "`column` to use as a label, or label=column; may be repeated")
 	f.StringVar(&a.fileOptions.Unit, "unit", "", "`unit` of the values, such as ns, ms, s or min, or none to ignore a unit in the header")
-	f.StringVar(&a.at, "at", "", "`time` for rows without a timestamp, and the origin of relative times")
+	f.StringVar(&a.at, "at", "", "`time` for rows without a timestamp, and the origin of relative times; without a zone, in that of --tz")
 	f.BoolVar(&a.fileOptions.Wide, "wide", false, "treat every column except the time as a node")
 	f.StringArrayVar(&a.fileOptions.Where, "where", nil, "load only rows with `column=value` or column!=value; repeat a column to allow several values")
 	f.StringVar(&a.fileOptions.Delimiter, "delimiter", "", "field `separator`: comma, semicolon, tab, pipe, space or a character")

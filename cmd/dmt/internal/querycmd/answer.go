@@ -16,10 +16,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// PrintNotes prints the notes and warnings for a result: time zone, missing nodes, quarantines, unmatched
+// PrintNotes prints the notes and warnings for a result: calendar, missing nodes, quarantines, unmatched
 // nodes, mixed units and problems of senders.
 func PrintNotes(to io.Writer, o *cli.Output, answer window.Answer) {
-	o.NoteZone(to, answer)
+	o.NoteCalendar(to, answer)
 	for _, note := range []string{missingNodesNote(o, answer), quarantineNote(o, answer.Quarantines)} {
 		if note != "" {
 			cli.Notef(to, "%s", note)
@@ -135,6 +135,7 @@ func warnOfMixedUnits(to io.Writer, units []string) {
 
 // NoteCounts prints the warnings and notes that accompany a result of range counts or histograms.
 func NoteCounts(to io.Writer, o *cli.Output, answer window.Answer) {
+	o.NoteCalendar(to, answer)
 	WarnUnmatched(to, answer.Unmatched)
 	WarnSenders(to, answer.Warnings)
 	WarnUnits(to, answer)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot/raster"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -88,6 +89,29 @@ func terminalColumns(s cli.Streams) int {
 		}
 	}
 	return Columns
+}
+
+// SetPlotStep copies the --step of a plot over time to its request, where AutoStep is empty.
+func SetPlotStep(r *dmtv1.QueryRequest, step string) error {
+	if calendar, err := window.ParseCalendarStep(step); err == nil && calendar != 0 {
+		return cli.BadFlagf("step", `calendar %ss cannot be drawn: use a duration such as 1d, or "dmt query --step %[1]s"`, calendar)
+	}
+	if step != AutoStep {
+		r.Step = step
+	}
+	return nil
+}
+
+// ReadPlotQuery parses the request for a plot over time. Its span is absolute, because the automatic step must
+// be chosen for the same span that is queried.
+func ReadPlotQuery(t *cli.Times, r *dmtv1.QueryRequest, now time.Time) (window.Query, error) {
+	q, err := t.ReadQueryWithLocalDays(r, now)
+	if err != nil {
+		return q, err
+	}
+
+	q.Span, err = q.Span.At(now)
+	return q, err
 }
 
 // Query runs the range query for a plot, and returns the result and the step that was used. If

@@ -47,7 +47,7 @@ func (r *Ranking) Apply(q *window.Query) error {
 		return cli.Usagef("--top: %d is less than 1", r.top)
 	case !q.ByNode && len(q.GroupBy) == 0:
 		return cli.Usagef("--sort and --top rank groups: add --group-by LABEL or --by node")
-	case q.Step > 0 && r.top == 0:
+	case q.HasSteps() && r.top == 0:
 		return cli.Usagef("--sort with --step needs --top")
 	}
 
@@ -105,6 +105,7 @@ type Source func(window.Query) iter.Seq2[window.Answer, error]
 func (r *Ranking) Query(source Source, q window.Query) (answer window.Answer, groups int, err error) {
 	whole := q
 	whole.Step = 0
+	whole.CalendarStep = 0
 	whole.Range = 0
 
 	var first []window.Result
@@ -116,7 +117,8 @@ func (r *Ranking) Query(source Source, q window.Query) (answer window.Answer, gr
 		}
 	})
 	answer.Results = r.cut(first)
-	if err != nil || q.Step == 0 || groups == 0 {
+	// Even without data, only the second result describes a calendar step.
+	if err != nil || !q.HasSteps() || groups == 0 && q.CalendarStep == 0 {
 		return answer, groups, err
 	}
 

@@ -135,14 +135,21 @@ func (find UnitFinder) ConvertThresholds(ctx context.Context, o *cli.Output, r *
 
 // readSelection parses the selector, the read level and the absolute span that r reads.
 func readSelection(o *cli.Output, r *dmtv1.QueryRequest, now time.Time) (window.Query, error) {
+	// The zone of the times depends on flags that the selection lacks.
+	if err := o.ResolveQueryTimes(r, now); err != nil {
+		return window.Query{}, err
+	}
 	selection := &dmtv1.QueryRequest{
-		Metric: r.Metric, Last: r.Last, From: r.From, To: r.To, Offset: r.Offset, Read: r.Read, Quarantined: r.Quarantined,
+		Metric: r.Metric, Last: r.Last, From: r.From, To: r.To, Period: r.Period, Offset: r.Offset, Read: r.Read, Quarantined: r.Quarantined,
 	}
 	q, err := o.ReadQuery(selection, now)
 	if err != nil {
 		return q, err
 	}
-	return q.Check(now, 1)
+
+	q, err = q.Check(now, 1)
+	q.Period = "" // unitsOf tries other spans too
+	return q, err
 }
 
 func (find UnitFinder) convert(ctx context.Context, q window.Query, r *dmtv1.QueryRequest) error {

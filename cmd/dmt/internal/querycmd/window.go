@@ -7,20 +7,26 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
-// WindowFlags declares --last, --from, --to, --node and --node-syntax.
-func WindowFlags(cmd *cobra.Command, last, from, to *string, nodes *[]string, nodeSyntax **string) {
-	f := cmd.Flags()
-	f.StringVar(last, "last", "", "use the window of this `duration` that ends now")
-	f.StringVar(from, "from", "", "start `time` of the window")
-	f.StringVar(to, "to", "", "end `time` of the window (exclusive)")
+// WindowFlags declares --last, --from, --to, --tz, --node and --node-syntax.
+func WindowFlags(cmd *cobra.Command, t *cli.Times, last, from, to *string, nodes *[]string, nodeSyntax **string) {
+	t.WindowVars(cmd, last, from, to)
 	*nodeSyntax = new(string)
 	NodeFlags(cmd, nodes, *nodeSyntax)
 }
 
-// QueryFlags declares the window, node and read consistency flags of a query.
-func QueryFlags(cmd *cobra.Command, r *dmtv1.QueryRequest) {
-	WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
+// QueryFlags declares the window, period, node and read consistency flags of a query.
+func QueryFlags(cmd *cobra.Command, t *cli.Times, r *dmtv1.QueryRequest) {
+	WindowFlags(cmd, t, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
+	t.PeriodVar(cmd, &r.Period)
 	FreshFlags(cmd, &r.Read, &r.MaxStaleness)
+}
+
+// HoursFlags declares --hours and --except.
+func HoursFlags(cmd *cobra.Command, r *dmtv1.QueryRequest) {
+	cmd.Flags().StringArrayVar(&r.Hours, "hours", nil,
+		"use only these `times` of the week, such as 'Mon-Fri 09:00-17:00', Sat,Sun or 22:00-06:00; may be repeated")
+	cmd.Flags().StringArrayVar(&r.Except, "except", nil,
+		"leave out the span `FROM/TO`, such as 2026-11-23T22:00/2026-11-24T02:00; may be repeated")
 }
 
 // FreshFlags declares --read and --max-staleness.

@@ -17,7 +17,7 @@ import (
 // synonyms maps the flags of other tools to those of dmt.
 var synonyms = map[string]string{
 	"since": "last", "window": "last", "duration": "last", "range": "last",
-	"start": "from", "end": "to", "until": "to", "interval": "step",
+	"start": "from", "end": "to", "until": "to", "interval": "step", "timezone": "tz", "time-zone": "tz", "zone": "tz",
 	"q": "quantile", "p": "quantile", "percentile": "quantile", "percentiles": "quantile",
 	"by": "group-by", "group": "group-by", "groupby": "group-by",
 	"limit": "top", "topk": "top", "n": "top", "sort-by": "sort", "order-by": "sort",

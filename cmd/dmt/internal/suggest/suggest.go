@@ -140,7 +140,7 @@ var flagByParameter = map[string]string{
 
 // overriddenBy lists the user's flags that take precedence over a part of an expression, besides the flag of
 // that part itself.
-var overriddenBy = map[string][]string{"last": {"from", "to"}, "at-most": {"below", "between"}}
+var overriddenBy = map[string][]string{"last": {"from", "to", "period"}, "offset": {"period"}, "at-most": {"below", "between"}}
 
 // setQuery replaces an argument by the selector of q, and adds the flags for the rest of q.
 func (l *commandLine) setQuery(i int, q translate.Query) {
@@ -157,7 +157,7 @@ func (l *commandLine) setQuery(i int, q translate.Query) {
 		}
 		parameters = append(parameters, translate.Parameter{Name: "top", Value: strconv.Itoa(q.Top)})
 	}
-	if q.Offset > 0 && q.Last == 0 && !l.has("last", "from", "to") { // an offset needs a window
+	if q.Offset > 0 && q.Last == 0 && !l.has("last", "from", "to", "period") { // an offset needs a window
 		parameters = append(parameters, translate.Parameter{Name: "last", Value: "5m"})
 	}
 

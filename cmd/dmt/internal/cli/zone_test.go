@@ -1,0 +1,37 @@
+package cli
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func TestZoneNameOfFile(t *testing.T) {
+	dir := t.TempDir()
+	link := func(name, target string) string {
+		path := filepath.Join(dir, name)
+		if err := os.Symlink(target, path); err != nil {
+			t.Skip("no symbolic links:", err)
+		}
+		return path
+	}
+
+	for path, want := range map[string]string{
+		"/db/zoneinfo/Asia/Tokyo":                         "Asia/Tokyo",
+		link("a", "../usr/share/zoneinfo/Europe/Berlin"):  "Europe/Berlin",
+		link("b", "/db/zoneinfo/posix/America/Sao_Paulo"): "America/Sao_Paulo",
+		filepath.Join(dir, "copy"):                        "local time",
+	} {
+		if got := zoneNameOfFile(path); got != want {
+			t.Errorf("zoneNameOfFile(%q) = %q, want %q", path, got, want)
+		}
+	}
+}
+
+func TestFormatHours(t *testing.T) {
+	for seconds, want := range map[int64]string{0: "0h", 90: "1m30s", 165 * 3600: "165h", 10*3600 + 1800: "10h30m"} {
+		if got := formatHours(seconds); got != want {
+			t.Errorf("formatHours(%d) = %q, want %q", seconds, got, want)
+		}
+	}
+}
