@@ -88,11 +88,19 @@ func (p *queryPlan) widen(span window.Span) window.Span {
 
 // findUTCUntil returns window.Answer.UTCUntil.
 func (p *queryPlan) findUTCUntil() int64 {
-	until := p.query.Steps(p.splitsBucket).UTCUntil(p.span)
-	for _, steps := range p.calendarSteps(p.splitsBucket) {
-		until = max(until, steps.UTCUntil(p.span))
+	steps := p.query.Steps(p.splitsBucket)
+	until := steps.UTCUntil(p.span)
+	unit := p.query.Period.Unit()
+	if unit == 0 {
+		return until
 	}
-	return until
+
+	period := window.Query{CalendarStep: unit, Zone: p.query.Zone}.Steps(p.splitsBucket)
+	ofPeriod := period.UTCUntil(p.span)
+	if end := p.query.Span.To; ofPeriod != 0 && p.query.HasSteps() && period.Moved(end) == end {
+		ofPeriod = min(ofPeriod, steps.At(p.span.From).To) // only the start has moved, which is in the first step
+	}
+	return max(until, ofPeriod)
 }
 
 // cutAtSteps divides the query's span at those boundaries of its calendar steps that split no bucket.

@@ -18,7 +18,8 @@ type Calendar struct {
 	Step   CalendarStep
 	Hours  []string
 	Except []Span // sorted and merged
-	// CoveredSeconds is the length of the time in Answer.Span that Hours and Except leave.
+	// CoveredSeconds is the length of the time in Answer.Span that Hours and Except leave. Like Span, it
+	// may include the future.
 	CoveredSeconds int64
 }
 

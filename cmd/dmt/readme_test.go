@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -17,7 +18,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
-const readme = "../../README.md"
+const (
+	readme  = "../../README.md"
+	reports = "../../docs/reports.md"
+)
 
 // block is one fenced block of a page.
 type block struct {
@@ -188,7 +192,7 @@ func TestDocs_FromSource(t *testing.T) {
 	shorter := strings.NewReplacer("dmt demo", "dmt demo --duration 8s --nodes 300", "go test", "go list",
 		"go install", "go install -ldflags=-w") // debug information is slow to link
 	for _, page := range pages(t) {
-		if page == tutorial { // it has its own test
+		if page == tutorial || page == reports { // they have their own tests
 			continue
 		}
 		for _, b := range blocksOf(t, page) {
@@ -219,6 +223,32 @@ func TestDocs_FromSource(t *testing.T) {
 	}
 	if _, err := os.Stat(filepath.Join(bin, "dmt")); err != nil {
 		t.Errorf("not installed: %v", err)
+	}
+}
+
+// TestDocs_MonthlyReportInGo loads the data of the page, and compares the output of its program with the block after it.
+func TestDocs_MonthlyReportInGo(t *testing.T) {
+	if !testenv.Full() {
+		t.Skip("links a program; needs DMT_TEST_FULL=1")
+	}
+	t.Parallel()
+	members, dir := localCluster(t), t.TempDir()
+
+	blocks := blocksOf(t, reports)
+	for _, s := range blocks[0].sessions() {
+		if err := s.run(dir, members); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	at := slices.IndexFunc(blocks, func(b block) bool { return b.language == "go" })
+	program := filepath.Join(dir, "main.go")
+	if err := os.WriteFile(program, []byte(onCluster(strings.Join(blocks[at].lines, "\n"), members)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	out, err := exec.Command("go", "run", program).CombinedOutput()
+	if want := strings.Join(blocks[at+1].lines, "\n") + "\n"; string(out) != want || err != nil {
+		t.Errorf("the program prints %q, %v; want %q", out, err, want)
 	}
 }
 

@@ -60,10 +60,11 @@ The error budget is the number of bad values that the objective allows among the
 so far, and how many are used and left. With --step, slo also gives the verdict of the
 whole window, which does not affect the exit code, and the steps that used most.
 
-For classic histograms, --at-most is exact at their bucket edges. docs/querying.md
-describes the JSON output.`,
+For classic histograms, --at-most is exact at their bucket edges. docs/reports.md has
+a monthly report, and docs/querying.md describes the JSON output.`,
 		Example: `  dmt slo latency_us --at-most 20ms --objective 0.99 --last 1h
   dmt slo latency_us --below 20000 --objective 0.999 --last 30d --step 1d
+  dmt slo latency_us --at-most 20ms --objective 99% --period 2026-11 --hours 'Mon-Fri 09:00-17:00'
   dmt slo latency_us --between '[0,20000)' --objective 0.95 --by node --json`,
 		Args: cli.ExactArgs("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -144,8 +145,12 @@ func (a *sloArgs) writeObjective(
 		return nil
 	}
 
+	verdict, steps := v.describe(a.describeSpan(answer))
+	if steps != "" {
+		verdict += "; " + steps
+	}
 	_, err := fmt.Fprintf(w, "\nThe objective that %s of the values are %s is %s.\n",
-		sloPercent(objective), querycmd.DescribeRange(good, unit), v.describe(a.describeSpan(answer)))
+		sloPercent(objective), querycmd.DescribeRange(good, unit), verdict)
 	return err
 }
 
@@ -232,31 +237,35 @@ func (l sloVerdicts) tally(noun string) string {
 	return fmt.Sprintf("%d of %d %s missed, %d undecided", counts[sloMissed], len(l), noun, counts[sloUndecided])
 }
 
-// describe returns the verdict of a span. With steps, it gives that of the whole span first, because a bad day
-// need not spoil the month.
-func (v sloReport) describe(span string) string {
-	results := v.ofResults()
-	switch {
-	case len(results) == 1:
-		return results.worst() + " " + span
-	case !v.hasSteps:
-		return results.worst() + " " + span + ": " + results.tally("results")
-	case len(v.totals) == 1:
-		return v.ofWholeWindow().worst() + " " + span + " as a whole; " + results.tally("steps")
+// describe returns the verdict of the whole window, whose time is span, and the tally of the steps if there
+// are several. The two are separate, because a bad day need not spoil the month.
+func (v sloReport) describe(span string) (whole, steps string) {
+	verdicts := v.ofWholeWindow()
+	whole = verdicts.worst() + " " + span
+	if len(v.budgets) > len(v.totals) {
+		whole = verdicts.worst() + " as a whole " + span
+		steps = v.ofResults().tally("steps")
 	}
 
-	whole := v.ofWholeWindow()
-	return whole.worst() + " " + span + " as a whole: " + whole.tally("results") + "; " + results.tally("steps")
+	if len(verdicts) > 1 {
+		whole += ": " + verdicts.tally("results")
+	}
+	return whole, steps
 }
 
 // exitError returns an error with the exit code for the worst verdict of any result, or nil if all are met.
 func (v sloReport) exitError(metric window.Metric, span string) error {
-	err := fmt.Errorf("the objective for %s is %s", metric, v.describe(span))
+	whole, steps := v.describe(span)
+	text := fmt.Sprintf("the objective for %s is %s", metric, whole)
+	if steps != "" {
+		text = steps + "; " + text
+	}
+
 	switch v.ofResults().worst() {
 	case sloMissed:
-		return cli.Failuref("%v", err)
+		return cli.Failuref("%s", text)
 	case sloUndecided:
-		return cli.ExitError{Code: cli.ExitUndecided, Err: err}
+		return cli.ExitError{Code: cli.ExitUndecided, Err: errors.New(text)}
 	}
 	return nil
 }

@@ -84,7 +84,6 @@ func (o *Output) describeUTCDays(answer window.Answer) string {
 
 	switch {
 	case c.Period != "" && len(ends) > 0:
-		// UTCUntil is the end of the period, even if only its first days are affected.
 		return fmt.Sprintf("%s %s at midnight UTC: days are UTC days where the retained buckets %s",
 			c.Period, strings.Join(ends, " and "), cause)
 	case c.Step != 0:

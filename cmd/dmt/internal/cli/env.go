@@ -94,6 +94,9 @@ var flagEnvPolicies = map[string]flagEnvPolicy{
 	"tz": harmlessFlag,
 }
 
+// commandLineOnly annotates a flag whose environment variable even a command of the kind Runs ignores.
+const commandLineOnly = "command-line-only"
+
 // overriddenBy maps a flag to the flags that conflict with it. If one of those is on the command
 // line, the first flag's environment variable is ignored.
 var overriddenBy = map[string][]string{
@@ -134,7 +137,7 @@ func ApplyDefaults(cmd *cobra.Command, args []string, stderr io.Writer) error {
 			return
 		}
 		switch {
-		case cmdKind == Runs || kind == settingFlag:
+		case cmdKind == Runs && f.Annotations[commandLineOnly] == nil || kind == settingFlag:
 			if err := setFlagFrom(flags, f.Name, text, "environment", name); err != nil {
 				errs = append(errs, Usagef("%s: %v", name, err))
 			}

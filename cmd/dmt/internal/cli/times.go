@@ -45,6 +45,9 @@ func (t *Times) TimeArg(cmd *cobra.Command, p *string, name string) {
 		t.cmd = cmd
 		cmd.Flags().Var(&flagValue[*time.Location]{&t.zone, parseZoneFlag, formatZoneFlag, "zone"}, "tz",
 			"time zone of times without one: local, UTC, Europe/Berlin, +01:00 (default UTC)")
+
+		// A DMT_TZ that was set for "dmt load" must not move the values of "dmt add".
+		Must(cmd.Flags().SetAnnotation("tz", commandLineOnly, []string{"true"}))
 	}
 	t.times = append(t.times, timeText{name, p})
 }
