@@ -207,7 +207,7 @@ func findColumn(header []string, requested, flag string) (int, error) {
 		return n - 1, nil
 	}
 	if !slices.ContainsFunc(header, func(name string) bool { return name != "" }) {
-		return -1, fmt.Errorf("%s: no column %.80q: the file has no header, and its columns have the numbers 1 to %d", flag, requested, len(header))
+		return -1, &missingColumnError{flag: flag, name: requested, detail: fmt.Sprintf(": the file has no header, and its columns have the numbers 1 to %d", len(header))}
 	}
 	// List similar names first, because the list in the error is truncated.
 	var similar, others []string
@@ -218,7 +218,25 @@ func findColumn(header []string, requested, flag string) (int, error) {
 			others = append(others, name)
 		}
 	}
-	return -1, fmt.Errorf("%s: no column %.80q in the header %s", flag, requested, quoteList(append(similar, others...)))
+	return -1, &missingColumnError{flag: flag, name: requested, detail: " in the header " + quoteList(append(similar, others...))}
+}
+
+// missingColumnError reports that a flag's column is not in the row that was taken for the header.
+// That row may be the wrong one, or split at the wrong delimiter.
+type missingColumnError struct {
+	flag, name, detail string
+
+	// The rows have no times. A header is then hard to find, unless detection expects none.
+	rowsLackTimes bool
+}
+
+func (e *missingColumnError) Error() string {
+	return fmt.Sprintf("%s: no column %.80q%s", e.flag, e.name, e.detail)
+}
+
+func isMissingColumnError(err error) bool {
+	_, ok := errors.AsType[*missingColumnError](err)
+	return ok
 }
 
 func findUniqueColumn(header []string, flag string, matches func(string) bool) (int, error) {
@@ -241,7 +259,13 @@ func columnNameOrNumber(header []string, i int) string {
 			return name
 		}
 	}
-	return strconv.Itoa(i + 1)
+
+	// A name wins over a position, so a number that is also a name needs another spelling.
+	number := strconv.Itoa(i + 1)
+	for slices.ContainsFunc(header, func(name string) bool { return strings.TrimSpace(name) == number }) {
+		number = "0" + number
+	}
+	return number
 }
 
 // joinColumnNames returns the comma-separated --time-column value that selects several columns.

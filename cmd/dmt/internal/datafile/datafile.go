@@ -6,7 +6,7 @@
 //
 //  1. Decompress the content and convert it to UTF-8 (source.go).
 //  2. Find the dialect: JSON lines, an access log, or a delimiter (detect.go).
-//  3. Find the header (header.go).
+//  3. Find the header (header.go, numeric_header.go).
 //  4. Find the time, node and value columns by name (columns.go), or else by content (guess.go).
 //  5. Infer how times and numbers are written, and their units (infer.go).
 //
@@ -45,6 +45,9 @@ type Options struct {
 	// CountColumn selects the column that says how often each row's value occurred. It is never
 	// detected. The value "none" confirms that each row counts once.
 	CountColumn string
+
+	// Header says whether the file has a row of column names.
+	Header HeaderMode
 
 	// LabelColumns have the form [LABEL=]COLUMN. Their cells become labels of Metric.
 	LabelColumns []string
@@ -94,6 +97,16 @@ type Options struct {
 	// only if Location is nil.
 	Location *time.Location
 }
+
+// HeaderMode is the type of Options.Header.
+type HeaderMode int
+
+// The values of Options.Header.
+const (
+	DetectHeader  HeaderMode = iota
+	WithHeader               // the table begins with its names, even if they look like data
+	WithoutHeader            // every row of the table is data
+)
 
 // The values of Options.Quotes.
 const (

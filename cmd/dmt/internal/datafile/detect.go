@@ -21,6 +21,9 @@ const maxHeaderSearchRows = 100
 // maxColumns bounds the memory and time that detection takes for each row.
 const maxColumns = 100_000
 
+// usualDelimiters are tried in this order.
+var usualDelimiters = []byte{',', ';', '\t', '|', ' '}
+
 // sampleRow is one row of the sample, split into cells.
 type sampleRow struct {
 	lineNumber int
@@ -68,12 +71,56 @@ func detectFormat(o Options, name string, sample []byte, whole bool) (fileFormat
 			return fileFormat{}, err
 		}
 	}
-	f, err := d.detectFromContent(sample, whole)
-	if errors.Is(err, errNoTimeColumn) && !d.At.IsZero() && d.TimeColumn == "" {
-		d.hasNoTimeColumn = true
-		return d.detectFromContent(sample, whole)
+	f, err := d.detectWithOrWithoutTimes(sample, whole)
+
+	if missing, ok := errors.AsType[*missingColumnError](err); ok && o.Header != WithoutHeader {
+		if line := findLineWithName(sample, missing.name); line > 0 {
+			return f, fmt.Errorf("%s: line %d has %.80q, but is not read as the header: if it is one, add --header and --delimiter, "+
+				"remove the lines above it, and check that it has a name for each column", missing.flag, line, missing.name)
+		}
+		if !whole && firstJSONObjectLine(sample) > 0 {
+			return f, fmt.Errorf("%w; only the keys in the first mebibyte are known, so move a line with this key to the top", err)
+		}
 	}
 	return f, err
+}
+
+// detectWithOrWithoutTimes looks for a table with times, and then, with --at, for one without.
+func (d formatDetector) detectWithOrWithoutTimes(sample []byte, whole bool) (fileFormat, error) {
+	f, err := d.detectFromContent(sample, whole)
+	missing, isMissing := errors.AsType[*missingColumnError](err)
+	lacksTimes := isMissing && missing.rowsLackTimes || errors.Is(err, errNoTimeColumn) && !d.At.IsZero()
+	if !lacksTimes || d.TimeColumn != "" {
+		return f, err
+	}
+
+	d.hasNoTimeColumn = true
+	f, err = d.detectFromContent(sample, whole)
+	if d.At.IsZero() && !isMissingColumnError(err) {
+		return f, fmt.Errorf("%w: name it with --time-column, or state the time of all rows with --at TIME", errNoTimeColumn)
+	}
+	return f, err
+}
+
+// findLineWithName returns the first line of a delimited file that has a cell with this name under
+// any usual delimiter, or 0. A number counts only in the first row, since it may as well be a value.
+func findLineWithName(sample []byte, name string) int {
+	if name == "" || firstJSONObjectLine(sample) > 0 {
+		return 0
+	}
+	for _, delimiter := range usualDelimiters {
+		rows := readSample(sample, true, dialect{delimiter: delimiter})
+		if isNumericCell(name) {
+			rows = slices.DeleteFunc(rows, isTitle)
+			rows = rows[:min(len(rows), 1)]
+		}
+		for _, r := range rows {
+			if slices.ContainsFunc(headerNames(r), func(cell string) bool { return flagMatchesName(name, strings.TrimSpace(cell)) }) && !hasTime(r.cells) {
+				return r.lineNumber
+			}
+		}
+	}
+	return 0
 }
 
 // detectRejectsFileFormat detects the format of a file of rejected rows. It uses the dialect
@@ -134,7 +181,7 @@ func (d formatDetector) detectDialect(top []byte, whole bool, requested byte) (f
 			return f, err
 		}
 	}
-	candidates := []byte{',', ';', '\t', '|', ' '}
+	candidates := usualDelimiters
 	if requested != 0 {
 		candidates = []byte{requested}
 	} else if hint, ok := delimiterDeclaredInFile(top); ok {
@@ -152,7 +199,8 @@ func (d formatDetector) detectDialect(top []byte, whole bool, requested byte) (f
 		}
 		dia := dialect{delimiter: delimiter, quoteMode: d.Quotes}
 		rows := readSample(top, whole, dia)
-		if fallback && !d.hasNoTimeColumn && d.TimeColumn == "" && !slices.ContainsFunc(rows, func(r sampleRow) bool { return hasTime(r.cells) }) {
+		if fallback && !d.hasNoTimeColumn && d.TimeColumn == "" && !isMissingColumnError(bestErr) &&
+			!slices.ContainsFunc(rows, func(r sampleRow) bool { return hasTime(r.cells) }) {
 			if len(rows) > 0 && classifyCell(rows[0].text) == kindNumber {
 				bestErr = fmt.Errorf("%w: state the time of all numbers with --at TIME, or add them with the current time using dmt add METRIC - --node NODE", errNoTimeColumn)
 			}
@@ -195,12 +243,15 @@ func (d formatDetector) detectDialect(top []byte, whole bool, requested byte) (f
 // fails if one of these isolates a time in most rows: that is then the real delimiter, and a space
 // would pick numbers out of a text.
 func (d formatDetector) detectSpacesAsLastResort(top []byte, whole bool, others []byte) (fileFormat, bool) {
-	if d.hasNoTimeColumn && d.ValueColumn == "" {
+	if d.hasNoTimeColumn && d.ValueColumn == "" && len(d.namesInFlags()) == 0 {
 		return fileFormat{}, false // neither a time nor a flag could confirm the columns
 	}
+
+	// A whole line such as "5,5 10" can be read as a date. A header with the flags' names outweighs that.
+	lacksTime := func(r sampleRow) bool { return !hasTime(r.cells) || len(r.cells) == 1 && len(d.namesInFlags()) > 0 }
 	for _, delimiter := range others {
 		rows := readSample(top, whole, dialect{delimiter: delimiter, quoteMode: d.Quotes})
-		if timed := slices.DeleteFunc(rows, func(r sampleRow) bool { return !hasTime(r.cells) }); 2*len(timed) >= max(1, len(rows)) {
+		if timed := slices.DeleteFunc(rows, lacksTime); 2*len(timed) >= max(1, len(rows)) {
 			return fileFormat{}, false
 		}
 	}

@@ -69,7 +69,7 @@ func (g *columnGuesser) columnName(i int) string {
 // cell.
 func (g *columnGuesser) listColumns(positions []int) string {
 	return formatList(positions, func(i int) string {
-		if name := g.columnName(i); name != strconv.Itoa(i+1) {
+		if name := g.columnName(i); name != "" && name != strconv.Itoa(i+1) {
 			return quoteTruncated(name)
 		}
 		return fmt.Sprintf("%d (%s)", i+1, quoteTruncated(g.rows[0].cells[i]))

@@ -80,38 +80,185 @@ func (d *formatDetector) findLayout(f *fileFormat, rows []sampleRow) (above, dat
 		f.columnIndexes, err = d.findColumnsByName(make([]string, f.fieldCount))
 		return nil, rows, err
 	}
-	header, err := d.findHeader(f, rows[:min(len(rows), maxHeaderSearchRows)])
-	first := d.firstDataRow(rows)
-	// Accept the header that findHeader chose, unless it is really a title line. A title lacks a
-	// column that a flag names, and is shorter than the data rows.
-	if header >= 0 && (err == nil || first < 0 || len(headerNames(rows[header])) >= len(rows[first].cells)) {
-		f.setHeader(rows[header])
-		return rows[:header], rows[header+1:], err
-	}
-	if first >= 0 {
-		// The row above the data may be a header. In a space-separated file it may also be a title
-		// with one word per column, so require a column flag or punctuation typical of column
-		// names.
-		if header = findHeaderAbove(rows, first); header >= 0 && (f.delimiter != ' ' || d.hasColumnFlags() || strings.ContainsAny(rows[header].text, "([_")) {
-			d.headerLacksWellKnownNames = true
-			f.setHeader(rows[header])
-			f.columnIndexes, err = d.findColumnsByName(f.columnNames)
-			return rows[:header], rows[header+1:], err
+
+	// If the original had a header, a file of rejected rows begins with it.
+	if d.formatOfOriginalFile != nil && d.formatOfOriginalFile.flagValues != nil {
+		d.Header = DetectHeader
+		if len(rows) > 0 && slices.ContainsFunc(rows[0].cells, isNumericCell) && d.hasFlaggedColumns(headerNames(rows[0])) {
+			return d.useHeader(f, rows, 0)
 		}
-		f.fieldCount, f.firstDataLine = len(rows[first].cells), rows[first].lineNumber
-		f.columnIndexes, err = d.findColumnsByName(make([]string, f.fieldCount))
-		return rows[:first], rows[first:], err
 	}
+
+	first := d.firstDataRow(rows)
+	switch {
+	case first < 0:
+		return d.findLayoutWithoutData(f, rows)
+	case d.Header == WithoutHeader:
+		// Invalid rows at the top of the table are rejected, not skipped as titles.
+		for isBelowTableRow(rows, first) {
+			first--
+		}
+		return d.useNoHeader(f, rows, first)
+	}
+	return d.findLayoutAroundData(f, rows, first)
+}
+
+// findLayoutAroundData is findLayout for a file in which rows[first] is the first row that looks like
+// data. It tries the evidence for a header from the strongest to the weakest.
+func (d *formatDetector) findLayoutAroundData(f *fileFormat, rows []sampleRow, first int) (above, data []sampleRow, err error) {
+	fields := len(rows[first].cells)
+	numeric, role := d.findNumericHeader(rows, first)
+
+	// A row with well-known names, or with the columns of the flags. A position in --value-column
+	// also fits a title or a comment.
+	header, headerErr := d.findHeader(f, rows[:min(len(rows), maxHeaderSearchRows)])
+	if header >= 0 && headerErr == nil {
+		r := rows[header]
+		isRemark := header < first && isComment(r) && len(headerNames(r)) > max(fields, medianFieldCount(rows))
+		isAboveHeader := header < numeric && role == roleHeader && (len(r.cells) < min(2, fields) || isTitle(r) && !isComment(r))
+		if !isDigits(d.ValueColumn) || !isRemark && !isAboveHeader {
+			f.setHeader(r)
+			return rows[:header], rows[header+1:], nil
+		}
+	}
+
+	// A row with the names in the flags, whatever else it has.
+	if named, row := d.findRowWithFlaggedNames(rows, first); named >= 0 {
+		rows = slices.Clone(rows)
+		rows[named] = row
+		return d.useHeader(f, rows, named)
+	}
+
+	// A header that lacks a flag's column. A title lacks it too, but is shorter than the data.
+	if headerErr != nil && role != roleHeader {
+		width := len(headerNames(rows[header]))
+		if width == fields || width > fields && !isComment(rows[header]) {
+			return nil, nil, headerErr
+		}
+	}
+
+	// Text above the data. In a space-separated file it may also be a title with one word per
+	// column, so require a flag or punctuation typical of column names.
+	header = findHeaderAbove(rows, first)
+	if header >= 0 && (f.delimiter != ' ' || d.hasColumnFlags() || d.Header == WithHeader || strings.ContainsAny(rows[header].text, "([_")) {
+		return d.useHeader(f, rows, header)
+	}
+
+	// A row with numbers, or any row if the user insists.
+	switch {
+	case d.Header == WithHeader && (numeric < 0 || numeric == first) && isBelowTableRow(rows, first):
+		return d.useHeader(f, rows, first-1)
+	case d.Header == WithHeader && numeric < 0:
+		return d.useHeader(f, rows, first)
+	case role == roleHeader:
+		return d.useNumericHeader(f, rows, numeric)
+	case role == roleUnclear && numeric == first:
+		f.warnf("line %d is taken for data, but may be a header. If it is, use --header; --no-header hides this warning", rows[first].lineNumber)
+	}
+	return d.useNoHeader(f, rows, first)
+}
+
+// findLayoutWithoutData is findLayout for a file in which no row looks like data.
+func (d *formatDetector) findLayoutWithoutData(f *fileFormat, rows []sampleRow) (above, data []sampleRow, err error) {
 	if len(rows) == 0 {
 		return nil, nil, noTimeColumnError(nil)
 	}
-	if d.hasNoTimeColumn {
+
+	header, headerErr := -1, error(nil)
+	if d.Header != WithoutHeader {
+		header, headerErr = d.findHeader(f, rows[:min(len(rows), maxHeaderSearchRows)])
+	}
+	if header >= 0 && headerErr == nil {
+		f.setHeader(rows[header])
+		return rows[:header], rows[header+1:], nil
+	}
+	if header < 0 && d.hasNoTimeColumn {
 		return nil, nil, fmt.Errorf("no numbers below the header %s", quoteList(rows[0].cells))
 	}
-	if _, err := d.findColumnsByName(rows[0].cells); err != nil && d.hasColumnFlags() {
-		return nil, nil, err
+
+	// The error describes the header, or else the first row of the table.
+	if header < 0 {
+		usual := medianFieldCount(rows)
+		header = max(0, slices.IndexFunc(rows, func(r sampleRow) bool { return len(r.cells) == usual && !isComment(r) }))
 	}
-	return nil, nil, noTimeColumnError(rows[0].cells)
+	top := rows[header]
+	c, err := d.findColumnsByName(headerNames(top))
+	if err == nil || headerErr == nil && !d.hasColumnFlags() {
+		return nil, nil, noTimeColumnError(top.cells)
+	}
+	if missing, ok := errors.AsType[*missingColumnError](err); ok {
+		missing.rowsLackTimes = c.timeColumn < 0 && !d.hasNoTimeColumn
+	}
+	return nil, nil, err
+}
+
+// useHeader takes rows[i] for the header, although it may have no well-known name.
+func (d *formatDetector) useHeader(f *fileFormat, rows []sampleRow, i int) (above, data []sampleRow, err error) {
+	d.headerLacksWellKnownNames = true
+	f.setHeader(rows[i])
+	f.columnIndexes, err = d.findColumnsByName(f.columnNames)
+	return rows[:i], rows[i+1:], err
+}
+
+// useNoHeader lets the data begin with rows[first], and the columns have only numbers.
+func (d *formatDetector) useNoHeader(f *fileFormat, rows []sampleRow, first int) (above, data []sampleRow, err error) {
+	f.fieldCount, f.firstDataLine = len(rows[first].cells), rows[first].lineNumber
+	f.columnIndexes, err = d.findColumnsByName(make([]string, f.fieldCount))
+	return rows[:first], rows[first:], err
+}
+
+// isTitle reports whether a row is a comment, or has text in only the first of several cells.
+func isTitle(r sampleRow) bool {
+	return isComment(r) || len(r.cells) > 1 && strings.TrimSpace(strings.Join(r.cells[1:], "")) == "" && !isNumericCell(r.cells[0])
+}
+
+// isBelowTableRow reports whether the row above rows[i] is as wide, and is not a title.
+func isBelowTableRow(rows []sampleRow, i int) bool {
+	return i > 0 && len(rows[i-1].cells) == len(rows[i].cells) && !isTitle(rows[i-1])
+}
+
+// namesInFlags returns the columns of the flags that cannot be positions.
+func (o *Options) namesInFlags() []string {
+	return slices.DeleteFunc(o.columnsNamedByFlags(), isDigits)
+}
+
+// hasFlaggedColumns reports whether a header has every column that a flag selects.
+func (o *Options) hasFlaggedColumns(names []string) bool {
+	return !slices.ContainsFunc(o.columnsNamedByFlags(), func(flag string) bool {
+		_, err := findColumn(names, flag, "")
+		return isMissingColumnError(err)
+	})
+}
+
+// findRowWithFlaggedNames returns the last row up to rows[first] that is as wide as the data and has
+// all names in the flags, or -1. It returns a comment such as "# ms count" without its mark.
+func (d *formatDetector) findRowWithFlaggedNames(rows []sampleRow, first int) (int, sampleRow) {
+	if len(d.namesInFlags()) == 0 {
+		return -1, sampleRow{}
+	}
+
+	// A row of data may have a name as its text.
+	if i := findHeaderAbove(rows, first); i >= 0 && d.hasFlaggedColumns(rows[i].cells) {
+		return i, rows[i]
+	}
+
+	// Without times, a long title with a number looks like data too.
+	usual := medianFieldCount(rows)
+	if d.hasNoTimeColumn && len(rows[first].cells) > usual {
+		first += max(0, slices.IndexFunc(rows[first:], func(r sampleRow) bool { return len(r.cells) == usual && d.looksLikeDataRow(r.cells, usual) }))
+	}
+
+	for i := first; i >= 0; i-- {
+		r := rows[i]
+		if len(r.cells) == len(rows[first].cells)+1 && r.cells[0] == "#" {
+			r.text, r.cells = strings.TrimLeft(r.text, "# \t,;|"), r.cells[1:]
+		}
+		isData := i == first && hasTime(r.cells) && !d.hasNoTimeColumn
+		if !isData && len(r.cells) == len(rows[first].cells) && d.hasFlaggedColumns(headerNames(r)) {
+			return i, r
+		}
+	}
+	return -1, sampleRow{}
 }
 
 func (f *fileFormat) setHeader(r sampleRow) {

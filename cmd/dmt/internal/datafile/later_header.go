@@ -79,7 +79,8 @@ func (r *Reader) tryParseMidFileHeader() error {
 	_, declared := parseW3CFieldsLine(line.text)
 	// A line that starts with "#" is normally a comment. It can be a header only if it is a
 	// "#Fields:" line, or if the file's first header also starts with "#".
-	if f.delimiter == 0 || f.accessLogColumns != nil || line.text[0] == '#' && !declared && !strings.HasPrefix(r.firstHeaderOfFile.headerText, "#") {
+	if f.delimiter == 0 || f.accessLogColumns != nil || f.options.Header == WithoutHeader && f.columnNames == nil ||
+		line.text[0] == '#' && !declared && !strings.HasPrefix(r.firstHeaderOfFile.headerText, "#") {
 		return errNotHeader
 	}
 	names := headerNames(line)

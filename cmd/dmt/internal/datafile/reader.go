@@ -122,7 +122,7 @@ func (r *Reader) readRow() (Row, error) {
 		}
 		if r.splitter.lineNumber < r.format.firstDataLine && !isAmbiguousFormatError(err) {
 			if slices.Contains(r.format.dataLinesAboveHeader, r.splitter.lineNumber) {
-				return Row{}, r.splitter.rejectRow(errors.New("row looks like data, but comes before the header or the first valid row"))
+				return Row{}, r.splitter.rejectRow(errors.New("row looks like data, but comes before the header or the first valid row; if it is the header, add --header"))
 			}
 			continue
 		}
@@ -231,6 +231,8 @@ func (r *Reader) parseRow() (row Row, err error) {
 		return row, r.headerErr
 	case f.isAwaitingUnitsRow, (f.timeColumn < 0 || f.accessLogColumns != nil) && r.isCommentLine():
 		return row, errors.New("line is a comment")
+	case f.timeColumn < 0 && f.isRepeatedHeader(r.splitter.cells):
+		return row, errors.New("line repeats the header")
 	}
 	cells, err := r.currentCells()
 	if err != nil {

@@ -34,6 +34,9 @@ func (r *Reader) Warnings() []string {
 	if f.options.Quotes != "" && (f.delimiter == 0 || f.accessLogColumns != nil) {
 		f.warnf("--quotes has no effect on JSON lines and access logs")
 	}
+	if f.options.Header != DetectHeader && (f.delimiter == 0 || f.accessLogColumns != nil) {
+		f.warnf("--header and --no-header have no effect on JSON lines and access logs")
+	}
 	f.warnAboutTimeFlags()
 	if !f.hasSketches {
 		f.warnAboutColumnFlags()

@@ -33,6 +33,8 @@ type Args struct {
 	files       []string
 	loadAgain   bool
 	judgeNew    bool
+	header      bool
+	noHeader    bool
 
 	missingMetricErr error  // non-nil if --metric is missing
 	dryRun           bool   // set by --check
@@ -48,6 +50,8 @@ func (a *Args) DeclareFlags(cmd *cobra.Command) {
 	f.StringVar(&a.fileOptions.ValueColumn, "value-column", "", "value `column` (default: value or another common name)")
 	f.StringVar(&a.fileOptions.CountColumn, "count-column", "",
 		"`column` that says how often each row's value occurred, or none (default: each row counts once)")
+	f.BoolVar(&a.header, "header", false, "the first row of the table names the columns, even if it looks like data")
+	f.BoolVar(&a.noHeader, "no-header", false, "the first row of the table is data, even if it looks like a header")
 	f.StringVar(&a.fileOptions.Node, "node", "", "`node` for files without a node column")
 	f.StringArrayVar(&a.fileOptions.LabelColumns, "label-column", nil, "`column` to use as a label, or label=column; may be repeated")
 	f.StringVar(&a.fileOptions.Unit, "unit", "", "`unit` of the values, such as ns, ms, s or min, or none to ignore a unit in the header")
@@ -73,6 +77,15 @@ func Run(cmd *cobra.Command, s cli.Streams, a *Args, files []string) error {
 	a.missingMetricErr = cli.RequireFlag(cmd, "metric")
 	if !cmd.Flags().Changed("tz") && a.timeZone == "local" {
 		a.timeZone = ""
+	}
+
+	switch {
+	case a.header && a.noHeader:
+		return cli.Usagef("--header and --no-header contradict each other: give one of them")
+	case a.header:
+		a.fileOptions.Header = datafile.WithHeader
+	case a.noHeader, cmd.Flags().Changed("header"): // --header=false
+		a.fileOptions.Header = datafile.WithoutHeader
 	}
 	return runLoad(cmd.Context(), s, a)
 }
