@@ -73,6 +73,12 @@ func detectFormat(o Options, name string, sample []byte, whole bool) (fileFormat
 	}
 	f, err := d.detectWithOrWithoutTimes(sample, whole)
 
+	// A single percentile is a measurement, so with --where or labels, checkSummaryTable decides.
+	if notes == nil && len(o.Where)+len(o.LabelColumns) == 0 && (err != nil || f.timeColumn < 0) {
+		if err := checkHdrHistogram(sample); err != nil {
+			return f, err
+		}
+	}
 	if missing, ok := errors.AsType[*missingColumnError](err); ok && o.Header != WithoutHeader {
 		if line := findLineWithName(sample, missing.name); line > 0 {
 			return f, fmt.Errorf("%s: line %d has %.80q, but is not read as the header: if it is one, add --header and --delimiter, "+

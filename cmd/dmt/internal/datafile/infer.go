@@ -18,7 +18,7 @@ import (
 // encoding of the node names. The majority of the rows decides, so a single malformed row does not
 // affect the others.
 func (f *fileFormat) inferCellFormats(rows []sampleRow) error {
-	filter, _, err := f.newRowProcessors()
+	filter, labeller, err := f.newRowProcessors()
 	if err != nil {
 		return err
 	}
@@ -46,7 +46,10 @@ func (f *fileFormat) inferCellFormats(rows []sampleRow) error {
 	}
 	f.inferDecimalMark(data)
 	f.inferCountFormat(data)
-	return f.inferUnits(matching)
+	if err := f.inferUnits(matching); err != nil {
+		return err
+	}
+	return f.checkSummaryTable(matching, labeller.columns)
 }
 
 // checkEncoding returns an error if the node names show that the file is not UTF-8. That is the

@@ -259,6 +259,3 @@ func (l *columnLayout) isRepeatedHeader(cells []string) bool {
 	return l.columnNames != nil && slices.Equal(cells, l.columnNames) &&
 		slices.ContainsFunc(cells, func(cell string) bool { return !isNumericCell(cell) })
 }
-
-// usualShares are the percentiles that reports list.
-var usualShares = []float64{0.5, 0.75, 0.9, 0.95, 0.99, 0.999, 0.9999}
