@@ -19,7 +19,9 @@ func newLoadCmd(s cli.Streams) *cobra.Command {
 detected from the content and printed before anything is ingested. If it is ambiguous,
 the error names the flag that resolves it.
 
-Each row is one value. With --count-column, it counts as often as that column says.
+Each row is one value. With --count-column, it counts as often as that column says. A
+table of percentiles or running totals is rejected. If the first row could be a header or
+data, --header or --no-header says which.
 
 Invalid rows are skipped and saved to FILE.rejected.csv; the exit code is then 1. It is
 5 if the cluster rejected rows, in this load or in an earlier one of the same file. Values
