@@ -212,6 +212,6 @@ func (r *queryRun) answer() window.Answer {
 		AppliedIndex: r.scanner.index, BucketsMerged: r.scanner.rowsYielded, Results: r.evaluator.Results, Completeness: r.completeness,
 		Quarantines: p.quarantineCount, Units: p.conflictingUnits, UTCUntil: p.findUTCUntil(), Warnings: r.warnings, ExpiredBefore: p.expiredBefore,
 	}
-	r.coverage.Describe(&a)
+	r.coverage.Describe(&a, p.joinsCalendarSteps())
 	return a
 }

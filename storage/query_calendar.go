@@ -3,7 +3,6 @@ package storage
 import (
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
@@ -103,6 +102,35 @@ func (p *queryPlan) findUTCUntil() int64 {
 	return max(until, ofPeriod)
 }
 
+// joinsCalendarSteps reports whether a boundary of a period, week or month splits a bucket even at midnight UTC.
+func (p *queryPlan) joinsCalendarSteps() bool {
+	for _, steps := range p.calendarSteps(p.splitsBucket) {
+		for t := steps.At(p.span.From).To; t < p.span.To; t = steps.At(t).To {
+			if p.splitsBucket(t) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// checkStrictAlignment returns an error if the plan has moved an end that the query has given.
+func (p *queryPlan) checkStrictAlignment() error {
+	asked, covered := p.query.Span, p.span
+	if asked.From == window.MinTime && p.query.UsesCalendar() {
+		covered.From = asked.From
+	}
+	if p.query.Align != window.Strict || asked.IsAll() || covered == asked {
+		return nil
+	}
+
+	err := alignmentError(p.grid, asked, covered)
+	if p.query.Period != "" {
+		return window.InField(err, "period")
+	}
+	return err
+}
+
 // cutAtSteps divides the query's span at those boundaries of its calendar steps that split no bucket.
 // Covering each part alone lets the middle of a month use wide buckets.
 func (p *queryPlan) cutAtSteps() (parts []window.Span, _ error) {
@@ -168,51 +196,69 @@ func (p *planner) checkSelectedTime(plan *queryPlan) error {
 	if hadValues, err := p.hadValuesIn(split); !hadValues {
 		return err
 	}
-	return p.splitBucketError(plan, firstEnd)
+	return plan.splitBucketError(firstEnd)
 }
 
 // splitBucketError describes an end of the hours or an exception that splits a bucket, and names the earliest
 // time for which they work.
-func (p *planner) splitBucketError(plan *queryPlan, end int64) error {
-	grid := plan.grid
-
-	// Later weeks may need finer buckets than the query's own, such as after a clock change by half an hour.
-	later := window.Span{From: end - 1, To: max(plan.resultSpan.To, grid.cutoffs[0]) + 1}
-	spans, err := p.query.Spans(later)
+func (p *queryPlan) splitBucketError(end int64) error {
+	earliest, err := p.findEarliestStart(end)
 	if err != nil {
 		return err
 	}
-	earliest := end
-	for _, s := range spans {
-		for _, t := range [...]int64{s.From, s.To} {
-			if t != later.From && t != later.To && grid.splitsBucket(t) {
-				earliest = max(earliest, grid.findResolvedFrom(t))
-			}
-		}
-	}
 
-	e := &window.InputError{Field: "hours", Reason: window.ReasonNotAligned, Limit: window.FormatTime(earliest)}
+	e := &window.InputError{Field: "hours", Reason: window.ReasonNotAligned}
 	subject := "these hours"
 	if slices.ContainsFunc(p.query.Except, func(s window.Span) bool { return s.From == end || s.To == end }) {
 		e.Field, subject = "except", "such exceptions"
 	}
-	bucket := grid.alignOutward(window.Span{From: end, To: end + 1})
+	if earliest >= window.MaxTime {
+		e.Message = fmt.Sprintf("%s begin or end inside a bucket of %s, the finest of this cluster", subject, p.grid.tiers.Base())
+		return e
+	}
+
+	bucket := p.grid.alignOutward(window.Span{From: end, To: end + 1})
+	e.Limit = window.FormatTime(earliest)
 	e.Message = fmt.Sprintf("%s lies inside a bucket of %s, the finest kept for that time; %s work for windows from %s on",
-		window.FormatTime(end), window.FormatDuration(time.Duration(bucket.Seconds())*time.Second), subject, e.Limit)
-	if plan.rowKind == nodeRows {
+		window.FormatTime(end), window.Width(bucket.Seconds()), subject, e.Limit)
+	switch {
+	case p.rowKind == nodeRows:
 		e.Message += ", or perhaps earlier without selecting, listing or weighting nodes"
+	case p.grid.finestTier(end) > p.grid.tiers.Finest(end, p.grid.cutoffs):
+		e.Message += "; a delete or quarantine of nodes has removed the finer buckets"
 	}
 	return e
 }
 
-// findResolvedFrom returns a time after the bucket that t splits, from which a tier is retained that has a bound
-// at such a time.
-func (g *rowGrid) findResolvedFrom(t int64) int64 {
-	from := g.alignOutward(window.Span{From: t, To: t + 1}).To
-	for i, tier := range slices.Backward(g.tiers) {
-		if tier.Width.Floor(t) == t {
-			return max(from, g.cutoffs[i])
+// findEarliestStart returns the earliest start of a window in which the query's hours and exceptions split no
+// bucket, given the first of their ends that does.
+func (p *queryPlan) findEarliestStart(end int64) (int64, error) {
+	// Later days may need finer buckets than the query's own, such as after a clock change by half an hour.
+	later := window.Span{From: end - 1, To: max(p.resultSpan.To, p.grid.cutoffs[0]) + 1}
+	spans, err := p.query.Spans(later)
+	if err != nil {
+		return 0, err
+	}
+
+	earliest, tierSpans := end, p.grid.tierSpans()
+	for _, s := range spans {
+		for _, t := range [...]int64{s.From, s.To} {
+			if t == later.From || t == later.To || !p.grid.splitsBucket(t) {
+				continue
+			}
+
+			// The bucket may have coarse values, or belong to a tier without a bound at this time of day.
+			earliest = max(earliest, p.grid.alignOutward(window.Span{From: t, To: t + 1}).To)
+			for _, kept := range tierSpans {
+				if p.grid.tiers[kept.tier].Width.Floor(t) != t {
+					earliest = max(earliest, kept.span.To)
+				}
+			}
 		}
 	}
-	return from
+
+	if p.query.Rolls() {
+		earliest += p.query.Reach()
+	}
+	return earliest, nil
 }

@@ -129,6 +129,7 @@ func (r *queryRun) describePlan() *federation.Head {
 		Grid:        federation.Grid{NodeCutoffs: p.grid.cutoffs, FleetCutoffs: p.grid.cutoffs, Wide: p.grid.coarseSpans.runs()},
 		Quarantines: a.Quarantines, Zone: a.Zone, UTCUntil: a.UTCUntil, ExpiredBefore: a.ExpiredBefore,
 	}
+	h.WidenedCalendar = a.Calendar != nil && a.Calendar.Widened
 	for _, g := range p.groups {
 		if len(g.units) > 0 {
 			h.Units = append(h.Units, federation.GroupUnits{Labels: g.labels, Units: g.units})

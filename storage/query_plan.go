@@ -242,10 +242,7 @@ func (p *planner) resolveSpan(plan *queryPlan) error {
 		return err
 	}
 	plan.span = plan.alignSpan(span)
-	if p.query.Align == window.Strict && !p.query.Span.IsAll() && plan.span != span {
-		return alignmentError(plan.grid, span, plan.span)
-	}
-	return nil
+	return plan.checkStrictAlignment()
 }
 
 // findLowResolutionSpans returns the spans in which a delete or quarantine has reduced the

@@ -305,6 +305,9 @@ func (q Query) checkAlign(base Width, relative bool) error {
 	if base.Floor(t) == t {
 		field, t = "to", q.Span.To
 	}
+	if q.Period != "" {
+		field = "period"
+	}
 	return inputErrorf(field, ReasonNotAligned, "%s lies inside a bucket of %s", FormatTime(t), base)
 }
 

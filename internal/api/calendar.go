@@ -46,9 +46,22 @@ func parseExcept(texts []string, now time.Time, zone *time.Location) (spans []wi
 		if err != nil {
 			return nil, window.InField(err, "except")
 		}
+
+		// An age falls on an arbitrary second, so widen it to a time that recent buckets can resolve.
+		if isAge(from) {
+			span.From = window.Minute.Floor(span.From)
+		}
+		if isAge(to) {
+			span.To = window.Minute.Ceil(span.To)
+		}
 		spans = append(spans, span)
 	}
 	return spans, nil
+}
+
+func isAge(text string) bool {
+	_, form, _ := window.ReadTime(text, time.Time{}, time.UTC) // the form is known even if the time is out of range
+	return form == window.TimeAge
 }
 
 func formatExcept(s window.Span) string {
@@ -101,6 +114,7 @@ func calendarToProto(c *window.Calendar) *dmtv1.Calendar {
 		Hours:    c.Hours,
 		Except:   lists.Map(c.Except, formatExcept),
 		CoveredS: c.CoveredSeconds,
+		Widened:  trueOrNil(c.Widened),
 	}
 }
 
@@ -110,6 +124,8 @@ func calendarFromProto(m *dmtv1.Calendar) (*window.Calendar, error) {
 	}
 
 	c := &window.Calendar{Period: window.CalendarPeriod(m.GetPeriod()), Hours: m.GetHours(), CoveredSeconds: m.GetCoveredS()}
+	c.Widened = m.GetWidened()
+
 	var errs [2]error
 	c.Step, errs[0] = window.ParseCalendarStep(m.GetStep())
 	c.Except, errs[1] = parseExcept(m.GetExcept(), time.Time{}, time.UTC)

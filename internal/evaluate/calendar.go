@@ -29,8 +29,8 @@ func (c Coverage) SetSeconds(results []window.Result) {
 	}
 }
 
-// Describe sets the Zone and the Calendar of an answer that has its Span.
-func (c Coverage) Describe(a *window.Answer) {
+// Describe sets the Zone and the Calendar of an answer that has its Span. For isWidened, see window.Calendar.
+func (c Coverage) Describe(a *window.Answer, isWidened bool) {
 	q := c.query
 	a.Zone = q.Steps(nil).Zone.Name
 	if !q.UsesCalendar() {
@@ -38,7 +38,7 @@ func (c Coverage) Describe(a *window.Answer) {
 	}
 
 	a.Zone = cmp.Or(q.Zone.Name, "UTC")
-	a.Calendar = &window.Calendar{Period: q.Period, Step: q.CalendarStep, Hours: q.Hours, Except: q.Except}
+	a.Calendar = &window.Calendar{Period: q.Period, Step: q.CalendarStep, Hours: q.Hours, Except: q.Except, Widened: isWidened}
 	if q.OmitsTime() {
 		a.Calendar.CoveredSeconds = c.selected.SecondsIn(a.Span)
 	} else {

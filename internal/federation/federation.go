@@ -48,12 +48,13 @@ type Head struct {
 	Values     window.Span // from the first to the last value, in a query of all time
 	Windows    []Window    // one for each listed window
 
-	Units         []GroupUnits
-	Quarantines   int
-	Zone          string // as in window.Answer
-	UTCUntil      int64
-	ExpiredBefore int64
-	RowsMerged    int // adds to End.RowsMerged; a query by node knows the number in advance
+	Units           []GroupUnits
+	Quarantines     int
+	Zone            string // as in window.Answer
+	UTCUntil        int64
+	ExpiredBefore   int64
+	WidenedCalendar bool
+	RowsMerged      int // adds to End.RowsMerged; a query by node knows the number in advance
 }
 
 // Window is storage.StoredWindow.

@@ -247,8 +247,8 @@ func (m *calendarModel) checkRejection(q window.Query, c referenceCalendar, refu
 		m.t.Errorf("rejected with %v, although no bucket is split", refused)
 	}
 
-	q.Period, q.Range = "", 0
-	q.Span = window.Span{From: earliest, To: calendarNow.Unix()}
+	q.Period = ""
+	q.Span = window.Span{From: earliest, To: max(earliest+60, calendarNow.Unix())}
 	a, err := m.one.Query(m.t.Context(), q)
 	if err != nil && !errors.Is(err, client.ErrNoData) {
 		m.t.Errorf("after %v, the query of %v fails with %v", refused, q.Span, err)

@@ -63,7 +63,9 @@ func TestCalendar_OverHTTP(t *testing.T) {
 		f("Query", `"period":"2026-01","hours":["09:05-17:00"]`, 400, "not_aligned", "a bucket of 10m", "from 2026-02-02T12:30:00Z on")
 		f("Query", `"period":"2026-01","except":["2026-01-15T11:05Z/2026-01-15T12:00Z"]`, 400, `"except"`, "from 2026-02-02T12:30:00Z on")
 		f("Query", `"from":"2020-01-01","hours":["Mon-Fri 09:30-17:00"]`, 200, `"count":"2"`)
-		f("Query", `"period":"2026-01","tz":"Asia/Kathmandu","align":"strict"`, 400, "not_aligned")
+		f("Query", `"period":"2026-01","tz":"Asia/Kathmandu","align":"strict"`, 400, "not_aligned", "period: ")
+		f("Query", `"to":"2026-02-01","step":"month","align":"strict"`, 200, `"count":"1"`)
+		f("Query", `"last":"1h","except":["30m/now"]`, 200, `"except":["2026-03-04T12:04:00Z/2026-03-04T12:3`)
 
 		f("Outliers", `"period":"2026-02","tz":"Europe/Berlin"`, 200, `"from":"2026-01-31T23:00:00Z"`, `"count":"1"`)
 		f("Explain", `"period":"2026-02"`, 200, `"from":"2026-01-01T00:00:00Z"`, `"to":"2026-03-01T00:00:00Z"`)
@@ -86,6 +88,43 @@ func TestCalendar_RejectsHoursInsideCoarseValues(t *testing.T) {
 		_, err := c.Client().Query(t.Context(), window.Query{Metric: "lat", Period: "this-week", Hours: []string{"09:30-17:00"}})
 		if refused, ok := errors.AsType[*client.RefusedError](err); !ok || refused.Limit != "2026-03-02T10:00:00Z" {
 			t.Errorf("hours inside a coarse bucket give %v, want a rejection that names its end", err)
+		}
+	})
+}
+
+func TestCalendar_GatewayNamesTheLatestUsableTime(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		clusters := []*clustertest.Cluster{startCluster(t, 1), startCluster(t, 1), startCluster(t, 1)}
+		for i, day := range []int{2, 4, 3} {
+			start := time.Date(2026, 3, day, 9, 0, 0, 0, time.UTC).Unix()
+			coarse := &dmtv1.Entry{Metric: "lat", Node: "a", Start: start, WidthS: 3600, Sketch: sketchOf(t, 7, 1)}
+			if _, err := dial(t, clusters[i].Addr(0)).tracker().Ingest(t.Context(), ingestRequest(batchOf(1, 1, coarse))); err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		gateway := dial(t, startGateway(t, nil, clusters...).Addr())
+		q := &dmtv1.QueryRequest{Metric: "lat", Period: "this-week", Hours: []string{"09:30-17:00"}}
+		_, err := gateway.tracker().Query(t.Context(), connect.NewRequest(q))
+		wantReason(t, err, window.ReasonNotAligned, "from 2026-03-04T10:00:00Z on")
+	})
+}
+
+func TestCalendar_ReportsBucketsWiderThanADay(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		tiers := window.Tiers{{Width: window.TenSeconds, KeepNode: 14 * 86400, KeepFleet: 14 * 86400}, {Width: 7 * window.Day}}
+		c := startCluster(t, 1, clustertest.Options{Raft: raftfsm.Options{Tiers: tiers}})
+		addAt(t, c, "lat", "a", time.Now().Unix()-40*86400, 1)
+
+		for _, address := range []string{c.Addr(0), startGateway(t, nil, c).Addr()} {
+			for period, want := range map[window.CalendarPeriod]bool{"2026-01": true, "this-week": false} {
+				a, err := connectTo(t, address, "").Query(t.Context(), window.Query{Metric: "lat", Period: period})
+				if a.Calendar == nil || a.Calendar.Widened != want {
+					t.Errorf("%s has the calendar %+v, %v; want it widened: %v", period, a.Calendar, err, want)
+				}
+			}
 		}
 	})
 }
@@ -214,16 +253,24 @@ func TestCalendar_IsNotIgnoredByAnOlderCluster(t *testing.T) {
 func TestPage_OffersPeriods(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		c := dial(t, startWithMonths(t).Addr(0))
+		cluster := startWithMonths(t)
+		c := dial(t, cluster.Addr(0))
 		wantPage(t, c, "/metric?metric=lat&from=2026-01-01", 200, `metric=lat&amp;period=last-month">last month<`, "period=this-week")
 		wantPage(t, c, "/metric?metric=lat&period=last-month", 200, "2 values of 1 node from 2026-02-01", `name="period" value="last-month"`, "?last=1h&amp;metric=lat\"")
 		wantPage(t, c, "/metric?metric=lat&period=last-month&tz=Europe/Berlin", 200, "1 value of 1 node from 2026-02-01")
 		wantPage(t, c, "/metric?metric=lat&period=last-month&at=2026-02-16/2026-02-17", 200, "1 value of 1 node from 2026-02-16")
 		wantPage(t, c, "/metric?metric=lat&period=last-month&from=2026-01-01", 200, "3 values")
+		wantPage(t, c, "/metric?metric=lat&period=last-month", 200, `period=2026-01">Earlier`, `period=2026-03">Later`)
 		wantPage(t, c, "/explain?metric=lat&period=last-month", 200, "2026-01-01")
 		wantPage(t, c, "/plot.svg?metric=lat&period=2026-W08", 200, "<svg")
 		wantPage(t, c, "/metric?metric=lat&period=2026-13", 400, "has no month 13")
 		wantPage(t, c, "/plot.svg?metric=lat&hours=Mon", 400, "without gaps")
 		wantPage(t, c, "/plot.svg?metric=lat&step=month", 400, "equal steps")
+
+		// The table of nodes covers the same window, in the same zone.
+		addAt(t, cluster, "lat", "web-2", time.Date(2026, 2, 10, 0, 0, 0, 0, time.UTC).Unix(), 5)
+		for _, span := range []string{"period=2026-02", "from=2026-02-01&to=2026-03-01"} {
+			wantPage(t, c, "/metric?metric=lat&tz=Europe/Berlin&"+span, 200, "2 values of 2 nodes", "50.00 %")
+		}
 	})
 }

@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // stateRejected is the state of a cluster that works, but has rejected a request, such as an invalid query.
@@ -126,6 +128,21 @@ func relay(wire *connect.Error, prefix string) *connect.Error {
 	return api.Error(wire.Code(), detail, "%s%s", prefix, wire.Message())
 }
 
+// earliestUsableTime returns the time from which a cluster accepts the hours or exceptions that it has rejected,
+// or "" for any other error. Such times sort as text.
+func earliestUsableTime(err error) string {
+	e, ok := errors.AsType[*clusterError](err)
+	if !ok || e.wire == nil {
+		return ""
+	}
+
+	d, _ := api.FromError(e.wire) // nil if there is no detail
+	if d.GetReason() != window.ReasonNotAligned || d.GetField() != "hours" && d.GetField() != "except" {
+		return ""
+	}
+	return d.GetLimit()
+}
+
 var reasonByState = map[string]string{
 	api.ClusterOutdated:     api.ReasonClusterOutdated,
 	api.ClusterDuplicate:    api.ReasonClusterDuplicate,
@@ -170,7 +187,10 @@ func joinFailures(errs ...error) error {
 
 		first := failed[0]
 		if state == stateRejected {
-			return relay(first.wire, "")
+			latest := slices.MaxFunc(failed, func(a, b *clusterError) int {
+				return strings.Compare(earliestUsableTime(a), earliestUsableTime(b))
+			})
+			return relay(latest.wire, "")
 		}
 		isExhausted := first.wire != nil && first.wire.Code() == connect.CodeResourceExhausted
 		if state == api.ClusterDenied || isExhausted {

@@ -416,7 +416,7 @@ func (r *mergeRun) answer() window.Answer {
 		MissingClusters: r.session.notices.MissingClusters,
 	}
 
-	r.coverage.Describe(&a)
+	r.coverage.Describe(&a, plan.GetWidenedCalendar())
 	for _, st := range r.streams {
 		a.BucketsMerged += int(st.head.GetRowsMerged() + st.end.GetRowsMerged())
 		a.Quarantines += int(st.head.GetQuarantines())

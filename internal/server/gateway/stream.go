@@ -83,8 +83,9 @@ func (s *session) read(ctx context.Context, clusters []*participant, req *dmtv1.
 		own.MinIndex = st.minIndex
 
 		st.err = st.open(ctx, own)
-		if st.err != nil {
-			f.cancel() // the read has failed, so do not wait for the other clusters
+		// The read has failed, so do not wait for the other clusters, unless they may name a later time.
+		if st.err != nil && earliestUsableTime(st.err) == "" {
+			f.cancel()
 		}
 		return st.err
 	})

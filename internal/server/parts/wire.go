@@ -167,7 +167,8 @@ func headToProto(h *federation.Head) *dmtv1.ReadHead {
 		Values:       SpanToProto(h.Values),
 		RowsMerged:   uint64(h.RowsMerged),
 
-		ExpiredBefore: &h.ExpiredBefore,
+		ExpiredBefore:   &h.ExpiredBefore,
+		WidenedCalendar: h.WidenedCalendar,
 	}
 
 	for _, w := range h.Windows {

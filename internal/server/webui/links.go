@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -91,13 +92,29 @@ func panAndZoomLinks(form url.Values, span, marked window.Span, now int64) []pag
 			links = append(links, pageLink{Text: text, Link: metricLink(withoutWindow(form), "from", formatURLTime(from), "to", formatURLTime(to))})
 		}
 	}
-	add("Earlier", span.From-length, span.From)
+	pan := func(text string, from, to, neighbour int64) {
+		if period := periodAt(form, neighbour); period != "" {
+			links = append(links, pageLink{Text: text, Link: metricLink(form, "period", period, "at", "")})
+		} else {
+			add(text, from, to)
+		}
+	}
+
+	pan("Earlier", span.From-length, span.From, span.From-1)
 	if span.To < now {
-		add("Later", span.To, span.To+length)
+		pan("Later", span.To, span.To+length, span.To)
 	}
 	add("Zoom in", middle-length/4, middle+length/4)
 	add("Zoom out", span.From-length/2, span.To+length/2)
 	return links
+}
+
+// periodAt returns the period of the page's kind that contains a time, or "" if the page shows no period.
+func periodAt(form url.Values, unix int64) string {
+	unit := window.CalendarPeriod(form.Get("period")).Unit()
+	request := &dmtv1.QueryRequest{Metric: form.Get("metric"), Period: "this-" + unit.String(), Tz: form.Get("tz")}
+	q, _ := api.QueryFromProto(request, time.Unix(unix, 0)) // the zero Query without a unit
+	return string(q.Period)
 }
 
 // formatURLTime formats a time for a URL.

@@ -153,7 +153,10 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, e
 func (ui *UI) renderMetricView(ctx context.Context, page string, v *metricView, form url.Values, err error) (*renderedPage, error) {
 	status := http.StatusOK
 	detail, _ := api.FromError(err) // nil for other errors
-	if reason := detail.GetReason(); reason == api.ReasonClusterUnavailable || reason == api.ReasonClusterOutdated {
+
+	// A gateway cannot leave out a cluster that is too old only for periods.
+	reason := detail.GetReason()
+	if reason == api.ReasonClusterUnavailable || reason == api.ReasonClusterOutdated && form.Get("period") == "" {
 		v.PartialLink = "./" + page + "?" + withParams(form, "partial", "true").Encode()
 	} else {
 		v.Notices = ui.Reader.Notices()
@@ -378,6 +381,9 @@ func (ui *UI) fillSummary(
 		}
 		v.Refresh = 0 // disable auto-refresh: comparing so many nodes is too expensive to repeat
 		form = withParams(form, compareAllParam, "on")
+	}
+	if tableQuery.GetPeriod() != "" { // a ranking of nodes has no calendar
+		tableQuery.From, tableQuery.To = formatURLTime(r.Span.From), formatURLTime(r.Span.To)
 	}
 	v.Compared, err = ui.compareNodes(ctx, form, tableQuery)
 	if tooMany, ok := errors.AsType[*window.InputError](err); ok && tooMany.Reason == window.ReasonTooMany {

@@ -91,7 +91,7 @@ type nodeRow struct {
 func (ui *UI) compareNodes(ctx context.Context, form url.Values, q *dmtv1.QueryRequest) (*nodesView, error) {
 	now := ui.Reader.Now()
 	parsed, err := api.OutliersFromProto(&dmtv1.OutliersRequest{
-		Metric: q.GetMetric(), Last: q.GetLast(), From: q.GetFrom(), To: q.GetTo(), Nodes: q.GetNodes(), Read: q.GetRead(),
+		Metric: q.GetMetric(), Last: q.GetLast(), From: q.GetFrom(), To: q.GetTo(), Tz: q.GetTz(), Nodes: q.GetNodes(), Read: q.GetRead(),
 	}, now)
 	if err != nil {
 		return nil, err

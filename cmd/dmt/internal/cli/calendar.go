@@ -23,7 +23,10 @@ func (o *Output) CalendarNotes(answer window.Answer) (notes []string) {
 	if answer.Calendar != nil {
 		notes = append(notes, o.describeCalendar(answer))
 	}
-	if answer.UTCUntil != 0 {
+	switch {
+	case answer.Calendar != nil && answer.Calendar.Widened:
+		notes = append(notes, "warning: some results do not follow the calendar, because the buckets retained for their time are wider than a day")
+	case answer.UTCUntil != 0:
 		notes = append(notes, o.describeUTCDays(answer))
 	}
 	return notes
@@ -87,7 +90,7 @@ func (o *Output) describeUTCDays(answer window.Answer) string {
 		return fmt.Sprintf("%s %s at midnight UTC: days are UTC days where the retained buckets %s",
 			c.Period, strings.Join(ends, " and "), cause)
 	case c.Step != 0:
-		return fmt.Sprintf("%ss before %s begin at midnight UTC: the buckets retained for that time %s", c.Step, o.Time(answer.UTCUntil), cause)
+		return fmt.Sprintf("some %ss before %s begin at midnight UTC: the buckets retained for that time %s", c.Step, o.Time(answer.UTCUntil), cause)
 	}
 	return fmt.Sprintf("steps until %s are UTC days: the buckets retained for that time %s", o.Time(answer.UTCUntil), cause)
 }

@@ -103,10 +103,10 @@ type Source func(window.Query) iter.Seq2[window.Answer, error]
 // ranked over the whole window, so a query with steps is run twice. Apart from the part that is being
 // read, Query holds only the results that it may return.
 func (r *Ranking) Query(source Source, q window.Query) (answer window.Answer, groups int, err error) {
-	whole := q
-	whole.Step = 0
-	whole.CalendarStep = 0
-	whole.Range = 0
+	whole, err := withoutSteps(source, q)
+	if err != nil {
+		return answer, 0, err
+	}
 
 	var first []window.Result
 	answer, err = readParts(source(whole), func(results []window.Result) {
@@ -137,6 +137,27 @@ func (r *Ranking) Query(source Source, q window.Query) (answer window.Answer, gr
 	})
 	answer.Results = slices.Concat(stepsByRank...)
 	return answer, groups, err
+}
+
+// withoutSteps returns the query of the whole window that the steps of q cover.
+func withoutSteps(source Source, q window.Query) (window.Query, error) {
+	q.Range = 0
+
+	// On old data, the ends of such a window move with its steps. Without them it would be widened instead.
+	if q.CalendarStep != 0 && q.Period == "" && !q.Zone.IsUTC() && !q.Span.IsAll() {
+		for head, err := range source(q) {
+			if err != nil && !errors.Is(err, client.ErrNoData) {
+				return q, err
+			}
+			if head.UTCUntil != 0 {
+				q.Span, q.Offset = head.Span, 0
+			}
+			break
+		}
+	}
+
+	q.Step, q.CalendarStep = 0, 0
+	return q, nil
 }
 
 // cut sorts the results, and drops those beyond --top. Equal ones keep their order.

@@ -1256,6 +1256,8 @@ type ReadHead struct {
 	ExpiredBefore *int64 `protobuf:"zigzag64,16,opt,name=expired_before,json=expiredBefore,proto3,oneof" json:"expired_before,omitempty"`
 	// The member has applied the calendar fields of the query. Version 0.5.0 ignores most of them.
 	AppliedCalendar bool `protobuf:"varint,17,opt,name=applied_calendar,json=appliedCalendar,proto3" json:"applied_calendar,omitempty"`
+	// As Calendar.widened.
+	WidenedCalendar bool `protobuf:"varint,18,opt,name=widened_calendar,json=widenedCalendar,proto3" json:"widened_calendar,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1412,6 +1414,13 @@ func (x *ReadHead) GetExpiredBefore() int64 {
 func (x *ReadHead) GetAppliedCalendar() bool {
 	if x != nil {
 		return x.AppliedCalendar
+	}
+	return false
+}
+
+func (x *ReadHead) GetWidenedCalendar() bool {
+	if x != nil {
+		return x.WidenedCalendar
 	}
 	return false
 }
@@ -2066,7 +2075,7 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\x04head\x18\x01 \x01(\v2\x10.dmt.v1.ReadHeadR\x04head\x12\x1f\n" +
 	"\x04rows\x18\x02 \x03(\v2\v.dmt.v1.RowR\x04rows\x12\x1f\n" +
 	"\x04gaps\x18\x03 \x03(\v2\v.dmt.v1.RowR\x04gaps\x12!\n" +
-	"\x03end\x18\x04 \x01(\v2\x0f.dmt.v1.ReadEndR\x03end\"\xc8\x06\n" +
+	"\x03end\x18\x04 \x01(\v2\x0f.dmt.v1.ReadEndR\x03end\"\xf3\x06\n" +
 	"\bReadHead\x12\x18\n" +
 	"\aunknown\x18\x01 \x01(\tR\aunknown\x12,\n" +
 	"\x0fall_quarantined\x18F \x01(\bH\x00R\x0eallQuarantined\x88\x01\x01\x12#\n" +
@@ -2088,7 +2097,8 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\tunmatched\x18\x0e \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\x121\n" +
 	"\x05notes\x18\x0f \x03(\v2\x1b.dmt.v1.ReadHead.NotesEntryR\x05notes\x12*\n" +
 	"\x0eexpired_before\x18\x10 \x01(\x12H\x01R\rexpiredBefore\x88\x01\x01\x12)\n" +
-	"\x10applied_calendar\x18\x11 \x01(\bR\x0fappliedCalendar\x1aK\n" +
+	"\x10applied_calendar\x18\x11 \x01(\bR\x0fappliedCalendar\x12)\n" +
+	"\x10widened_calendar\x18\x12 \x01(\bR\x0fwidenedCalendar\x1aK\n" +
 	"\n" +
 	"NotesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12'\n" +

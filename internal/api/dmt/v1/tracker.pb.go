@@ -2044,7 +2044,9 @@ type Calendar struct {
 	// FROM/TO in UTC, sorted and merged.
 	Except []string `protobuf:"bytes,4,rep,name=except,proto3" json:"except,omitempty"`
 	// The seconds between from and to that hours and except leave.
-	CoveredS      int64 `protobuf:"varint,5,opt,name=covered_s,json=coveredS,proto3" json:"covered_s,omitempty"`
+	CoveredS int64 `protobuf:"varint,5,opt,name=covered_s,json=coveredS,proto3" json:"covered_s,omitempty"`
+	// Buckets of more than a day have joined weeks or months, or widened the period. Absent for false.
+	Widened       *bool `protobuf:"varint,6,opt,name=widened,proto3,oneof" json:"widened,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2112,6 +2114,13 @@ func (x *Calendar) GetCoveredS() int64 {
 		return x.CoveredS
 	}
 	return 0
+}
+
+func (x *Calendar) GetWidened() bool {
+	if x != nil && x.Widened != nil {
+		return *x.Widened
+	}
+	return false
 }
 
 type NodeMatches struct {
@@ -13408,15 +13417,18 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05_voteB\f\n" +
 	"\n" +
 	"_max_shareB\x05\n" +
-	"\x03_tz\"\x9f\x01\n" +
+	"\x03_tz\"\xca\x01\n" +
 	"\bCalendar\x12\x1b\n" +
 	"\x06period\x18\x01 \x01(\tH\x00R\x06period\x88\x01\x01\x12\x17\n" +
 	"\x04step\x18\x02 \x01(\tH\x01R\x04step\x88\x01\x01\x12\x14\n" +
 	"\x05hours\x18\x03 \x03(\tR\x05hours\x12\x16\n" +
 	"\x06except\x18\x04 \x03(\tR\x06except\x12\x1b\n" +
-	"\tcovered_s\x18\x05 \x01(\x03R\bcoveredSB\t\n" +
+	"\tcovered_s\x18\x05 \x01(\x03R\bcoveredS\x12\x1d\n" +
+	"\awidened\x18\x06 \x01(\bH\x02R\awidened\x88\x01\x01B\t\n" +
 	"\a_periodB\a\n" +
-	"\x05_step\"4\n" +
+	"\x05_stepB\n" +
+	"\n" +
+	"\b_widened\"4\n" +
 	"\vNodeMatches\x12%\n" +
 	"\x04list\x18\x01 \x03(\v2\x11.dmt.v1.NodeMatchR\x04list\"\xaf\x01\n" +
 	"\tNodeMatch\x12\x12\n" +

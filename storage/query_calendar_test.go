@@ -1,0 +1,142 @@
+package storage
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// calendarFixture keeps node rows by the hour for 10 days, fleet rows by the hour for 40, and days for ever.
+type calendarFixture struct{ *ruleFixture }
+
+func newCalendarFixture(t *testing.T) calendarFixture {
+	tiers := window.Tiers{
+		{Width: window.TenSeconds, KeepNode: secondsPerDay, KeepFleet: secondsPerDay},
+		{Width: window.Hour, KeepNode: 10 * secondsPerDay, KeepFleet: 40 * secondsPerDay},
+		{Width: window.Day},
+	}
+	f := &ruleFixture{clockDB: newClockDB(t, tiers), today: window.Day.Floor(epoch.Unix())}
+	f.apply(&Entry{Kind: KindFormat, Format: ClusterFormat8})
+	return calendarFixture{f}
+}
+
+// at returns the time of an hour on a past day.
+func (f calendarFixture) at(daysAgo, hour int64) int64 {
+	return f.today - daysAgo*secondsPerDay + hour*3600
+}
+
+// wantRejection checks the earliest time that the error of q names, and a part of its message.
+func (f calendarFixture) wantRejection(q window.Query, earliest int64, text string) {
+	f.t.Helper()
+	_, err := f.Query(ctx, checkedQuery(f.t, q))
+	if in, ok := errors.AsType[*window.InputError](err); !ok || in.Limit != window.FormatTime(earliest) || !strings.Contains(in.Message, text) {
+		f.t.Errorf("Query = %v, want a rejection that names %s and %q", err, window.FormatTime(earliest), text)
+	}
+}
+
+func fixedZone(seconds int) window.Zone { return window.ZoneOf(time.FixedZone("fixed", seconds)) }
+
+func TestCalendar_KeepsBoundariesInOmittedTime(t *testing.T) {
+	f := newCalendarFixture(t)
+	f.ingest(newDelta("lat", "a", f.at(20, 5), 1))
+	f.settle()
+
+	// Midnight splits an hourly bucket, but these hours are 04:00 to 12:00 UTC.
+	zone := fixedZone(19800)
+	week := window.Query{CalendarStep: window.Weekly, Zone: zone}.Steps(nil).At(f.at(20, 5))
+	a := mustQuery(t, f.DB, window.Query{Metric: "lat", Span: week, CalendarStep: window.Weekly, Zone: zone, Hours: []string{"09:30-17:30"}})
+	if a.Span != week || a.UTCUntil != 0 || a.Count() != 1 {
+		t.Errorf("got %d values in %v with UTC days until %d, want 1 in %v", a.Count(), a.Span, a.UTCUntil, week)
+	}
+}
+
+func TestCalendar_WidensASpanThatWouldVanishInUTC(t *testing.T) {
+	f := newCalendarFixture(t)
+	zone := fixedZone(7200)
+	monday := window.Query{CalendarStep: window.Weekly, Zone: zone}.Steps(nil).At(f.at(60, 0)).From
+	f.ingest(newDelta("lat", "a", monday, 1))
+	f.settle()
+
+	a := mustQuery(t, f.DB, window.Query{Metric: "lat", Span: spanOf(monday, monday+3600), CalendarStep: window.Weekly, Zone: zone})
+	if a.Count() != 1 {
+		t.Errorf("got %d values in %v, want 1", a.Count(), a.Span)
+	}
+}
+
+func TestCalendar_SkipsWideBucketsBeforeTheFirstValue(t *testing.T) {
+	f := newCalendarFixture(t)
+	f.ingest(newDelta("lat", "a", f.at(20, 10), 1), newDelta("lat", "a", f.at(20, 20), 2), newDelta("other", "a", f.at(50, 10), 3))
+	f.settle()
+
+	q := window.Query{Metric: "lat", Span: spanOf(f.at(60, 0), f.today), Hours: []string{"09:00-17:00"}}
+	if a := mustQuery(t, f.DB, q); a.Count() != 1 || a.Completeness != nil {
+		t.Errorf("got %d values and the missing nodes %+v, want 1 and no report", a.Count(), a.Completeness)
+	}
+
+	q.Metric = "other"
+	f.wantRejection(q, f.at(40, 0), "a bucket of 1d")
+}
+
+func TestCalendar_NamesTheEndOfReducedResolution(t *testing.T) {
+	f := newCalendarFixture(t)
+	for day := range int64(30) {
+		f.ingest(newDelta("lat", "a", f.at(day+1, 10), 1), newDelta("lat", "b", f.at(day+1, 10), 2))
+	}
+	f.apply(&Entry{Kind: KindDelete, Deletion: &Deletion{Metric: "lat", Nodes: []string{"b"}, Span: spanOf(f.at(25, 0), f.at(15, 0))}})
+	f.settle()
+
+	q := window.Query{Metric: "lat", Span: spanOf(f.at(24, 0), f.at(23, 0)), Except: []window.Span{spanOf(f.at(24, 9), f.at(24, 11))}}
+	f.wantRejection(q, f.at(15, 0), "a delete or quarantine")
+}
+
+func TestCalendar_EarliestTimeFitsLaterWeeks(t *testing.T) {
+	f := newCalendarFixture(t)
+	f.ingest(newDelta("lat", "a", f.at(50, 10), 1))
+	f.settle()
+
+	// The window has only the hours of one day, and those of the next need the base tier.
+	day := func(daysAgo int64) string { return time.Unix(f.at(daysAgo, 0), 0).UTC().Weekday().String() }
+	q := window.Query{Metric: "lat", Span: spanOf(f.at(50, 0), f.at(49, 0)), Hours: []string{day(50) + " 09:00-17:00", day(49) + " 09:30-17:00"}}
+	f.wantRejection(q, window.Hour.Floor(epoch.Unix()-secondsPerDay), "these hours")
+}
+
+func TestCalendar_RejectsHoursThatNoTierResolves(t *testing.T) {
+	f := newCalendarFixture(t)
+	f.ingest(newDelta("lat", "a", f.at(0, 0), 1))
+
+	q := window.Query{Metric: "lat", Span: spanOf(f.today, f.today+secondsPerDay), Hours: []string{"09:00-17:00"}, Zone: fixedZone(1)}
+	_, err := f.Query(ctx, checkedQuery(t, q))
+	if in, ok := errors.AsType[*window.InputError](err); !ok || in.Limit != "" || !strings.Contains(in.Message, "10s, the finest of this cluster") {
+		t.Errorf("Query = %v, want a rejection without a time", err)
+	}
+}
+
+func TestCalendar_UnitsAreThoseOfTheSelectedTime(t *testing.T) {
+	f := newCalendarFixture(t)
+	f.ingest(newDelta(`lat{__res_unit="ms"}`, "a", f.at(3, 10), 1), newDelta(`lat{__res_unit="s"}`, "a", f.at(3, 20), 2))
+	f.settle()
+
+	a := mustQuery(t, f.DB, window.Query{Metric: "lat{*}", Span: spanOf(f.at(5, 0), f.today), Hours: []string{"09:00-17:00"}})
+	if !slices.Equal(a.AllUnits(), []string{"ms"}) {
+		t.Errorf("the units are %q, want only ms", a.AllUnits())
+	}
+}
+
+func TestCalendar_IsRejectedByReadsWithoutGaps(t *testing.T) {
+	f := newCalendarFixture(t)
+	f.ingest(newDelta("lat", "a", f.at(0, 0), 1))
+
+	q := checkedQuery(t, window.Query{Metric: "lat", Hours: []string{"Mon"}})
+	_, exportErr := f.Sketches(ctx, q, func([]Row) error { return nil })
+	listed := WindowsQuery{Name: "lat", Windows: []window.Span{spanOf(f.at(1, 0), f.today)}, Query: q}
+	windowsErr := f.QueryWindows(ctx, listed, func(WindowsPart) error { return nil })
+	for _, err := range []error{exportErr, windowsErr} {
+		if in, ok := errors.AsType[*window.InputError](err); !ok || in.Reason != window.ReasonConflict {
+			t.Errorf("got %v, want a conflict", err)
+		}
+	}
+}
