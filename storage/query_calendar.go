@@ -158,7 +158,6 @@ func (p *queryPlan) cover(tooWide func(window.Width) bool, spans ...window.Span)
 			continue
 		}
 
-		span.From = max(span.From, p.emptyBefore)
 		for part := range spanset.Within(p.selectedTime, span) {
 			runs = p.grid.appendCover(runs, part, tooWide)
 		}
@@ -167,9 +166,8 @@ func (p *queryPlan) cover(tooWide func(window.Width) bool, spans ...window.Span)
 }
 
 // checkSelectedTime rejects hours and exceptions that would split a bucket in the span of the results.
-// It tolerates buckets before the first value, as in a young cluster, and sets plan.emptyBefore for them.
+// It tolerates buckets before the first value, as in a young cluster, since any cover of those is empty.
 func (p *planner) checkSelectedTime(plan *queryPlan) error {
-	plan.emptyBefore = window.MinTime
 	if !p.query.OmitsTime() || plan.resultSpan.Empty() {
 		return nil
 	}
@@ -191,7 +189,6 @@ func (p *planner) checkSelectedTime(plan *queryPlan) error {
 		return nil
 	}
 
-	plan.emptyBefore = split.To
 	split.From = plan.grid.alignOutward(plan.resultSpan).From
 	if hadValues, err := p.hadValuesIn(split); !hadValues {
 		return err

@@ -54,9 +54,9 @@ type queryPlan struct {
 	previousSpan  window.Span    // in which nodes are expected, not widened; empty if none are reported as missing
 	storedWindows []StoredWindow // one for each listed window
 
-	// These fields serve a query with hours or exceptions.
-	selectedTime spanset.Set // the time that they leave, in all windows and somewhat beyond
-	emptyBefore  int64       // earlier buckets may not fit selectedTime, but have no values
+	// selectedTime is the time that hours and exceptions leave, in all windows and somewhat beyond. It is
+	// not set without them.
+	selectedTime spanset.Set
 
 	passes []scanPass
 	groups []metricGroup
