@@ -197,7 +197,7 @@ func (m *calendarModel) maySplit(q window.Query, t int64) bool {
 		if q.ByNode || len(q.Nodes) > 0 {
 			keep = tier.KeepNode
 		}
-		if keep == 0 || t > calendarNow.Unix()-int64(keep)+86400 {
+		if keep == 0 || t > calendarNow.Unix()-keep+86400 {
 			return t%int64(tier.Width) != 0
 		}
 	}
