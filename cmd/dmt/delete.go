@@ -53,7 +53,7 @@ Delete asks for confirmation on a terminal; scripts must pass --yes. docs/deleti
 explains the effect on fleet-wide results, and how far back single nodes can be deleted.`,
 		Example: `  dmt delete latency_us --node web-7 --last 1h
   dmt delete latency_us --node 'canary-*' --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --yes
-  dmt delete latency_us --from '2026-11-23 09:00' --to '2026-11-23 10:00' --tz local
+  dmt delete latency_us --from 2026-11-23T09:00 --to 2026-11-23T10:00 --tz local
   dmt delete latency_ms --yes
   dmt delete 'paths_us{*}' --yes`,
 		Args: cli.ExactArgs("METRIC"),

@@ -77,7 +77,7 @@ docs/querying.md describes the JSON and CSV output.`,
 		Example: `  dmt histogram latency_us --last 1h
   dmt histogram latency_us --edges 0,100,500,1000,5000 --by node
   dmt histogram latency_us --bins 50 --scale log --save latency.svg
-  dmt histogram latency_us --period last-week --hours 'Mon-Fri 09:00-17:00'
+  dmt histogram latency_us --period 2026-W48 --hours 'Mon-Fri 09:00-17:00'
   dmt histogram latency_us -o csv`,
 		Args: cli.ExactArgs("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -53,7 +53,7 @@ votes.`,
   dmt query latency_us --node 'web-*' --by node --json
   dmt query latency_us --by node --sort p99 --top 3
   dmt query latency_us --from 2026-01-01 --step month -q p99
-  dmt query latency_us --period last-month --hours 'Mon-Fri 09:00-17:00'`,
+  dmt query latency_us --period 2026-11 --hours 'Mon-Fri 09:00-17:00'`,
 		SuggestFor: []string{"quantile", "percentile", "median", "top", "promql"},
 		Args:       cli.ExactArgs("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -280,6 +280,7 @@ func TestExamples_Work(t *testing.T) {
 	}
 	run("dmt add latency_us 1 --node web-1 --at 2026-11-23T10:00Z")
 	run("dmt add latency_us 1 --node web-1 --at 2026-11-22T10:00Z")
+	run("dmt add latency_us 1 --node web-1 --at 2026-10-22T10:00Z")
 	run("dmt add latency_us 1 --node web-2 --at 1d")
 	run("dmt add rtt_ms 1 --node web-1")
 	run(`dmt add 'latency_us{route="/cart/pay",method="GET"}' 1 --node web-1`)
