@@ -70,16 +70,16 @@ func (p *queryPlan) alignSpan(span window.Span) window.Span {
 	return p.widen(span)
 }
 
-// widen is rowGrid.alignOutward, but keeps an end that lies in omitted time.
+// widen is rowGrid.alignOutward, but keeps an end that lies in omitted time or at its edge.
 func (p *queryPlan) widen(span window.Span) window.Span {
 	aligned := p.grid.alignOutward(span)
-	if aligned.Empty() {
+	if aligned.Empty() || !p.query.OmitsTime() {
 		return aligned
 	}
-	if aligned.From < span.From && !p.selects(span.From) {
+	if aligned.From < span.From && !p.splitsBucket(span.From) {
 		aligned.From = span.From
 	}
-	if !p.selects(span.To - 1) {
+	if !p.splitsBucket(span.To) {
 		aligned.To = span.To
 	}
 	return aligned

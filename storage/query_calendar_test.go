@@ -77,6 +77,12 @@ func TestCalendar_SkipsWideBucketsBeforeTheFirstValue(t *testing.T) {
 		t.Errorf("got %d values and the missing nodes %+v, want 1 and no report", a.Count(), a.Completeness)
 	}
 
+	// The span is not widened either if it begins with the hours.
+	q.Span.From = f.at(60, 9)
+	if a := mustQuery(t, f.DB, q); a.Span != q.Span {
+		t.Errorf("the result covers %v, want %v", a.Span, q.Span)
+	}
+
 	q.Metric = "other"
 	f.wantRejection(q, f.at(40, 0), "a bucket of 1d")
 }
