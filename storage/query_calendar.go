@@ -38,12 +38,12 @@ func (p *queryPlan) selectTime(span window.Span) (err error) {
 }
 
 // calendarSteps returns the divisions of time whose boundaries the ends of the query's span may be.
-func (p *queryPlan) calendarSteps(splitsBucket func(int64) bool) (all []window.Steps) {
+func (p *queryPlan) calendarSteps() (all []window.Steps) {
 	if unit := p.query.Period.Unit(); unit != 0 {
-		all = append(all, window.Query{CalendarStep: unit, Zone: p.query.Zone}.Steps(splitsBucket))
+		all = append(all, window.Query{CalendarStep: unit, Zone: p.query.Zone}.Steps(p.splitsBucket))
 	}
 	if p.query.CalendarStep != 0 {
-		all = append(all, p.query.Steps(splitsBucket))
+		all = append(all, p.query.Steps(p.splitsBucket))
 	}
 	return all
 }
@@ -53,7 +53,7 @@ func (p *queryPlan) alignSpan(span window.Span) window.Span {
 	// Widening would add a whole day of another month. Moving the ends like the boundaries of steps
 	// makes a period equal to its step in a longer window.
 	moved := p.query.Span
-	for _, steps := range p.calendarSteps(p.splitsBucket) {
+	for _, steps := range p.calendarSteps() {
 		moved = window.Span{From: steps.Moved(moved.From), To: steps.Moved(moved.To)}
 	}
 
@@ -104,7 +104,7 @@ func (p *queryPlan) findUTCUntil() int64 {
 
 // joinsCalendarSteps reports whether a boundary of a period, week or month splits a bucket even at midnight UTC.
 func (p *queryPlan) joinsCalendarSteps() bool {
-	for _, steps := range p.calendarSteps(p.splitsBucket) {
+	for _, steps := range p.calendarSteps() {
 		for t := steps.At(p.span.From).To; t < p.span.To; t = steps.At(t).To {
 			if p.splitsBucket(t) {
 				return true
