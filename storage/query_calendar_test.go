@@ -145,4 +145,10 @@ func TestCalendar_IsRejectedByReadsWithoutGaps(t *testing.T) {
 			t.Errorf("got %v, want a conflict", err)
 		}
 	}
+
+	q = checkedQuery(t, window.Query{Metric: "lat", Except: []window.Span{spanOf(f.at(1, 0), f.today)}})
+	_, err := f.Sketches(ctx, q, func([]Row) error { return nil })
+	if in, ok := errors.AsType[*window.InputError](err); !ok || in.Field != "except" {
+		t.Errorf("an export with an exception gave %v, want an error in the field except", err)
+	}
 }

@@ -62,7 +62,11 @@ const (
 // returns ErrSlowReader once onPart returns. onPart owns the rows, and must not read from the DB.
 func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) error) (index uint64, err error) {
 	if q.OmitsTime() {
-		return 0, &window.InputError{Field: "hours", Reason: window.ReasonConflict, Message: "an export needs a window without gaps"}
+		field := "hours"
+		if len(q.Hours) == 0 {
+			field = "except"
+		}
+		return 0, &window.InputError{Field: field, Reason: window.ReasonConflict, Message: "an export needs a window without gaps"}
 	}
 	q.Period, q.CalendarStep = "", 0 // so that the span is only widened
 
