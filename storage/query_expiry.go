@@ -91,9 +91,6 @@ func (p *planner) findSeriesOfActiveNodes(span window.Span) error {
 	}
 
 	selected := p.nodeFilter.filter(active.AppendTo(nil))
-	if len(selected) == 0 {
-		return nil
-	}
 	return p.findSeriesIn(span, newNodeSet(selected), math.MaxInt)
 }
 

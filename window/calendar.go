@@ -147,12 +147,8 @@ func (q *Query) checkOmittedTime(base Width) error {
 	return nil
 }
 
-// rejectOmittedTime returns the error of a read that needs one contiguous window, if q has Hours or Except.
+// rejectOmittedTime returns the error of a read that needs one contiguous window. q must have Hours or Except.
 func (q Query) rejectOmittedTime(read string) error {
-	if !q.OmitsTime() {
-		return nil
-	}
-
 	field := "hours"
 	if len(q.Hours) == 0 {
 		field = "except"
