@@ -68,6 +68,7 @@ func TestQueryCheck_RejectsInvalidCalendars(t *testing.T) {
 	f(Query{Period: "2026-11", Span: Last(time.Hour)}, "period conflict")
 	f(Query{Period: "2026-11", Span: Span{From: 10, To: 20}}, "period conflict")
 	f(Query{Period: "2026-11", Offset: time.Hour}, "offset conflict")
+	f(Query{Period: "2026-11", Align: Strict, Zone: ZoneOf(time.FixedZone("odd", 5))}, "period not_aligned")
 	f(Query{CalendarStep: Weekly, Step: time.Hour}, "step conflict")
 	f(Query{CalendarStep: Monthly + 1}, "step unknown")
 
@@ -176,4 +177,15 @@ func FuzzParseHours(f *testing.F) {
 			}
 		}
 	})
+}
+
+func TestStepsFit_CalendarStepsFitPartsOfADay(t *testing.T) {
+	for _, unit := range []CalendarStep{Weekly, Monthly} {
+		steps := Query{CalendarStep: unit}.Steps(nil)
+		for width, want := range map[Width]bool{Hour: true, Day: true, 2 * Day: false, 7 * Day: false} {
+			if got := steps.Fit(width, Span{From: 0, To: int64(100 * Day)}); got != want {
+				t.Errorf("steps of a %v fit buckets of %v: got %t, want %t", unit, width, got, want)
+			}
+		}
+	}
 }

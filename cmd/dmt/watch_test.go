@@ -9,6 +9,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -117,6 +118,24 @@ func TestWatch_DrawsInPlace(t *testing.T) {
 
 	v = &watchView{query: window.Query{Quantiles: []float64{0.25}, Step: time.Minute}, drawsPlot: true}
 	f(v, watchUpdate(7, 10, 20, 30), "p99", "3 of 3 steps of 1m have data")
+}
+
+func TestWatchView_LeavesRoomForTheLongestMonth(t *testing.T) {
+	february := window.Span{From: int64(31 * window.Day), To: int64(59 * window.Day)}
+	v := &watchView{
+		query:        window.Query{Span: february, Step: 24 * time.Hour},
+		isTerminal:   true,
+		now:          time.Now,
+		terminalSize: func() (int, int) { return plot.Margin + 28, 24 },
+	}
+	if !v.plotFits() {
+		t.Error("28 days do not fit into 28 columns")
+	}
+
+	v.query.Period = "1970-02"
+	if v.plotFits() {
+		t.Error("a month fits into 28 columns, although the next one will not")
+	}
 }
 
 func TestSparkline(t *testing.T) {

@@ -1,9 +1,11 @@
 package cli
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 )
 
 func TestZoneNameOfFile(t *testing.T) {
@@ -16,7 +18,13 @@ func TestZoneNameOfFile(t *testing.T) {
 		return path
 	}
 
+	file := filepath.Join(dir, "zoneinfo", "Japan")
+	if err := errors.Join(os.Mkdir(filepath.Dir(file), 0o700), os.WriteFile(file, nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+
 	for path, want := range map[string]string{
+		link("outer", link("inner", file)):                "Japan",
 		"/db/zoneinfo/Asia/Tokyo":                         "Asia/Tokyo",
 		link("a", "../usr/share/zoneinfo/Europe/Berlin"):  "Europe/Berlin",
 		link("b", "/db/zoneinfo/posix/America/Sao_Paulo"): "America/Sao_Paulo",
@@ -25,6 +33,12 @@ func TestZoneNameOfFile(t *testing.T) {
 		if got := zoneNameOfFile(path); got != want {
 			t.Errorf("zoneNameOfFile(%q) = %q, want %q", path, got, want)
 		}
+	}
+}
+
+func TestZoneName_ShortensAPath(t *testing.T) {
+	if got := zoneName(time.FixedZone("/db/zoneinfo/Asia/Tokyo", 9*3600)); got != "Asia/Tokyo" {
+		t.Errorf("got %q, want Asia/Tokyo", got)
 	}
 }
 

@@ -146,6 +146,7 @@ func TestOpen_FlagFindsItsColumn(t *testing.T) {
 
 	// If the file does not load, the error names the real cause.
 	wantError(t, "ms count\n5 10\n", withCounts, "--at TIME")
+	wantError(t, "# ms count\n5 10\n6 20\n", withCounts, "no column for the time: name it")
 	wantError(t, "# run\n5,10\n6,10\n", Options{ValueColumn: "2"}, "--at TIME")
 	wantError(t, "ms count\n5 10\n", untimed(Options{CountColumn: "hits"}), `no column "hits" in the header "ms", "count"`)
 	wantError(t, "time ms\n0 5\n1 6\n", untimed(Options{ValueColumn: "ms"}), "is an offset from --at")
