@@ -18,8 +18,11 @@ func unknownMethodError() error {
 	return api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "path", ""), "path: there is no method")
 }
 
-// Changes responds like a member of version 0.4.0.
-func (*fakeCluster) Changes(context.Context, *connect.Request[dmtv1.ChangesRequest]) (*connect.Response[dmtv1.ChangesResponse], error) {
+// Changes responds like a member of version 0.4.0, or for a query with names like one of 0.5.0.
+func (*fakeCluster) Changes(_ context.Context, r *connect.Request[dmtv1.ChangesRequest]) (*connect.Response[dmtv1.ChangesResponse], error) {
+	if len(r.Msg.GetNames()) > 0 {
+		return connect.NewResponse(api.ChangesToProto(window.Changes{Span: window.Span{From: 0, To: 60}, Names: 1})), nil
+	}
 	return nil, unknownMethodError()
 }
 
@@ -43,6 +46,15 @@ func TestClient_SaysThatAMemberWithoutAMethodIsTooOld(t *testing.T) {
 
 		_, err := c.Changes(t.Context(), window.ChangesQuery{})
 		f("Changes", err, api.ReasonMemberTooOld)
+
+		names := []string{"*"}
+		_, err = c.Changes(t.Context(), window.ChangesQuery{Names: names, Exclude: names})
+		f("Changes with Exclude", err, api.ReasonMemberTooOld)
+		_, err = c.Changes(t.Context(), window.ChangesQuery{Names: names, GroupBy: []string{"route"}})
+		f("Changes with GroupBy", err, api.ReasonMemberTooOld)
+		if _, err = c.Changes(t.Context(), window.ChangesQuery{Names: names}); err != nil {
+			t.Errorf("Changes without the new fields = %v", err)
+		}
 
 		_, err = c.Tokens(t.Context())
 		f("Tokens", err, api.ReasonUnknownMethod)

@@ -326,9 +326,9 @@ func warnIgnoredFields(q window.Query) (warnings []string) {
 	return warnings
 }
 
-// Changes ranks the metric names whose distribution has changed, and finds the time of each change. The list is
-// empty for a quiet system. Retries and errors are as for Query. If no matching name has values in the window, it
-// returns the response and ErrNoData.
+// Changes ranks the metric names and services whose distribution has changed, and finds the time of each change. The
+// list is empty for a quiet system. Retries and errors are as for Query. If no matching name has values in the window,
+// it returns the response and ErrNoData.
 func (c *Client) Changes(ctx context.Context, q window.ChangesQuery) (window.Changes, error) {
 	if _, err := q.Check(time.Now()); err != nil {
 		return window.Changes{}, newRefusedError(err, "")
@@ -344,6 +344,9 @@ func (c *Client) Changes(ctx context.Context, q window.ChangesQuery) (window.Cha
 	changes, err := api.ChangesFromProto(res)
 	if err != nil {
 		return window.Changes{}, fmt.Errorf("decode response: %w", err)
+	}
+	if len(changes.GroupBy) == 0 && len(q.GroupBy)+len(q.Exclude) > 0 {
+		return window.Changes{}, &RefusedError{Reason: api.ReasonMemberTooOld, Message: missingMethodMessage}
 	}
 	if changes.Names == 0 {
 		return changes, ErrNoData

@@ -1,6 +1,7 @@
 package window
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -18,8 +19,14 @@ const (
 // ChangesQuery asks which metric names have changed their distribution. The zero value examines all names,
 // in the last hour.
 type ChangesQuery struct {
-	// Names are patterns of metric names, such as "http_*", in the syntax of CompileNodes. Nil selects all.
+	// Names are patterns of metric names, such as "http_*", in the syntax of CompileNodes. Nil selects all. Each may
+	// end with the conditions of a Selector, as in `http_*{env="prod"}`. These also match metrics with further labels.
 	Names []string
+	// Exclude has patterns of names to leave out.
+	Exclude []string
+	// GroupBy has the labels that divide each name into groups, which are examined as well as the whole name. Nil
+	// divides it into services, by the labels job and service_name.
+	GroupBy []string
 	// Span is the window in which a change must have begun. The zero Span means DefaultChangesWindow.
 	Span Span
 	// Top limits the number of changes, up to MaxChanges. Zero means DefaultChanges.
@@ -30,9 +37,12 @@ type ChangesQuery struct {
 }
 
 // Check validates the query. It returns a copy with the span resolved at now, and defaults filled in. An error is
-// an *InputError whose field is names, from, to, last, top, read or max_staleness.
+// an *InputError whose field is names, exclude, group_by, from, to, last, top, read or max_staleness.
 func (q ChangesQuery) Check(now time.Time) (_ ChangesQuery, err error) {
 	if _, err := q.Matcher(); err != nil {
+		return q, err
+	}
+	if err := (Query{GroupBy: q.GroupBy}).checkGroupBy(); err != nil {
 		return q, err
 	}
 
@@ -58,18 +68,46 @@ func (q ChangesQuery) Check(now time.Time) (_ ChangesQuery, err error) {
 	return q, Query{Read: q.Read, MaxStaleness: q.MaxStaleness}.checkReadLevel()
 }
 
-// Matcher compiles Names. It accepts a name with "{*}", since each name is examined with all its label sets.
+// Matcher compiles the patterns in Names and Exclude. It validates the conditions on labels, but ignores them.
 func (q ChangesQuery) Matcher() (NodeMatcher, error) {
 	patterns := make([]string, len(q.Names))
-	for i, name := range q.Names {
-		patterns[i] = strings.TrimSuffix(name, "{*}")
-		if strings.ContainsAny(patterns[i], `{}"=()`) {
-			return NodeMatcher{}, inputErrorf(fmt.Sprintf("names[%d]", i), ReasonBadMetric,
-				"%q is not a pattern of names, such as http_*: changes are found in whole names, so leave out the labels", name)
+	for i, text := range q.Names {
+		field := fmt.Sprintf("names[%d]", i)
+		pattern, conditions, hasConditions := strings.Cut(text, "{")
+		if strings.ContainsAny(pattern, selectorSymbols) {
+			return NodeMatcher{}, inputErrorf(field, ReasonBadMetric,
+				`%q is neither a pattern of names, such as http_*, nor a selector, such as latency{job="cart"}`, text)
+		}
+
+		patterns[i] = pattern
+		if hasConditions {
+			if _, err := ParseSelector("name{" + conditions); err != nil {
+				return NodeMatcher{}, InField(err, field)
+			}
+			patterns[i] = cmp.Or(pattern, "*")
 		}
 	}
-	return compileNodePatterns("names", patterns)
+
+	m, err := compileNodePatterns("names", patterns)
+	if err != nil || len(q.Exclude) == 0 {
+		return m, err
+	}
+
+	patterns = make([]string, len(q.Exclude))
+	for i, text := range q.Exclude {
+		patterns[i] = strings.TrimSuffix(text, "{*}")
+		if strings.ContainsAny(patterns[i], selectorSymbols) {
+			return NodeMatcher{}, inputErrorf(fmt.Sprintf("exclude[%d]", i), ReasonBadMetric,
+				`%q is not a pattern of names, such as go_*: to leave out a label's value, select *{job!="cart"}`, text)
+		}
+	}
+	excluded, err := compileNodePatterns("exclude", patterns)
+	m.excluded = &excluded
+	return m, err
 }
+
+// selectorSymbols occur in selectors and in PromQL, but in no name.
+const selectorSymbols = `{}"=()`
 
 // Changes is the response to a ChangesQuery. Its counts are exact and its intervals certified. The choice, the
 // order and the times of the changes are statistical evidence.
@@ -77,12 +115,18 @@ type Changes struct {
 	// Span is the window that was searched, in steps of the length Step.
 	Span Span
 	Step time.Duration
-	// Changes has at most one element for each name and unit. Lasting rises come first, then those that have
-	// ended, then falls. Within each kind, the clearest is first.
+	// Changes has an element for each incident of a name or of one of its groups. Lasting rises come first, unless
+	// they add less than a millisecond to each value. Clear changes, and those that add much time, rank high.
 	Changes []MetricChange
 	// Names is the number of matching names with data in Span, and Examined the number of those that have values in
 	// enough steps to be judged. Omitted is the number of changes beyond Top.
 	Names, Examined, Omitted int
+	// Idle is the number of Names that have no values in Span, such as histograms that are scraped but not used.
+	Idle int
+	// GroupBy has the labels that divided the names. UnjudgedGroups is the number of groups that have values in too
+	// few steps, although their name is among the Examined.
+	GroupBy        []string
+	UnjudgedGroups int
 
 	// Warnings and MissingClusters are as in Answer.
 	Warnings, MissingClusters []string
@@ -91,7 +135,7 @@ type Changes struct {
 // Statistic is a figure of a metric whose change is examined.
 type Statistic string
 
-// These are the values of Statistic. The mean is examined only for histograms with wide buckets, where it shows
+// These are the values of Statistic. The mean is reported only for histograms with wide buckets, where it shows
 // changes that no quantile can.
 const (
 	StatisticMedian Statistic = "median"
@@ -101,10 +145,11 @@ const (
 	StatisticMean   Statistic = "mean"
 )
 
-// MetricChange describes the change of one metric name.
+// MetricChange describes a change of one metric name, or of one of its groups.
 type MetricChange struct {
 	Name string
-	// Metric is the selector that was examined. Unit is the unit that the senders state, if any.
+	// Metric is the selector that was examined, such as `latency{job="cart",*}`. Unit is the unit that the senders
+	// state, if any.
 	Metric Metric
 	Unit   string
 
@@ -119,7 +164,7 @@ type MetricChange struct {
 	// HasEnded is true if the values have returned to their earlier range at the end of After, or have stopped.
 	HasEnded bool
 
-	// Q is the quantile to explain, and Causes and Movers are those of its Explanation. Only the first three
+	// Q is the quantile to explain, and Causes and Movers are those of its Explanation. Only the first 50
 	// changes have any.
 	Q      float64
 	Causes []Cause

@@ -36,20 +36,22 @@ type changesArgs struct {
 func newChangesCmd(s cli.Streams) *cobra.Command {
 	a := &changesArgs{}
 	cmd := &cobra.Command{
-		Use:   "changes [PATTERN...]",
-		Short: "Rank the metrics that got slower, and find since when",
-		Long: `Changes examines the median and the tail of every metric name, or of those that match
-a pattern. It lists the names with a change that began within the window, by default
-the last hour, and that exceeds the name's own variation in the four windows before.
+		Use:   "changes [PATTERN|SELECTOR...]",
+		Short: "Rank the metrics and services that got slower, and find since when",
+		Long: `Changes examines the median and the tail of every metric name, and of each service
+within it. It lists the changes that began within the window, by default the last hour,
+and that exceed the variation in the four windows before. An argument is a pattern of
+names, which may end with the conditions of a selector.
 
-Lasting rises come first, then those that have ended, then falls. Each has its time, the
-median and p99 before and after, and the "dmt explain" command for those windows. The first
-three also name the label or node that moved most.
+Lasting rises come first, and among durations, those that add more time rank higher. Each
+change has its time, the median and p99 before and after, the label or node that moved
+most, and the "dmt explain" command for those windows.
 
 The exit code is 0 with or without changes, and 3 if no name has values in the window.
 docs/changes.md describes the output.`,
 		Example: `  dmt changes
   dmt changes 'latency_*' --last 15m
+  dmt changes --exclude 'go_*' --group-by route
   dmt changes --last 1d --top 5 --json`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.request.Names = args
@@ -65,6 +67,8 @@ docs/changes.md describes the output.`,
 	a.WindowVars(cmd, &r.Last, &r.From, &r.To)
 	f.Lookup("last").Usage = "search the window of this `duration` that ends now (default 1h)"
 	a.PeriodVar(cmd, &r.Period)
+	f.StringSliceVar(&r.GroupBy, "group-by", nil, "examine the groups of these `labels` instead of the services")
+	f.StringArrayVar(&r.Exclude, "exclude", nil, "leave out the metric names that match this `glob`; may be repeated")
 	f.Int32Var(&a.top, "top", window.DefaultChanges, "`number` of changes to list, at least 1")
 	querycmd.FreshFlags(cmd, &r.Read, &r.MaxStaleness)
 	a.RequestFlags.Flags(cmd)
@@ -101,7 +105,7 @@ func runChanges(ctx context.Context, s cli.Streams, a *changesArgs) error {
 		case err != nil && !errors.Is(err, client.ErrNoData):
 			return err
 		case changes.Names == 0:
-			return noNamesError(q.Names, changes)
+			return noNamesError(q, changes)
 		case changes.Omitted > 0:
 			cli.Notef(s.Err, "%d more left out: raise --top", changes.Omitted)
 		}
@@ -110,12 +114,13 @@ func runChanges(ctx context.Context, s cli.Streams, a *changesArgs) error {
 }
 
 // noNamesError reports that no matching name has values, and offers a wider pattern.
-func noNamesError(patterns []string, c window.Changes) error {
+func noNamesError(q window.ChangesQuery, c window.Changes) error {
+	patterns := q.Names
 	text := fmt.Sprintf("no matching metric has values in %v", c.Span)
 	switch {
-	case len(patterns) == 0:
+	case len(patterns)+len(q.Exclude) == 0:
 		text = fmt.Sprintf("no metric has values in %v", c.Span)
-	case len(patterns) == 1 && !strings.ContainsAny(strings.TrimSuffix(patterns[0], "{*}"), "*?["):
+	case len(patterns) == 1 && !strings.ContainsAny(strings.TrimSuffix(patterns[0], "{*}"), "*?[{"):
 		part := strings.TrimSuffix(patterns[0], "{*}")
 		if q, ok := translate.PromQL(part); ok { // it drops a suffix such as _bucket
 			part = q.Name
@@ -145,15 +150,45 @@ func (a *changesArgs) csvTable(changes window.Changes) cli.Table {
 		if c.Factor != 0 {
 			factor = strconv.FormatFloat(c.Factor, 'g', 4, 64)
 		}
-		conditions, _ := display.MovedMost(c, false)
 
 		row := []string{c.Name, a.Time(c.Since()), until, string(c.Change), string(c.Statistic), factor}
 		for _, e := range []sketch.Estimate{c.Before.Median, c.After.Median, c.Before.P99, c.After.P99} {
 			row = append(row, a.Estimate(e)...)
 		}
-		t.Add(append(row, conditions, a.explainCommand(c))...)
+		t.Add(append(row, locateChange(c), a.explainCommand(c))...)
 	}
 	return t
+}
+
+// locateChange returns the conditions of a change's selector, such as its job, and then those that moved most.
+func locateChange(c window.MetricChange) string {
+	var parts []string
+	selector, _ := window.ParseSelector(string(c.Metric)) // after an error, it has no conditions
+	for _, condition := range selector.Conditions() {
+		if condition.Label() != window.UnitLabel {
+			parts = append(parts, condition.String())
+		}
+	}
+
+	if conditions, _ := display.MovedMost(c, false); conditions != "" {
+		parts = append(parts, conditions)
+	}
+	return strings.Join(parts, ", ")
+}
+
+// adviseLongerWindow says how to find a change that began before the searched window.
+func (a *changesArgs) adviseLongerWindow(searched window.Span) string {
+	const advice = "A change that began before that needs a longer window"
+	if a.request.GetFrom()+a.request.GetTo() != "" {
+		return advice + ", with an earlier --from."
+	}
+
+	for _, days := range []int64{1, 7, 30, 90, 365} {
+		if days*int64(window.Day) >= 2*searched.Seconds() {
+			return fmt.Sprintf("%s, such as --last %dd.", advice, days)
+		}
+	}
+	return advice + "."
 }
 
 // writeText writes a summary, and a paragraph for each change.
@@ -165,7 +200,7 @@ func (a *changesArgs) writeText(to io.Writer, changes window.Changes) error {
 	if changes.Examined == 0 {
 		b.WriteString("A shorter window has shorter steps, and a longer one has more values.\n")
 	} else if len(changes.Changes) == 0 {
-		b.WriteString("A change that began before that needs a longer window, such as --last 1d.\n")
+		b.WriteString(a.adviseLongerWindow(changes.Span) + "\n")
 	}
 
 	for i, c := range changes.Changes {
@@ -174,7 +209,8 @@ func (a *changesArgs) writeText(to io.Writer, changes window.Changes) error {
 			when = "from " + a.Time(c.Since()) + " until " + a.Time(c.After.Span.To)
 		}
 		unit := plot.UnitOf(c.Name, c.Unit)
-		fmt.Fprintf(&b, "\n%d. %s: %s %s\n", i+1, c.Name, display.MetricChange(c, unit.IsTime()), when)
+		name := cli.Printable(display.ChangedSelector(c.Metric))
+		fmt.Fprintf(&b, "\n%d. %s: %s %s\n", i+1, name, display.MetricChange(c, unit.IsTime()), when)
 
 		movement := func(before, after sketch.Estimate) string {
 			return unit.Format(display.Value(before) + " → " + display.Value(after))

@@ -15,6 +15,8 @@ import (
 // ChangesQueryFromProto converts a request for changes to a query, and validates it. Errors are *window.InputErrors.
 func ChangesQueryFromProto(r *dmtv1.ChangesRequest, now time.Time) (q window.ChangesQuery, err error) {
 	q.Names = r.GetNames()
+	q.Exclude = r.GetExclude()
+	q.GroupBy = r.GetGroupBy()
 	q.Top = int(r.GetTop())
 	if r.Top != nil && q.Top == 0 { // Check would replace it with the default
 		return q, &window.InputError{
@@ -54,6 +56,8 @@ func ChangesQueryToProto(q window.ChangesQuery) *dmtv1.ChangesRequest {
 	shared := QueryToProto(window.Query{Span: q.Span, Read: q.Read, MaxStaleness: q.MaxStaleness})
 	r := &dmtv1.ChangesRequest{
 		Names:        q.Names,
+		Exclude:      q.Exclude,
+		GroupBy:      q.GroupBy,
 		Last:         shared.GetLast(),
 		From:         shared.GetFrom(),
 		To:           shared.GetTo(),
@@ -74,10 +78,17 @@ func ChangesToProto(c window.Changes) *dmtv1.ChangesResponse {
 		Names:           uint32(c.Names),
 		Examined:        uint32(c.Examined),
 		Omitted:         uint32(c.Omitted),
+		GroupBy:         StringsToProto(c.GroupBy),
 		Warnings:        StringsToProto(c.Warnings),
 		MissingClusters: StringsToProto(c.MissingClusters),
 	}
 	r.From, r.To = SpanToProto(c.Span)
+	if c.Idle > 0 {
+		r.Idle = new(uint32(c.Idle))
+	}
+	if c.UnjudgedGroups > 0 {
+		r.UnjudgedGroups = new(uint32(c.UnjudgedGroups))
+	}
 	return r
 }
 
@@ -141,6 +152,9 @@ func ChangesFromProto(r *dmtv1.ChangesResponse) (window.Changes, error) {
 		Names:           int(r.GetNames()),
 		Examined:        int(r.GetExamined()),
 		Omitted:         int(r.GetOmitted()),
+		Idle:            int(r.GetIdle()),
+		GroupBy:         StringsFromProto(r.GetGroupBy()),
+		UnjudgedGroups:  int(r.GetUnjudgedGroups()),
 		Warnings:        StringsFromProto(r.GetWarnings()),
 		MissingClusters: StringsFromProto(r.GetMissingClusters()),
 	}, cmp.Or(spanErr, listErr)

@@ -55,6 +55,7 @@ type Numbers struct {
 	// OnSeries receives each series that has values, and may keep it. It must not block.
 	OnSeries func(Series) error
 	// OnResult, if not nil, receives the Resolutions of each result of a query for quantiles or counts.
+	// Unless the query is by node, the calls for a series directly precede its OnSeries.
 	OnResult func([]sketch.Resolution)
 	// OnExactValues, if not nil, is called for each result that shows no sign of an imported histogram. The query
 	// must have an estimate. Calls may be concurrent.

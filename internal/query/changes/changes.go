@@ -1,9 +1,10 @@
-// Package changes decides whether the values of a metric have changed within a window, and when. It is a
-// pure function of a few statistics for each step. DESIGN.md describes the method.
+// Package changes decides whether the values of a metric have changed within a window, when, and how much that
+// matters. It is a pure function of a few statistics for each step. DESIGN.md describes the method.
 package changes
 
 import (
 	"cmp"
+	"iter"
 	"math"
 	"slices"
 
@@ -49,6 +50,17 @@ type Step struct {
 	Count     float64
 	Quantiles [len(Quantiles)]float64
 	Mean      float64
+
+	// HasFineBins is set if the quantiles are precise. The mean then serves only to find spikes.
+	HasFineBins bool
+}
+
+// Search describes the examination of one series of steps.
+type Search struct {
+	// Span is the window in which a shift must begin. The steps before it are the history.
+	Span window.Span
+	// Groups is the number of groups that are searched with this one, such as the services of a name. Zero means one.
+	Groups int
 }
 
 // of returns the statistic of a step, or NaN if the step does not support it.
@@ -73,7 +85,11 @@ type Shift struct {
 	// Score ranks the shifts of one kind. It grows with their size and length, and falls with the usual variation.
 	Score float64
 
-	index int // as in statistic
+	index       int     // as in statistic
+	size        float64 // as in segment
+	stepSeconds int64   // the length of the first step of After
+	hasFineBins bool    // the statistic is the mean of such steps
+	track       *track
 }
 
 // Kind is the shape of a Shift.
@@ -99,27 +115,31 @@ func Compare(a, b Shift) int {
 	return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(b.Score, a.Score))
 }
 
-// Detect returns the shifts that begin in a window, in the order of Compare. The steps are ascending, and have values.
-// Those before the window are the history, against which a shift is judged.
-func Detect(steps []Step, searched window.Span) []Shift {
-	var shifts []Shift
-	for _, statistic := range statistics {
-		t := newTrack(steps, statistic, searched.From)
-		if t == nil {
-			continue
+// phaseTracks returns the tracks that are divided into phases.
+func (search Search) phaseTracks(steps []Step) iter.Seq[*track] {
+	return func(yield func(*track) bool) {
+		for _, statistic := range statistics {
+			if t := newTrack(steps, statistic, search); t != nil && !t.isMeanOfFineBins() && !yield(t) {
+				return
+			}
 		}
+	}
+}
 
+// Detect returns the shifts that begin in the window, in the order of Compare. The steps are ascending, and have values.
+func (search Search) Detect(steps []Step) []Shift {
+	var shifts []Shift
+	for t := range search.phaseTracks(steps) {
 		for _, s := range t.findSegments() {
-			score := statistic.weight * t.score(s)
+			score := t.score(s)
 			if score == 0 || t.isRecovery(s) {
 				continue
 			}
 
-			shift := t.shiftOf(s, searched)
-			shift.Statistic = statistic.name
-			shift.index = statistic.index
-			shift.Score = score
-			shifts = append(shifts, shift)
+			shifts = append(shifts, t.shiftOf(s, score, search.Span))
+			if s.kind == EndedRise {
+				t.incidents = append(t.incidents, s)
+			}
 		}
 	}
 
@@ -127,9 +147,23 @@ func Detect(steps []Step, searched window.Span) []Shift {
 	return shifts
 }
 
-// shiftOf returns the kind, the times and the factor of a segment.
-func (t *track) shiftOf(s segment, searched window.Span) Shift {
-	shift := Shift{Kind: s.kind, Before: t.span(s.base, s.from-1), After: t.span(s.from, s.to)}
+// shiftOf describes a segment.
+func (t *track) shiftOf(s segment, score float64, searched window.Span) Shift {
+	shift := Shift{
+		Statistic: t.statistic.name,
+		Kind:      s.kind,
+		After:     t.span(s.from, s.to),
+		Score:     t.statistic.weight * score,
+		index:     t.statistic.index,
+		size:      s.size,
+		track:     t,
+
+		stepSeconds: t.span(s.from, s.from+1).Seconds(),
+		hasFineBins: t.isMeanOfFineBins(),
+	}
+	if s.base < s.from-1 { // a spike may have no earlier steps
+		shift.Before = t.span(s.base, s.from-1)
+	}
 
 	factor := math.Exp(s.kind.direction() * s.size)
 	if t.areLogarithms && !math.IsInf(factor, 0) {
@@ -145,37 +179,42 @@ func (t *track) shiftOf(s segment, searched window.Span) Shift {
 	return shift
 }
 
-// CanJudge reports whether there are enough steps for Detect to find a shift that begins at from or later.
-func CanJudge(steps []Step, from int64) bool {
-	return len(steps) >= minBefore+minPhase && steps[len(steps)-minPhase].Span.From >= from
+// CanJudge reports whether there are enough steps for Detect to find a shift.
+func (search Search) CanJudge(steps []Step) bool {
+	return len(steps) >= minBefore+minPhase && steps[len(steps)-minPhase].Span.From >= search.Span.From
 }
 
-// RisesTooEarly reports whether the values rise at from or later, but after too few steps for Detect to judge the rise.
-func RisesTooEarly(steps []Step, from int64) bool {
-	return slices.ContainsFunc(statistics, func(statistic statistic) bool {
-		t := newTrack(steps, statistic, from)
-		if t == nil || t.first >= minBefore {
-			return false
+// RisesTooEarly reports whether the values rise in the window, but after too few steps for Detect to judge the rise.
+func (search Search) RisesTooEarly(steps []Step) bool {
+	for t := range search.phaseTracks(steps) {
+		if t.first >= minBefore {
+			continue
 		}
 
 		edges := t.findPhases(0)
 		edge := edges[1]
-		return edge >= t.first && edge < minBefore && t.mean(edge, edges[2])-t.mean(0, edge) >= math.Log(minFactor)
-	})
+		if edge >= t.first && edge < minBefore && t.mean(edge, edges[2])-t.mean(0, edge) >= math.Log(minFactor) {
+			return true
+		}
+	}
+	return false
 }
 
-// NeedsHistory reports whether Detect might find a shift if the steps began earlier. It is a quick and lenient test,
-// which lets the caller read only a few steps before from of most metrics.
-func NeedsHistory(steps []Step, from int64) bool {
+// NeedsHistory reports whether Detect or FindSpikes might find a shift if the steps began earlier. It is a quick and
+// lenient test, which lets the caller read only a few steps before the window of most metrics.
+func (search Search) NeedsHistory(steps []Step) bool {
+	from := search.Span.From
 	if len(steps) < minPhase || steps[len(steps)-minPhase].Span.From < from {
 		return false
 	}
-	if !CanJudge(steps, from) || steps[minBefore-1].Span.From >= from {
+	if !search.CanJudge(steps) || steps[minBefore-1].Span.From >= from {
 		return true
 	}
 
-	return slices.ContainsFunc(statistics, func(statistic statistic) bool {
-		t := newTrack(steps, statistic, from)
-		return t != nil && slices.ContainsFunc(t.findSegments(), t.exceedsNoise)
-	})
+	for t := range search.phaseTracks(steps) {
+		if slices.ContainsFunc(t.findSegments(), t.exceedsNoise) {
+			return true
+		}
+	}
+	return search.mayHaveSpike(steps)
 }

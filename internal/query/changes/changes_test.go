@@ -17,7 +17,7 @@ const (
 	leadMinutes    = 8
 )
 
-var hour = minuteSpan(0, windowMinutes)
+var hour = Search{Span: minuteSpan(0, windowMinutes)}
 
 func minuteSpan(from, to int) window.Span {
 	return window.Span{From: int64(60 * from), To: int64(60 * to)}
@@ -73,10 +73,10 @@ func stepsFrom(first int, at func(minute int) Step) (steps []Step) {
 // detectAsRead calls Detect only if the steps that are read first need their history.
 func detectAsRead(steps []Step) []Shift {
 	lead := slices.IndexFunc(steps, func(s Step) bool { return s.Span.From >= -60*leadMinutes })
-	if !NeedsHistory(steps[lead:], 0) {
+	if !hour.NeedsHistory(steps[lead:]) {
 		return nil
 	}
-	return Detect(steps, hour)
+	return hour.Detect(steps)
 }
 
 // during returns factor for the minutes in [from, to), and 1 for all others.
@@ -131,6 +131,10 @@ func TestDetect_Shapes(t *testing.T) {
 		{
 			"relapse of an incident from before the window", -240,
 			scaled(func(m int) float64 { return during(m, -20, 20, 10) * during(m, 50, 60, 3) }), want{median, LastingRise, 50, 60},
+		},
+		{
+			"after an incident of a young metric", -10,
+			scaled(func(m int) float64 { return during(m, 10, 25, 50) * during(m, 50, 60, 3) }), want{median, LastingRise, 50, 60},
 		},
 		{
 			"eased", -240,
@@ -230,6 +234,54 @@ func TestDetect_Shapes(t *testing.T) {
 	}
 }
 
+func TestDetect_FindsACollapseAfterABurst(t *testing.T) {
+	for factor, want := range map[float64]bool{0.01: true, 0.5: false} {
+		steps := stepsFrom(-historyMinutes, func(m int) Step {
+			return histogramStep(during(m, 40, 43, 10)*during(m, 43, 60, factor), math.NaN())
+		})
+
+		isFall := func(s Shift) bool { return s.Kind == LastingFall && s.After == minuteSpan(43, 60) }
+		if got := slices.ContainsFunc(hour.Detect(steps), isFall); got != want {
+			t.Errorf("a fall to %v after a burst is found: %v, want %v", factor, got, want)
+		}
+	}
+}
+
+func TestDetect_AllowsForTheNumberOfGroups(t *testing.T) {
+	const groups = 8000
+	rng := rand.New(rand.NewPCG(9, 10))
+	pool := sampleSteps(rng, 2000, 5, 1)
+	among := Search{Span: hour.Span, Groups: groups}
+
+	var alone, together, tenfold int
+	for range groups {
+		steps := stepsFrom(-leadMinutes, func(int) Step { return pool[rng.IntN(len(pool))] })
+		alone += min(1, len(hour.Detect(steps)))
+		together += min(1, len(among.Detect(steps)))
+
+		for i := len(steps) - 20; i < len(steps); i++ {
+			steps[i] = steps[i].times(10)
+		}
+		tenfold += min(1, len(among.Detect(steps)))
+	}
+
+	if alone < 3 || together > 1 || tenfold < groups*90/100 {
+		t.Errorf("of %d stationary groups, %d are listed alone and %d together, and %d after a tenfold rise; "+
+			"want at least 3, at most 1, and 90 %%", groups, alone, together, tenfold)
+	}
+}
+
+func TestDetect_IgnoresTheMeanOfFineBins(t *testing.T) {
+	steps := stepsFrom(-historyMinutes, func(m int) Step {
+		s := histogramStep(1, during(m, 30, 60, 10))
+		s.HasFineBins = true
+		return s
+	})
+	if shifts := hour.Detect(steps); len(shifts) > 0 {
+		t.Errorf("Detect = %+v, want nothing", shifts)
+	}
+}
+
 func TestDetect_BaseAndFactor(t *testing.T) {
 	for _, c := range []struct {
 		name       string
@@ -242,7 +294,7 @@ func TestDetect_BaseAndFactor(t *testing.T) {
 		{"earlier incident", func(m int) float64 { return during(m, 15, 25, 9) * during(m, 40, 60, 3) }, minuteSpan(25, 39), 3},
 		{"from zero", func(m int) float64 { return during(m, -240, 40, 0) }, minuteSpan(10, 39), 0},
 	} {
-		shifts := Detect(stepsFrom(-historyMinutes, func(m int) Step { return histogramStep(c.value(m), math.NaN()) }), hour)
+		shifts := hour.Detect(stepsFrom(-historyMinutes, func(m int) Step { return histogramStep(c.value(m), math.NaN()) }))
 		if len(shifts) == 0 || shifts[0].Before != c.wantBefore || math.Abs(shifts[0].Factor-c.wantFactor) > 1e-9 {
 			t.Errorf("%s: shifts = %+v, want the base %v and the factor %v", c.name, shifts, c.wantBefore, c.wantFactor)
 		}
@@ -261,7 +313,7 @@ func TestDetect_ListsFewStationaryMetrics(t *testing.T) {
 				examined++
 				listed += min(1, len(detectAsRead(steps)))
 				listedIfNew += min(1, len(detectAsRead(steps[historyMinutes:])))
-				if NeedsHistory(steps[historyMinutes-leadMinutes:], 0) {
+				if hour.NeedsHistory(steps[historyMinutes-leadMinutes:]) {
 					withHistory++
 				}
 			}
@@ -305,7 +357,7 @@ func TestCompare_RanksByUrgency(t *testing.T) {
 
 	var previous Shift
 	for i, c := range ranking {
-		shifts := Detect(stepsFrom(-historyMinutes, c.at), hour)
+		shifts := hour.Detect(stepsFrom(-historyMinutes, c.at))
 		if len(shifts) == 0 {
 			t.Fatalf("%s: no shift", c.name)
 		}
@@ -332,11 +384,15 @@ func TestDetect_AcceptsAnyValues(t *testing.T) {
 			return current
 		})
 		from := int64(60 * (first + rng.IntN(25)))
+		search := Search{Span: window.Span{From: from, To: hour.Span.To}}
 
-		NeedsHistory(steps, from)
-		for _, s := range Detect(steps, window.Span{From: from, To: hour.To}) {
+		search.NeedsHistory(steps)
+		shifts := search.Detect(steps)
+		for _, s := range shifts {
+			s.Includes(shifts[0])
+
 			isFinite := !math.IsNaN(s.Score+s.Factor) && !math.IsInf(s.Score, 0) && !math.IsInf(s.Factor, 0)
-			if !isFinite || s.After.From < from || s.Before.Empty() || !CanJudge(steps, from) {
+			if !isFinite || s.After.From < from || s.Before.Empty() || !search.CanJudge(steps) {
 				t.Fatalf("Detect(%v, %d) returned %+v", steps, from, s)
 			}
 		}
@@ -393,6 +449,7 @@ func TestShift_IsConfirmed(t *testing.T) {
 		{"tail that moved as far as its steps", withFactor(p99, 20), low, far, true},
 		{"tail that moved much less than its steps", withFactor(p99, 30), low, far, false},
 		{"mean within a bucket", mean, low, low, true},
+		{"mean of fine bins", Shift{Statistic: window.StatisticMean, hasFineBins: true}, low, far, false},
 	} {
 		if got := c.shift.IsConfirmed(c.before, c.after); got != c.want {
 			t.Errorf("%s: IsConfirmed = %v, want %v", c.name, got, c.want)
@@ -430,7 +487,7 @@ func TestRisesTooEarly(t *testing.T) {
 	f := func(first, changed int, factor float64, want bool) {
 		t.Helper()
 		steps := stepsFrom(first, func(m int) Step { return histogramStep(during(m, changed, windowMinutes, factor), math.NaN()) })
-		if got := RisesTooEarly(steps, 0); got != want {
+		if got := hour.RisesTooEarly(steps); got != want {
 			t.Errorf("RisesTooEarly with values from minute %d, times %v from minute %d = %v, want %v", first, factor, changed, got, want)
 		}
 	}

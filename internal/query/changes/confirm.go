@@ -15,6 +15,7 @@ type Period struct {
 	Span      window.Span
 	Count     uint64
 	Quantiles [len(Quantiles)]sketch.Estimate
+	Mean      float64
 }
 
 // Summary returns the figures that a response has.
@@ -25,7 +26,7 @@ func (p Period) Summary() window.Period {
 // IsConfirmed reports whether the merged values of both periods support a shift.
 func (s Shift) IsConfirmed(before, after Period) bool {
 	if s.Statistic == window.StatisticMean {
-		return true
+		return !s.hasFineBins
 	}
 
 	// The high quantiles of small steps rise with the traffic, and those of the periods do not.

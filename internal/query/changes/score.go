@@ -1,6 +1,9 @@
 package changes
 
-import "math"
+import (
+	"math"
+	"slices"
+)
 
 const (
 	// A jump is unusual if it exceeds the usual one by the factor minContrast, and then by margin. Lower values list
@@ -12,6 +15,9 @@ const (
 
 	// usualErrors is the number of standard errors that counts as usual, whatever the history shows.
 	usualErrors = 2.5
+
+	// minOutvoting is the least number of windows whose median ignores an incident in one of them.
+	minOutvoting = 3
 
 	// baseVariation is added to the usual jump in the score. With less, small changes of very steady metrics would
 	// rank first, and with more, the bursts of noisy ones.
@@ -25,6 +31,12 @@ const (
 // widths are the numbers of steps that a jump compares on each side. The narrow one finds an abrupt change on top of
 // a slow cycle, and the wide ones find gradual changes and those in noise.
 var widths = []int{3, 8, 20}
+
+// cautionFor returns the factor by which the usual jump is raised if several groups are searched: 1.17 for ten, and
+// 1.45 for a thousand. It grows like the largest of that many normal errors. A faster growth misses real faults.
+func cautionFor(groups int) float64 {
+	return math.Sqrt(1 + math.Log(float64(max(groups, 1)))/(usualErrors*usualErrors))
+}
 
 // isUnusual compares the height of a jump with the usual one.
 func (k Kind) isUnusual(height, usual float64) bool {
@@ -46,10 +58,10 @@ func (t *track) score(s segment) float64 {
 		}
 
 		j := jump{before: min(width, s.from-1), after: min(width, s.to-s.from)}
-		usual := max(t.usualJump(j, s.from), usualErrors*j.standardError(noise))
+		usual := max(t.usualJump(j, s), usualErrors*j.standardError(noise))
 
 		height := min(s.size, s.kind.direction()*j.height(t, s.from))
-		if s.kind.isUnusual(height, usual) {
+		if s.kind.isUnusual(height, t.caution*usual) {
 			best = max(best, height/(usual+baseVariation))
 		}
 	}
@@ -59,7 +71,7 @@ func (t *track) score(s segment) float64 {
 // exceedsNoise reports whether the size of a segment could be unusual, as far as the noise of its steps tells.
 func (t *track) exceedsNoise(s segment) bool {
 	whole := jump{before: s.from - s.base, after: s.to - s.from}
-	return s.kind.isUnusual(s.size, usualErrors*whole.standardError(t.noise(s.base, s.to)))
+	return s.kind.isUnusual(s.size, t.caution*usualErrors*whole.standardError(t.noise(s.base, s.to)))
 }
 
 // isRecovery reports whether a rise only ends a dip: its base began with an unusual fall, and its level is the usual
@@ -89,21 +101,36 @@ func (j jump) height(t *track, step int) float64 {
 	return t.mean(step, step+j.after) - t.mean(step-1-j.before, step-1)
 }
 
-// usualJump divides the history before a step into windows, and finds the largest jump in each. It returns their
-// median, so a job that runs every hour is usual, and one earlier incident is not.
-func (t *track) usualJump(j jump, step int) float64 {
-	earliest := j.before + 1
+// usualJump returns the size that a jump reaches in a typical window before a segment.
+func (t *track) usualJump(j jump, s segment) float64 {
+	// A short history has too few windows to outvote an incident, which would then hide a present change.
+	var ignored []segment
+	if s.kind != EndedRise && s.from < minOutvoting*t.length() {
+		ignored = t.incidents
+	}
+
+	return usualMaximum(j.before+1, s.from-j.after, t.length(), func(i int) float64 {
+		if slices.ContainsFunc(ignored, func(s segment) bool { return i+j.after > s.from && i-1-j.before < s.to }) {
+			return 0
+		}
+		return math.Abs(j.height(t, i))
+	})
+}
+
+// usualMaximum divides the steps in [from, to) into periods of a length, and finds the largest height in each. It returns
+// their median, so a job that runs in every period is usual, and one earlier incident is not.
+func usualMaximum(from, to, length int, height func(step int) float64) float64 {
 	var largest []float64
 
-	for end := step - j.after; end > earliest; end -= t.length() {
-		start := max(earliest, end-t.length())
-		if len(largest) > 0 && end-start < t.length()/2 {
+	for end := to; end > from; end -= length {
+		start := max(from, end-length)
+		if len(largest) > 0 && end-start < length/2 {
 			break
 		}
 
 		most := 0.0
 		for i := start; i < end; i++ {
-			most = max(most, math.Abs(j.height(t, i)))
+			most = max(most, height(i))
 		}
 		largest = append(largest, most)
 	}

@@ -9,6 +9,10 @@ const (
 	// minFactor is the smallest change that is reported. A lower one would list the drift of very steady metrics.
 	minFactor = 1.25
 
+	// minCollapse is the least factor of a fall that is reported although it directly follows a burst. A lower one
+	// would list more of the swings of unsteady metrics.
+	minCollapse = 10
+
 	// minPhase, minBefore and minEnded are the least numbers of steps of a phase, before a change, and of a rise that
 	// has ended and the calm after it. Higher numbers would report later, and lower ones would report spikes.
 	minPhase  = 2
@@ -106,8 +110,11 @@ func (t *track) segmentFrom(edges []int, phase int) segment {
 		oldest--
 	}
 	s.similarFrom = edges[oldest]
-	if s.kind == LastingFall && s.from-s.similarFrom < minBefore {
-		return segment{} // it is the end of a burst
+
+	// The end of a burst is no change, unless the values collapse to far below their earlier level.
+	isCollapse := oldest > 0 && levelOf(oldest-1)-levelOf(phase) >= math.Log(minCollapse)
+	if s.kind == LastingFall && s.from-s.similarFrom < minBefore && !isCollapse {
+		return segment{}
 	}
 
 	s.base = max(s.similarFrom, s.from-t.length()/2)

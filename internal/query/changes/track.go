@@ -12,6 +12,7 @@ const MinLength = 12
 
 // track holds one statistic of the steps that support it.
 type track struct {
+	statistic statistic
 	steps     []Step
 	positions []int32 // of the levels in steps
 
@@ -20,12 +21,15 @@ type track struct {
 	areLogarithms bool
 	sums          []float64 // sums[i] is the sum of the levels before step i, without spikes
 
-	first int // the first step of the window
+	first   int     // the first step of the window
+	caution float64 // multiplies the usual jump; see cautionFor
+
+	incidents []segment // the ended rises that Detect has found so far
 }
 
 // newTrack returns nil if the statistic has too few steps for a change, or hardly varies.
-func newTrack(steps []Step, statistic statistic, from int64) *track {
-	t := &track{steps: steps}
+func newTrack(steps []Step, statistic statistic, search Search) *track {
+	t := &track{statistic: statistic, steps: steps, caution: cautionFor(search.Groups)}
 	for i := range steps {
 		value := statistic.of(&steps[i])
 		if math.IsNaN(value) || math.IsInf(value, 0) {
@@ -38,7 +42,7 @@ func newTrack(steps []Step, statistic statistic, from int64) *track {
 
 		t.positions = append(t.positions, int32(i))
 		t.levels = append(t.levels, value)
-		if steps[i].Span.From < from {
+		if steps[i].Span.From < search.Span.From {
 			t.first++
 		}
 	}
@@ -53,6 +57,11 @@ func newTrack(steps []Step, statistic statistic, from int64) *track {
 
 	t.sums = sumsWithoutSpikes(t.levels)
 	return t
+}
+
+// isMeanOfFineBins reports whether the track is a mean that precise quantiles make needless. One huge value can move it.
+func (t *track) isMeanOfFineBins() bool {
+	return t.statistic.name == window.StatisticMean && t.steps[t.positions[0]].HasFineBins
 }
 
 // convertToLevels replaces values by their logarithms, and reports whether that was possible. If they are not all

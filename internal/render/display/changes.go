@@ -2,6 +2,7 @@ package display
 
 import (
 	"fmt"
+	"strings"
 
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -15,6 +16,11 @@ func describeDirection(c window.Change, isTime bool) window.Change {
 		return "lower"
 	}
 	return c
+}
+
+// ChangedSelector returns the selector of a change, which for a whole name is only that name.
+func ChangedSelector(selector window.Metric) string {
+	return strings.TrimSuffix(string(selector), "{*}")
 }
 
 // MetricChange describes the size of a change, such as "median 2.1 times slower". Unless the values are known to be
@@ -63,15 +69,26 @@ func ChangesSummary(c window.Changes) string {
 	text := "Found no unusual change in " + examined + "."
 	switch changed := len(c.Changes) + c.Omitted; {
 	case c.Examined == 0:
-		return "No metric has values in enough steps to find a change."
+		text = "No metric has values in enough steps to find a change."
 	case changed == 1:
 		text = "Found 1 change in " + examined + "."
 	case changed > 1:
 		text = fmt.Sprintf("Found %d changes in %s.", changed, examined)
 	}
 
-	if c.Names > c.Examined {
-		text += fmt.Sprintf(" Too few values to judge: %d more.", c.Names-c.Examined)
+	var unjudged []string
+	if names := c.Names - c.Examined - c.Idle; names > 0 && c.Examined > 0 {
+		unjudged = append(unjudged, fmt.Sprintf("%d more", names))
+	}
+	if c.UnjudgedGroups > 0 {
+		unjudged = append(unjudged, fmt.Sprintf("%d of the groups by %s", c.UnjudgedGroups, strings.Join(c.GroupBy, " and ")))
+	}
+	if len(unjudged) > 0 {
+		text += " Too few values to judge: " + strings.Join(unjudged, ", and ") + "."
+	}
+
+	if c.Idle > 0 {
+		text += fmt.Sprintf(" Names without values: %d.", c.Idle)
 	}
 	return text
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // Unit is the unit of a metric's values. The zero Unit is unknown, and leaves numbers
@@ -110,6 +111,14 @@ func (u Unit) normalise(v float64) (converted float64, isTime bool) {
 
 // IsTime reports whether u is known to be a unit of time.
 func (u Unit) IsTime() bool { return slices.Equal(u.symbolsWithSIPrefix, timeSymbols) }
+
+// Duration returns the duration of the value 1, or 0 unless u is a unit of time.
+func (u Unit) Duration() time.Duration {
+	if nanoseconds, isTime := u.normalise(1); isTime {
+		return time.Duration(nanoseconds)
+	}
+	return 0
+}
 
 var numberPattern = regexp.MustCompile(`-?\d+(,\d{3})*(\.\d+)?(e[-+]?\d+)?`)
 

@@ -1,15 +1,16 @@
 package query
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
+	"strings"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/changes"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
@@ -22,15 +23,22 @@ const (
 	// date a change more exactly, at the cost of more rows and more noise in each.
 	maxChangeSteps = 100
 
-	// explainedChanges is the number of changes that are explained. Each reads all series of its name.
-	explainedChanges = 3
+	// MaxExplainedChanges is the number of changes that are explained. Each reads all series of its selector. Those
+	// beyond minExplainedChanges, the rows of the first page, are explained only while half of the request's time is left.
+	MaxExplainedChanges = 50
+	minExplainedChanges = 4
 
 	// examinationBytes estimates the memory of an examination after its steps have been dropped.
 	examinationBytes = 600
 )
 
-// Changes ranks the metric names whose distribution has changed.
+// serviceLabels divide a name into services. Prometheus and OTLP set the first. The second tells apart the services
+// whose job is that of a collector, or is an attribute of their own.
+var serviceLabels = []string{"job", "service_name"}
+
+// Changes ranks the metric names and their groups whose distribution has changed.
 func Changes(ctx context.Context, source Source, q window.ChangesQuery, now time.Time) (window.Changes, error) {
+	began := time.Now()
 	q, err := q.Check(now)
 	if err != nil {
 		return window.Changes{}, err
@@ -43,119 +51,123 @@ func Changes(ctx context.Context, source Source, q window.ChangesQuery, now time
 	if err != nil {
 		return window.Changes{}, err
 	}
-	searched := q.Span.Outward(tiers.Base())
-	step := plot.Step(searched, tiers.Base(), maxChangeSteps)
-	searched.From = step.Floor(searched.From)
+	e := examiner{source: source, groupBy: q.GroupBy, tiers: tiers}
+	if len(e.groupBy) == 0 {
+		e.groupBy = serviceLabels
+	}
+	e.nodeCutoffs, e.fleetCutoffs = tiers.Horizons(now.Unix())
 
-	e := examiner{source: source, searched: searched, step: step, tiers: tiers}
-	e.nodeCutoffs, _ = tiers.Horizons(now.Unix())
+	e.searched = q.Span.Outward(tiers.Base())
+	e.step = plot.Step(e.searched, tiers.Base(), maxChangeSteps)
+	e.searched.From = e.step.Floor(e.searched.From)
 
-	matcher, err := q.Matcher()
+	selectors, err := listSelectors(ctx, source, q)
 	if err != nil {
 		return window.Changes{}, err
 	}
-	names, err := listNames(ctx, source, matcher, q.Span)
+	list, err := e.examineAll(ctx, selectors)
 	if err != nil {
 		return window.Changes{}, err
 	}
-	list, err := e.examineAll(ctx, names)
-	if err != nil {
-		return window.Changes{}, err
-	}
-	expired, err := e.findExpiredNames(ctx, matcher, list)
+	expired, err := e.findExpiredNames(ctx, q, list)
 	if err != nil {
 		return window.Changes{}, err
 	}
 
 	result := rankChanges(list, q.Top)
 	result.Warnings = append(result.Warnings, display.ExpiredNamesWarnings(expired)...)
-	result.Span = searched
-	result.Step = step.Duration()
+	result.Warnings = append(result.Warnings, unusedLabelWarnings(q.GroupBy, list)...)
+	result.Span = e.searched
+	result.Step = e.step.Duration()
+	result.GroupBy = slices.Clone(e.groupBy)
 
-	for i := range min(len(result.Changes), explainedChanges) {
-		c := &result.Changes[i]
-		err := addLabels(ctx, source, c, now)
-		if isAboutOneMetric(err) {
-			result.Warnings = append(result.Warnings, fmt.Sprintf("the labels of %s were not searched: %v", c.Name, err))
-		} else if err != nil {
-			return window.Changes{}, err
-		}
+	if err := explainChanges(ctx, source, &result, began, now); err != nil {
+		return window.Changes{}, err
 	}
-
 	result.MissingClusters = source.Notices().MissingClusters
 	return result, nil
 }
 
 // isAboutOneMetric reports whether an error of a read leaves the other metrics readable: the metric exceeds a limit
-// of queries, or it has just been deleted.
+// of queries, or it has no values.
 func isAboutOneMetric(err error) bool {
 	_, isInput := errors.AsType[*window.InputError](err)
 	return isInput || errors.Is(err, window.ErrUnknownMetric)
 }
 
-// examination is the search for a change in one name, or in one unit of a name that has several.
-type examination struct {
-	selector window.Selector
-	units    []string // of the values that were read, as in window.Result
-
-	hasExpired bool // values of the searched window have expired
-	isJudged   bool
-	skipped    error
-	shift      changes.Shift
-	change     *window.MetricChange // nil if there is none
-}
-
-// listNames returns the sorted names that match, and have data in a span.
-func listNames(ctx context.Context, source Source, matcher window.NodeMatcher, span window.Span) ([]string, error) {
-	all, err := source.Names(ctx, storage.Filter{Span: span})
-	if err != nil {
-		return nil, err
+// listSelectors returns a selector for each name that a valid query matches and that has data in its span, in the order
+// of their names. A name has several if the query gives it different conditions.
+func listSelectors(ctx context.Context, source Source, q window.ChangesQuery) ([]window.Selector, error) {
+	patternsByConditions := make(map[string][]string)
+	for _, text := range q.Names {
+		_, conditions, _ := strings.Cut(text, "{")
+		patternsByConditions[conditions] = append(patternsByConditions[conditions], text)
+	}
+	if len(q.Names) == 0 {
+		patternsByConditions[""] = nil
 	}
 
-	names := slices.DeleteFunc(slices.Sorted(maps.Keys(all)), func(name string) bool { return !matcher.Match(name) })
-	return names, querymem.From(ctx).Need(querymem.List, len(names), examinationBytes)
-}
-
-// examineAll returns the examinations of some names, in their order. It stops at the first error that is not about
-// one metric.
-func (e examiner) examineAll(ctx context.Context, names []string) ([]examination, error) {
-	byName := make([][]examination, len(names))
-	err := ReadEach(ctx, e.source, len(names), func(ctx context.Context, i int) error {
-		whole, err := e.examineSelector(ctx, names[i]+"{*}")
-		if !errors.Is(err, errMixedUnits) {
-			byName[i] = []examination{whole}
-			return err
+	var selectors []window.Selector
+	for text, patterns := range patternsByConditions {
+		matcher, matcherErr := window.ChangesQuery{Names: patterns, Exclude: q.Exclude}.Matcher()
+		conditions, conditionsErr := parseOpenConditions(text)
+		if err := cmp.Or(matcherErr, conditionsErr); err != nil {
+			return nil, err
 		}
 
-		// Together, a shift of traffic between the units would look like a change.
-		byName[i] = nil
-		for _, unit := range whole.units {
-			x, err := e.examineSelector(ctx, names[i]+"{"+window.UnitLabel+"="+strconv.Quote(unit)+",*}")
+		names, err := source.Names(ctx, storage.Filter{Span: q.Span, Labels: labelConditions(conditions)})
+		if err != nil {
+			return nil, err
+		}
+		maps.DeleteFunc(names, func(name string, _ []string) bool { return !matcher.Match(name) })
+		if err := querymem.From(ctx).Need(querymem.List, len(selectors)+len(names), examinationBytes); err != nil {
+			return nil, err
+		}
+
+		for name := range names {
+			selector, err := newSelector(name, conditions)
 			if err != nil {
-				return err
+				return nil, err
 			}
-			byName[i] = append(byName[i], x)
+			selectors = append(selectors, selector)
 		}
-		return nil
+	}
+
+	slices.SortFunc(selectors, func(a, b window.Selector) int {
+		return cmp.Or(strings.Compare(a.Name(), b.Name()), strings.Compare(a.String(), b.String()))
 	})
-	return slices.Concat(byName...), err
+	return slices.CompactFunc(selectors, func(a, b window.Selector) bool { return a.String() == b.String() }), nil
 }
 
-func (e examiner) examineSelector(ctx context.Context, text string) (x examination, err error) {
-	if x.selector, err = window.ParseSelector(text); err != nil {
-		return x, fmt.Errorf("select %s: %w", text, err)
+// parseOpenConditions parses the text after the opening brace of a selector. The labels of a single metric become
+// conditions too, so that they match metrics with further labels, as a name alone does.
+func parseOpenConditions(text string) ([]window.Condition, error) {
+	selector, err := window.ParseSelector("name{" + cmp.Or(text, "}"))
+	if metric, isSingle := selector.Metric(); isSingle {
+		selector, err = newSelector("name", nil, metric.Labels()...)
 	}
+	return selector.Conditions(), err
+}
 
-	err = e.examine(ctx, &x)
-	if isAboutOneMetric(err) {
-		x.skipped = err
-		return x, nil
+// newSelector selects the metrics of a name that meet some conditions, and have some labels.
+func newSelector(name string, conditions []window.Condition, labels ...window.Label) (window.Selector, error) {
+	parts := lists.Map(conditions, window.Condition.String)
+	if len(labels) > 0 {
+		parts = append(parts, display.Labels(labels))
 	}
-	return x, err
+	return window.ParseSelector(name + "{" + strings.Join(append(parts, "*"), ",") + "}")
+}
+
+func labelConditions(conditions []window.Condition) []storage.LabelCondition {
+	return lists.Map(conditions, func(c window.Condition) storage.LabelCondition { return c })
 }
 
 // findExpiredNames returns the sorted names that have lost values of the searched window.
-func (e examiner) findExpiredNames(ctx context.Context, matcher window.NodeMatcher, list []examination) ([]string, error) {
+func (e examiner) findExpiredNames(ctx context.Context, q window.ChangesQuery, list []examination) ([]string, error) {
+	matcher, err := q.Matcher()
+	if err != nil {
+		return nil, err
+	}
 	names, err := e.source.ExpiredNames(ctx, e.searched)
 	if err != nil {
 		return nil, err
@@ -165,53 +177,94 @@ func (e examiner) findExpiredNames(ctx context.Context, matcher window.NodeMatch
 	// At a gateway, the rule of one cluster also cuts the results of the others, which only the reads show.
 	for _, x := range list {
 		if x.hasExpired {
-			names = append(names, x.selector.Name())
+			names = append(names, x.name)
 		}
 	}
 	slices.Sort(names)
 	return slices.Compact(names), nil
 }
 
+// unusedLabelWarnings names the labels of a division that no values have, since they may be mistyped.
+func unusedLabelWarnings(groupBy []string, list []examination) (warnings []string) {
+	if !slices.ContainsFunc(list, func(x examination) bool { return x.hasValues }) {
+		return nil
+	}
+
+	for _, label := range groupBy {
+		if !slices.ContainsFunc(list, func(x examination) bool { return x.usedLabels[label] }) {
+			warnings = append(warnings, fmt.Sprintf("no examined metric has the label %q, so it divides nothing", label))
+		}
+	}
+	return warnings
+}
+
 // rankChanges collects the results of examinations that are sorted by name.
 func rankChanges(list []examination, top int) (result window.Changes) {
 	names := make(map[string]bool)
 	judged := make(map[string]bool)
-	var changed []examination
+	active := make(map[string]bool)
+	var rows []changeRow
 
 	for _, x := range list {
-		name := x.selector.Name()
-		names[name] = true
+		names[x.name] = true
 		if x.isJudged {
-			judged[name] = true
+			judged[x.name] = true
+			result.UnjudgedGroups += x.unjudgedGroups
 		}
-		if x.change != nil {
-			changed = append(changed, x)
+		if x.hasValues || len(x.warnings) > 0 {
+			active[x.name] = true
 		}
-		if x.skipped != nil {
-			result.Warnings = append(result.Warnings, fmt.Sprintf("%s was not examined: %v", name, x.skipped))
-		}
+		rows = append(rows, x.rows...)
+		result.Warnings = append(result.Warnings, x.warnings...)
 	}
 
-	slices.SortStableFunc(changed, func(a, b examination) int {
-		return changes.Compare(a.shift, b.shift)
-	})
-	for _, x := range changed[:min(len(changed), top)] {
-		result.Changes = append(result.Changes, *x.change)
+	// A selector of the query can also be a group of another one.
+	type key struct {
+		metric window.Metric
+		span   window.Span
+	}
+	listed := make(map[key]bool)
+
+	slices.SortStableFunc(rows, func(a, b changeRow) int { return a.rank.Compare(b.rank) })
+	for _, row := range rows {
+		k := key{row.change.Metric, row.change.After.Span}
+		if !listed[k] && len(result.Changes) < top {
+			result.Changes = append(result.Changes, row.change)
+		}
+		listed[k] = true
 	}
 
 	result.Names = len(names)
 	result.Examined = len(judged)
-	result.Omitted = len(changed) - len(result.Changes)
+	result.Idle = len(names) - len(active)
+	result.Omitted = len(listed) - len(result.Changes)
 	return result
 }
 
-// addLabels explains a change, and adds the causes and the movers to it.
-func addLabels(ctx context.Context, source Source, c *window.MetricChange, now time.Time) error {
-	q := c.ExplainQuery()
-	q.Read = window.Stale // the source is up to date
+// explainChanges adds the causes and the movers to the changes of a request that began at a time.
+func explainChanges(ctx context.Context, source Source, result *window.Changes, began, now time.Time) error {
+	deadline, hasDeadline := ctx.Deadline()
 
-	e, err := Explain(ctx, source, q, now)
-	c.Causes = e.Causes
-	c.Movers = e.Movers
-	return err
+	for i := range min(len(result.Changes), MaxExplainedChanges) {
+		if i >= minExplainedChanges && hasDeadline && time.Until(deadline) < time.Since(began) {
+			warning := fmt.Sprintf("the labels of only the first %d changes were searched, for lack of time", i)
+			result.Warnings = append(result.Warnings, warning)
+			break
+		}
+
+		c := &result.Changes[i]
+		q := c.ExplainQuery()
+		q.Read = window.Stale // the source is up to date
+
+		e, err := Explain(ctx, source, q, now)
+		if isAboutOneMetric(err) {
+			warning := fmt.Sprintf("the labels of %s were not searched: %v", display.ChangedSelector(c.Metric), err)
+			result.Warnings = append(result.Warnings, warning)
+		} else if err != nil {
+			return err
+		}
+		c.Causes = e.Causes
+		c.Movers = e.Movers
+	}
+	return nil
 }

@@ -20,12 +20,12 @@ import (
 )
 
 const (
-	benchNames    = 1000
-	benchSlow     = 10
-	benchRoutes   = 4
-	benchNodes    = 25
-	benchMinutes  = 300
-	benchDoubling = 20 // minutes ago
+	benchNames   = 1000
+	benchSlow    = 10
+	benchGroups  = 10
+	benchNodes   = 10
+	benchMinutes = 300
+	benchRise    = 20 // minutes ago
 )
 
 // sampleSketches returns encoded sketches of 100 log-normal values each.
@@ -41,10 +41,20 @@ func sampleSketches(rng *mathrand.Rand, median float64) (list [][]byte) {
 	return list
 }
 
-// ingestFleet writes 100,000 series. The nodes of a name take turns, which shortens the setup and leaves the rows
-// of all nodes together as they are. The first three names have all nodes in each minute, because their series are read.
-// The names called "slow_*" have doubled.
-func ingestFleet(b *testing.B, node *raftfsm.Node, end int64) (names []string) {
+// ingestDeltas stores deltas, as a client would.
+func ingestDeltas(b *testing.B, node *raftfsm.Node, deltas []storage.Delta) {
+	for part := range slices.Chunk(deltas, 2000) {
+		batch := storage.Batch{Producer: storage.ProducerID([]byte(rand.Text())), Seq: 1, SeenMs: node.ClockMs(), Deltas: part}
+		if outcomes, err := node.Ingest(b.Context(), []storage.Batch{batch}); err != nil || outcomes[0].Status != storage.Applied {
+			b.Fatalf("Ingest = %v, %v", outcomes, err)
+		}
+	}
+}
+
+// ingestFleet writes 100,000 series, in ten groups of a label for each name. The nodes of a name take turns, which
+// shortens the setup and leaves the rows of all nodes together as they are. In the names called "slow_*", one group has
+// become ten times slower. They have all nodes in each minute, because their series are read.
+func ingestFleet(b *testing.B, node *raftfsm.Node, label string, end int64) (names []string) {
 	for i := range benchNames {
 		prefix := "steady"
 		if i < benchSlow {
@@ -54,55 +64,55 @@ func ingestFleet(b *testing.B, node *raftfsm.Node, end int64) (names []string) {
 	}
 
 	rng := mathrand.New(mathrand.NewPCG(1, 2))
-	usual, doubled, tenfold := sampleSketches(rng, 20), sampleSketches(rng, 40), sampleSketches(rng, 200)
+	usual, tenfold := sampleSketches(rng, 20), sampleSketches(rng, 200)
 
 	for age := benchMinutes; age > 0; age-- {
 		var deltas []storage.Delta
 		for i, name := range names {
-			pool, nodes := usual, 1
-			if age <= benchDoubling && i < benchSlow {
-				pool = doubled
-			}
-			if i < explainedChanges {
+			nodes := 1
+			if i < benchSlow {
 				nodes = benchNodes
-				if age <= benchDoubling {
-					pool = tenfold
-				}
 			}
 
-			for series := range benchRoutes * nodes {
+			for series := range benchGroups * nodes {
+				pool := usual
+				if age <= benchRise && i < benchSlow && series%benchGroups == 0 {
+					pool = tenfold
+				}
 				deltas = append(deltas, storage.Delta{
-					Metric: fmt.Sprintf(`%s{route="/%d"}`, name, series%benchRoutes),
-					Node:   fmt.Sprint("pod-", (age+series/benchRoutes)%benchNodes),
+					Metric: fmt.Sprintf(`%s{%s="g%d"}`, name, label, series%benchGroups),
+					Node:   fmt.Sprint("pod-", (age+series/benchGroups)%benchNodes),
 					Start:  end - int64(60*age),
 					Sketch: pool[rng.IntN(len(pool))],
 					Count:  100,
 				})
 			}
 		}
+		ingestDeltas(b, node, deltas)
 
-		for part := range slices.Chunk(deltas, 2000) {
-			batch := storage.Batch{Producer: storage.ProducerID([]byte(rand.Text())), Seq: 1, SeenMs: node.ClockMs(), Deltas: part}
-			if outcomes, err := node.Ingest(b.Context(), []storage.Batch{batch}); err != nil || outcomes[0].Status != storage.Applied {
-				b.Fatalf("Ingest = %v, %v", outcomes, err)
+		if age%5 == 1 { // the member would otherwise reject writes for overload
+			if err := node.Store().Flush(b.Context()); err != nil {
+				b.Fatal(err)
 			}
 		}
-	}
-
-	if err := node.Store().Flush(b.Context()); err != nil {
-		b.Fatal(err)
 	}
 	return names
 }
 
-// BenchmarkChanges compares the CPU time of a search for changes with that of a p99 graph of each name, over the same
-// hour in the same steps of a minute. Ten names have changed.
+// BenchmarkChanges compares the CPU time of a search for changes with that of a p99 graph by job of each name, over the
+// same hour in the same steps of a minute. Ten names have changed. Each name has ten services, or ten routes of one.
 func BenchmarkChanges(b *testing.B) {
+	for _, label := range []string{"job", "route"} {
+		b.Run(label, func(b *testing.B) { benchmarkChanges(b, label) })
+	}
+}
+
+func benchmarkChanges(b *testing.B, label string) {
 	node, forwarder := nodetest.Open(b)
 	r := NewReader(node, forwarder, nodetest.NoOutcomes{}, func(window.Read, int, time.Duration) {})
 	end := r.Now().Truncate(time.Minute).Unix()
 	hour := window.Span{From: end - 3600, To: end}
-	all := ingestFleet(b, node, end)
+	all := ingestFleet(b, node, label, end)
 
 	for _, c := range []struct {
 		pattern string
@@ -120,7 +130,8 @@ func BenchmarkChanges(b *testing.B) {
 				began := cpuTime(b)
 				for _, name := range c.names {
 					q := window.Query{Metric: window.Metric(name + "{*}"), Span: hour, Step: time.Minute, Quantiles: []float64{0.99}, Read: window.Stale}
-					if a, err := r.Query(b.Context(), q, r.Now()); err != nil || len(a.Results) != 60 {
+					q.GroupBy = []string{"job"}
+					if a, err := r.Query(b.Context(), q, r.Now()); err != nil || len(a.Results) < 60 {
 						b.Fatalf("Query = %d results, %v", len(a.Results), err)
 					}
 				}

@@ -6,149 +6,213 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/internal/base/lists"
-	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/changes"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
-	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 const (
-	// leadSteps is the number of steps before the window that are read of every name. Each adds to the cost of all
-	// names, and with fewer, more names would need their history.
-	leadSteps = 8
-
-	// historyWindows is the length of the history, in windows. It is read only of names that may have changed. With
+	// historyWindows is the length of the history, in windows. It is read only of series that may have changed. With
 	// fewer, one earlier incident would count as usual.
 	historyWindows = 4
+
+	// maxSpikes limits the long steps of a series that are searched in shorter ones. Each costs as much as a name, and
+	// with fewer, the bursts of a month could crowd out its outage.
+	maxSpikes = 8
 )
 
-// examiner searches single names for changes. It is safe for concurrent use if its source is.
+// examiner searches for changes in one window. It is safe for concurrent use if its source is.
 type examiner struct {
 	source   Source
 	searched window.Span // starts at a multiple of step
 	step     window.Width
+	groupBy  []string
 
-	tiers       window.Tiers
-	nodeCutoffs []int64 // the retention cutoff of node rows in each tier
+	// If the window surrounds the spike of a longer one, only outages within that spike are of interest. endsEarly is
+	// set if the longer window goes on after searched.
+	spike     window.Span
+	endsEarly bool
+
+	tiers                     window.Tiers
+	nodeCutoffs, fleetCutoffs []int64 // the retention cutoffs of each tier
 }
 
-// errMixedUnits ends the examination of values with different units.
-var errMixedUnits = errors.New("the values have different units")
+// changeRow is a confirmed change.
+type changeRow struct {
+	change window.MetricChange
+	shift  changes.Shift
+	rank   changes.Rank
+}
 
-// examine sets the results of x.
-func (e examiner) examine(ctx context.Context, x *examination) error {
-	from := e.searched.From
-	lead := from - leadSteps*int64(e.step)
-	steps, err := e.readSteps(ctx, x, window.Span{From: lead, To: e.searched.To})
-	if err != nil {
+// isIncluded reports whether one of the rows already tells of a shift.
+func isIncluded(rows []changeRow, shift changes.Shift) bool {
+	return slices.ContainsFunc(rows, func(r changeRow) bool { return r.shift.Includes(shift) })
+}
+
+// judge returns the changes of a series from readRecent, which is one of a number of groups. isJudged is false if its
+// steps are too few to rule out a change.
+func (e examiner) judge(ctx context.Context, s stepSeries, groups int) (rows []changeRow, isJudged bool, err error) {
+	search := changes.Search{Span: e.searched, Groups: groups}
+
+	if search.NeedsHistory(s.steps) {
+		if err := e.addHistory(ctx, &s); err != nil {
+			return nil, false, err
+		}
+
+		shifts, spikes := search.Detect(s.steps), search.FindSpikes(s.steps)
+		if !e.spike.Empty() {
+			shifts = slices.DeleteFunc(shifts, func(s changes.Shift) bool { return !s.IsSevere() || !s.After.Overlaps(e.spike) })
+			spikes = slices.DeleteFunc(spikes, func(s changes.Shift) bool { return !s.After.Overlaps(e.spike) })
+		}
+
+		if rows, err = e.confirmShifts(ctx, s, shifts); err != nil {
+			return nil, false, err
+		}
+		outages, err := e.findOutages(ctx, s, spikes, groups)
+		if err != nil {
+			return nil, false, err
+		}
+		for _, outage := range outages {
+			if !isIncluded(rows, outage.shift) {
+				rows = append(rows, outage)
+			}
+		}
+	}
+
+	return rows, len(rows) > 0 || search.CanJudge(s.steps) && !search.RisesTooEarly(s.steps), nil
+}
+
+// addHistory prepends the earlier steps to a series from readRecent.
+func (e examiner) addHistory(ctx context.Context, s *stepSeries) error {
+	length := max(e.searched.Seconds(), changes.MinLength*int64(e.step))
+	history := window.Span{From: e.step.Floor(e.searched.From - historyWindows*length), To: e.lead()}
+	history.To = min(history.To, s.steps[0].Span.From) // the step may be widened to a bucket of a coarser tier
+
+	earlier, err := e.readSteps(ctx, s.selector, nil, history)
+	if mixed, ok := errors.AsType[mixedUnitsError](err); ok {
+		_, err = mergeUnits(s.selector.Name(), s.units, mixed.units)
+	}
+	if err != nil || len(earlier.series) == 0 {
 		return err
 	}
 
-	if changes.NeedsHistory(steps, from) {
-		length := max(e.searched.Seconds(), changes.MinLength*int64(e.step))
-		history := window.Span{From: e.step.Floor(from - historyWindows*length), To: lead}
-		if steps[0].Span.From < lead { // the step was widened to a bucket of a coarser tier
-			history.To = steps[0].Span.From
-		}
-
-		earlier, err := e.readSteps(ctx, x, history)
-		if err != nil {
-			return err
-		}
-		steps = append(earlier, steps...)
-
-		if err := e.chooseChange(ctx, x, changes.Detect(steps, e.searched)); err != nil {
-			return err
-		}
-	}
-
-	x.isJudged = x.change != nil || changes.CanJudge(steps, from) && !changes.RisesTooEarly(steps, from)
-	return nil
+	s.steps = append(earlier.series[0].steps, s.steps...)
+	s.units, err = mergeUnits(s.selector.Name(), s.units, earlier.series[0].units)
+	return err
 }
 
-func windowsQuery(selector window.Selector, windows []window.Span) storage.WindowsQuery {
-	return storage.WindowsQuery{
-		Name:    selector.Name(),
-		Labels:  lists.Map(selector.Conditions(), func(c window.Condition) storage.LabelCondition { return c }),
-		Windows: windows,
-		Query:   window.Query{Quantiles: changes.Quantiles[:]},
-	}
-}
-
-// readSteps returns the steps of a span that have values, and records their units and their expiry in x.
-func (e examiner) readSteps(ctx context.Context, x *examination, span window.Span) (steps []changes.Step, _ error) {
-	var windows []window.Span
-	for start := max(span.From, window.MinTime); start < span.To; start += int64(e.step) {
-		windows = append(windows, window.Span{From: start, To: min(start+int64(e.step), span.To)})
-	}
-	if len(windows) == 0 {
-		return nil, nil
-	}
-
-	q := windowsQuery(x.selector, windows)
-	q.Query.Stats = []window.Stat{{Kind: window.Sum}}
-
-	collect := func(s evaluate.Series) error {
-		const columns = 1 + len(changes.Quantiles) + 1 // with the count and the sum
-		x.units = slices.Compact(slices.Sorted(slices.Values(slices.Concat(x.units, s.Units))))
-		steps = slices.Grow(steps, len(s.Windows))
-		for i, w := range s.Windows {
-			row := s.Values[i*columns : (i+1)*columns]
-			step := changes.Step{Span: s.Spans[w], Count: row[0], Mean: row[columns-1] / row[0]}
-			copy(step.Quantiles[:], row[1:])
-			steps = append(steps, step)
-		}
-		return nil
-	}
-	part, err := e.source.QueryNumbers(ctx, q, evaluate.Numbers{SumIfWide: true, OnSeries: collect})
-	if err != nil {
-		return nil, err
-	}
-
-	x.hasExpired = x.hasExpired || span.To == e.searched.To && part.ExpiredBefore > e.searched.From
-	if plot.MixedUnits(x.selector.Name(), x.units) != nil {
-		return nil, errMixedUnits
-	}
-	return steps, nil
-}
-
-// chooseChange describes the first of the shifts that the merged values confirm.
-func (e examiner) chooseChange(ctx context.Context, x *examination, shifts []changes.Shift) error {
+// confirmShifts returns the first shift of each kind that the merged values confirm, and further outages that have
+// ended. It leaves out those that are part of an earlier one.
+func (e examiner) confirmShifts(ctx context.Context, s stepSeries, shifts []changes.Shift) (rows []changeRow, _ error) {
+	var unlisted []changeRow // further bursts, whose ends are no falls either
 	for _, shift := range shifts {
-		before, after, err := e.readPeriods(ctx, x.selector, shift.Before, shift.After)
-		if err != nil {
-			return err
-		}
-		if before.Count == 0 || after.Count == 0 { // they have been deleted meanwhile
-			return nil
-		}
-		if !shift.IsConfirmed(before, after) {
+		if isIncluded(rows, shift) || shift.Kind == changes.LastingFall && isIncluded(unlisted, shift) {
 			continue
 		}
 
-		q := shift.QuantileToExplain(before, after)
-		if before, err = e.separateBase(ctx, x.selector, before, after); err != nil {
-			return err
+		hasKind := slices.ContainsFunc(rows, func(r changeRow) bool { return r.shift.Kind == shift.Kind })
+		isEndedOutage := shift.Kind == changes.EndedRise && shift.IsSevere()
+		if hasKind && !isEndedOutage {
+			unlisted = append(unlisted, changeRow{shift: shift})
+			continue
 		}
 
-		x.shift = shift
-		x.change = &window.MetricChange{
-			Name:      x.selector.Name(),
-			Metric:    window.Metric(x.selector.String()),
-			Unit:      cmp.Or(x.units...), // the stated one, if there is also the empty one
-			Change:    shift.Kind.Change(),
-			Statistic: shift.Statistic,
-			Factor:    shift.Factor,
-			Before:    before.Summary(),
-			After:     after.Summary(),
-			HasEnded:  shift.Kind == changes.EndedRise,
-			Q:         q,
+		row, isConfirmed, err := e.confirm(ctx, s, shift)
+		if err != nil {
+			return nil, err
 		}
-		return nil
+		if isConfirmed {
+			rows = append(rows, row)
+		}
 	}
-	return nil
+	return rows, nil
+}
+
+// findOutages returns the severe rises within the first spikes of a series. Several spikes may give the same one.
+func (e examiner) findOutages(ctx context.Context, s stepSeries, spikes []changes.Shift, groups int) (rows []changeRow, _ error) {
+	var examined []window.Span
+	for _, spike := range spikes {
+		if len(examined) == maxSpikes || slices.ContainsFunc(examined, spike.After.Overlaps) {
+			continue
+		}
+
+		var found []changeRow
+		var err error
+		if closer := e.zoomTo(spike.After); closer.step < e.step {
+			examined = append(examined, spike.After)
+			found, err = closer.judgeAgain(ctx, s, groups)
+		} else if spike.IsSevere() && !spike.Before.Empty() { // no shorter steps are kept
+			found, err = e.confirmShifts(ctx, s, []changes.Shift{spike})
+		}
+		if err != nil {
+			return nil, err
+		}
+
+		rows = append(rows, found...)
+	}
+	return rows, nil
+}
+
+// zoomTo returns an examiner for a spike and its neighbours. Its steps are at least a minute, as in the default window,
+// and at least the buckets that are kept of that time.
+func (e examiner) zoomTo(spike window.Span) examiner {
+	span := window.Span{From: spike.From - int64(e.step), To: spike.To + int64(e.step)}.Intersect(e.searched)
+	width := e.tiers[e.tiers.Finest(spike.From, e.fleetCutoffs)].Width
+	minutes := plot.Steps(span, window.Minute)
+
+	e.spike = spike
+	e.endsEarly = e.endsEarly || span.To < e.searched.To
+	e.step = plot.Step(span, width, min(minutes, maxChangeSteps))
+	e.searched = window.Span{From: e.step.Floor(span.From), To: span.To}
+	return e
+}
+
+// judgeAgain returns the changes of a series that an examiner with longer steps has read.
+func (e examiner) judgeAgain(ctx context.Context, s stepSeries, groups int) ([]changeRow, error) {
+	table, err := e.readRecent(ctx, s.selector, nil)
+	if err != nil || len(table.series) == 0 {
+		return nil, err
+	}
+
+	s.steps = table.series[0].steps
+	rows, _, err := e.judge(ctx, s, groups)
+	return rows, err
+}
+
+// confirm describes a shift if the merged values confirm it.
+func (e examiner) confirm(ctx context.Context, s stepSeries, shift changes.Shift) (_ changeRow, isConfirmed bool, _ error) {
+	before, after, err := e.readPeriods(ctx, s.selector, shift.Before, shift.After)
+	isDeleted := before.Count == 0 || after.Count == 0
+	if err != nil || isDeleted || !shift.IsConfirmed(before, after) {
+		return changeRow{}, false, err
+	}
+
+	// The longer steps around a part of the window have shown that the values returned.
+	if shift.Kind == changes.LastingRise && e.endsEarly {
+		shift.Kind = changes.EndedRise
+	}
+
+	name := s.selector.Name()
+	unit := cmp.Or(s.units...) // the stated one, if there is also the empty one
+	row := changeRow{shift: shift, rank: shift.Rank(before, after, plot.UnitOf(name, unit).Duration())}
+	q := shift.QuantileToExplain(before, after)
+
+	if before, err = e.separateBase(ctx, s.selector, before, after); err != nil {
+		return changeRow{}, false, err
+	}
+	row.change = window.MetricChange{
+		Name:      name,
+		Metric:    window.Metric(s.selector.String()),
+		Unit:      unit,
+		Change:    shift.Kind.Change(),
+		Statistic: shift.Statistic,
+		Factor:    shift.Factor,
+		Before:    before.Summary(),
+		After:     after.Summary(),
+		HasEnded:  shift.Kind == changes.EndedRise,
+		Q:         q,
+	}
+	return row, true, nil
 }
 
 // separateBase moves the period before a change out of the bucket of node rows in which the change began. Old node rows
@@ -167,27 +231,4 @@ func (e examiner) separateBase(ctx context.Context, selector window.Selector, be
 		return before, err
 	}
 	return earlier, err
-}
-
-// readPeriods merges the values of two successive spans.
-func (e examiner) readPeriods(
-	ctx context.Context, selector window.Selector, first, second window.Span,
-) (before, after changes.Period, _ error) {
-	q := windowsQuery(selector, []window.Span{first, second})
-	err := e.source.QueryWindows(ctx, q, func(part storage.WindowsPart) error {
-		for _, r := range part.Results {
-			period := changes.Period{Span: r.Span, Count: r.Count}
-			for i, estimate := range r.Estimates {
-				period.Quantiles[i] = estimate.Estimate
-			}
-
-			if r.Span.To < second.To {
-				before = period
-			} else {
-				after = period
-			}
-		}
-		return nil
-	})
-	return before, after, err
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/explain"
+	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -77,7 +78,8 @@ func TestChanges_ContinuesOnlyAfterAnErrorOfOneName(t *testing.T) {
 		tooLarge := &window.InputError{Field: "metric", Reason: window.ReasonTooMany}
 		f(failingSource{}, []string{"a", "b", "c"}, "")
 		f(failingSource{stepsErr: tooLarge}, []string{"a", "c"}, "b was not examined")
-		f(failingSource{stepsErr: window.ErrUnknownMetric}, []string{"a", "c"}, "b was not examined")
+		f(failingSource{stepsErr: window.ErrUnknownMetric}, []string{"a", "c"}, "")
+		f(failingSource{stepsErr: unknownmetric.Error{AllQuarantined: true}}, []string{"a", "c"}, "b was not examined")
 		f(failingSource{seriesErr: tooLarge}, []string{"a", "b", "c"}, "the labels of b were not searched")
 		f(failingSource{isEmptied: true}, []string{"a", "c"}, "")
 
@@ -90,6 +92,52 @@ func TestChanges_ContinuesOnlyAfterAnErrorOfOneName(t *testing.T) {
 				t.Errorf("Changes read %q, want nothing after the error of b", s.examined)
 			}
 		}
+	})
+}
+
+// limitedSource rejects reads by groups, and takes a second for each window of an explanation.
+type limitedSource struct{ Source }
+
+func (s limitedSource) QueryNumbers(ctx context.Context, q storage.WindowsQuery, n evaluate.Numbers) (storage.WindowsPart, error) {
+	if q.Name == "a" && len(q.Query.GroupBy) > 0 {
+		return storage.WindowsPart{}, &window.InputError{Field: "group_by", Reason: window.ReasonTooMany, Message: "too many"}
+	}
+	return s.Source.QueryNumbers(ctx, q, n)
+}
+
+func (s limitedSource) EachSeries(
+	ctx context.Context, q window.Query, now time.Time, visit func(explain.Series) error,
+) (window.Answer, error) {
+	time.Sleep(time.Second)
+	return s.Source.EachSeries(ctx, q, now, visit)
+}
+
+func TestChanges_ListsWhatItCanAndSaysWhatItLeftOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, forwarder := nodetest.Open(t)
+		reader := NewReader(node, forwarder, nodetest.NoOutcomes{}, func(window.Read, int, time.Duration) {})
+		names := strings.Split("abcdefghij", "")
+		for _, value := range []int64{10, 10, 10, 10, 10, 10, 90, 90, 90} {
+			time.Sleep(time.Minute)
+			for _, name := range names {
+				nodetest.Add(t, node, name, "n", value)
+			}
+		}
+
+		f := func(timeout time.Duration, want ...string) {
+			t.Helper()
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
+			defer cancel()
+
+			got, err := Changes(ctx, limitedSource{reader}, window.ChangesQuery{}, reader.Now())
+			if err != nil || len(got.Changes) != len(names) || !slices.Equal(got.Warnings, want) {
+				t.Errorf("Changes within %v = %d changes with the warnings %q, %v; want all and %q", timeout, len(got.Changes), got.Warnings, err, want)
+			}
+		}
+		const undivided = "a was examined only as a whole: group_by: too many"
+		f(time.Minute, undivided)
+		f(23*time.Second, undivided, "the labels of only the first 6 changes were searched, for lack of time")
+		f(9*time.Second, undivided, "the labels of only the first 4 changes were searched, for lack of time")
 	})
 }
 
@@ -122,7 +170,7 @@ func TestExamine_HistoryEndsBeforeAWidenedFirstStep(t *testing.T) {
 	const hour = int64(window.Hour)
 	source := &hourlySource{until: 10 * hour}
 	e := examiner{source: source, searched: window.Span{From: 10 * hour, To: 11 * hour}, step: window.Minute}
-	if err := e.examine(t.Context(), new(examination)); err != nil {
+	if err := e.examine(t.Context(), window.Selector{}, new(examination)); err != nil {
 		t.Fatal(err)
 	}
 

@@ -6,8 +6,8 @@ import (
 	"html/template"
 	"net/http"
 	"net/url"
+	"regexp"
 	"strconv"
-	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	// maxPageChanges limits the rows of the page of changes. Each costs a query for its sparkline.
-	maxPageChanges = 50
+	// maxPageChanges limits the rows of the page of changes. Each costs an explanation, and a query for its sparkline.
+	maxPageChanges = query.MaxExplainedChanges
 
 	// The page of changes refreshes after changesRefreshFactor times the time that it took, and at most once in
 	// minChangesRefresh. Smaller values show a change sooner, and let each open tab use more of the member.
@@ -31,6 +31,9 @@ const (
 
 // changesWindows are the first of presetWindows, in which changes are commonly searched.
 var changesWindows = presetWindows[:5]
+
+// namePattern matches an element of a list of names. Commas and spaces separate them, except within braces.
+var namePattern = regexp.MustCompile(`(?:\{(?:"(?:\\.|[^"\\])*"|[^"}])*\}|[^, ])+`)
 
 // changesView is the template data for the ranked changes.
 type changesView struct {
@@ -62,7 +65,7 @@ func changesLink(form url.Values, changes ...string) string {
 	return "./changes?" + withParams(form, changes...).Encode()
 }
 
-// changesPage ranks the metric names whose distribution has changed. It examines every name, which can
+// changesPage ranks the metric names and services whose distribution has changed. It examines every name, which can
 // take seconds, so the script adds its list to the first page only after that has loaded.
 func (ui *UI) changesPage(ctx context.Context, form url.Values) (*renderedPage, error) {
 	began := time.Now()
@@ -104,7 +107,7 @@ func (ui *UI) changesPage(ctx context.Context, form url.Values) (*renderedPage, 
 
 // parseChangesQuery builds the query from the URL parameters. It is a stale read, as in queryFromForm.
 func parseChangesQuery(form url.Values) (window.ChangesQuery, error) {
-	q := window.ChangesQuery{Names: splitList(form.Get("names")), Top: maxPageChanges, Read: window.Stale}
+	q := window.ChangesQuery{Names: namePattern.FindAllString(form.Get("names"), -1), Top: maxPageChanges, Read: window.Stale}
 
 	length, err := window.ParseDuration(form.Get("last"))
 	if err != nil {
@@ -191,7 +194,7 @@ func newChangeRow(c window.MetricChange, form url.Values, now time.Time) changeR
 	row.P99.After = unit.Format(display.Brief(c.After.P99))
 
 	form = withParams(form, "metric", string(c.Metric), graphParam, display.QuantileName(c.Q))
-	row.Text = strings.TrimSuffix(string(c.Metric), "{*}")
+	row.Text = display.ChangedSelector(c.Metric)
 	row.Link = metricLink(form, "from", formatURLTime(before.From), "at", formatURLTime(after.From)+"/"+formatURLTime(after.To))
 
 	row.ExplainLink = explainLink(form,

@@ -4,6 +4,8 @@ import (
 	"context"
 	"net/http"
 	"net/url"
+	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -19,7 +21,7 @@ func TestChangesPage_RejectsInvalidParameters(t *testing.T) {
 		_, get := serveUI(t)
 		for parameter, want := range map[string]string{
 			"last=soon": "last: ", "last=all": "last: ", "top=0": "top: ", "top=51": "top: ", "top=x": "top: ",
-			"tz=Tokyo": "tz: ", "read=x": "read: ", "names=a{<blink>}": "leave out the labels",
+			"tz=Tokyo": "tz: ", "read=x": "read: ", "names=a{<blink>}": "expected a label name",
 		} {
 			target := "/changes?" + parameter
 			wantPage(t, get, target, want, `data-refresh="0"`)
@@ -28,6 +30,14 @@ func TestChangesPage_RejectsInvalidParameters(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestChangesQuery_SplitsNamesOutsideBraces(t *testing.T) {
+	want := []string{"a*", `b{x="}, \"", y!="1"}`, "{z=~\"a b\"}", "c"}
+	q, err := parseChangesQuery(url.Values{"last": {"1h"}, "names": {strings.Join(want, ", ")}})
+	if err != nil || !slices.Equal(q.Names, want) {
+		t.Errorf("names = %q, %v; want %q", q.Names, err, want)
+	}
 }
 
 // slowListingSource takes some time to list the names.

@@ -12772,7 +12772,8 @@ func (x *PeerSendersResponse) GetSince() *timestamppb.Timestamp {
 // other fields are as in QueryRequest.
 type ChangesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Patterns of metric names, such as "http_*". The default is all names.
+	// Patterns of metric names, such as "http_*". The default is all names. Each may end with the conditions of a
+	// selector, which also match metrics with further labels.
 	Names []string `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"`
 	Last  string   `protobuf:"bytes,2,opt,name=last,proto3" json:"last,omitempty"`
 	From  string   `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
@@ -12783,8 +12784,13 @@ type ChangesRequest struct {
 	MaxStaleness string `protobuf:"bytes,7,opt,name=max_staleness,json=maxStaleness,proto3" json:"max_staleness,omitempty"`
 	Partial      *bool  `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
 	// As in QueryRequest, but the period is widened to whole buckets like from and to.
-	Period        string `protobuf:"bytes,8,opt,name=period,proto3" json:"period,omitempty"`
-	Tz            string `protobuf:"bytes,9,opt,name=tz,proto3" json:"tz,omitempty"`
+	Period string `protobuf:"bytes,8,opt,name=period,proto3" json:"period,omitempty"`
+	Tz     string `protobuf:"bytes,9,opt,name=tz,proto3" json:"tz,omitempty"`
+	// Patterns of names to leave out.
+	Exclude []string `protobuf:"bytes,10,rep,name=exclude,proto3" json:"exclude,omitempty"`
+	// The labels that divide each name into groups, which are examined as well as the whole name. The default divides
+	// it into services, by job and service_name.
+	GroupBy       []string `protobuf:"bytes,11,rep,name=group_by,json=groupBy,proto3" json:"group_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -12889,11 +12895,26 @@ func (x *ChangesRequest) GetTz() string {
 	return ""
 }
 
+func (x *ChangesRequest) GetExclude() []string {
+	if x != nil {
+		return x.Exclude
+	}
+	return nil
+}
+
+func (x *ChangesRequest) GetGroupBy() []string {
+	if x != nil {
+		return x.GroupBy
+	}
+	return nil
+}
+
 // The counts of a ChangesResponse are exact and its intervals certified. The choice, the order and the times of
 // the changes are statistical evidence.
 type ChangesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Lasting rises come first, then those that have ended, then falls. Within each kind, the clearest is first.
+	// Lasting rises come first, unless they add less than a millisecond to each value. Clear changes, and those that
+	// add much time, rank high.
 	Changes []*MetricChange `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
 	// The window that was searched, and the length of its steps.
 	From  *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
@@ -12906,8 +12927,14 @@ type ChangesResponse struct {
 	Omitted         uint32              `protobuf:"varint,7,opt,name=omitted,proto3" json:"omitted,omitempty"`
 	Warnings        *structpb.ListValue `protobuf:"bytes,8,opt,name=warnings,proto3" json:"warnings,omitempty"`
 	MissingClusters *structpb.ListValue `protobuf:"bytes,53,opt,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The number of names that have no values in the window. Absent if zero.
+	Idle *uint32 `protobuf:"varint,9,opt,name=idle,proto3,oneof" json:"idle,omitempty"`
+	// The labels that divided the names. Members of 0.5.0 omit it, and ignore group_by and exclude.
+	GroupBy *structpb.ListValue `protobuf:"bytes,10,opt,name=group_by,json=groupBy,proto3" json:"group_by,omitempty"`
+	// The number of groups with values in too few steps, although their name was examined. Absent if zero.
+	UnjudgedGroups *uint32 `protobuf:"varint,11,opt,name=unjudged_groups,json=unjudgedGroups,proto3,oneof" json:"unjudged_groups,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ChangesResponse) Reset() {
@@ -13003,7 +13030,28 @@ func (x *ChangesResponse) GetMissingClusters() *structpb.ListValue {
 	return nil
 }
 
-// MetricChange describes the change of one metric name.
+func (x *ChangesResponse) GetIdle() uint32 {
+	if x != nil && x.Idle != nil {
+		return *x.Idle
+	}
+	return 0
+}
+
+func (x *ChangesResponse) GetGroupBy() *structpb.ListValue {
+	if x != nil {
+		return x.GroupBy
+	}
+	return nil
+}
+
+func (x *ChangesResponse) GetUnjudgedGroups() uint32 {
+	if x != nil && x.UnjudgedGroups != nil {
+		return *x.UnjudgedGroups
+	}
+	return 0
+}
+
+// MetricChange describes a change of one metric name, or of one of its groups.
 type MetricChange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -13023,7 +13071,7 @@ type MetricChange struct {
 	// Before ends at least a step before after, so that it has none of the changed values.
 	Before *Period `protobuf:"bytes,9,opt,name=before,proto3" json:"before,omitempty"`
 	After  *Period `protobuf:"bytes,10,opt,name=after,proto3" json:"after,omitempty"`
-	// The quantile to explain, and the causes and movers of that explanation. Only the first three changes have any.
+	// The quantile to explain, and the causes and movers of that explanation. Only the first 50 changes have any.
 	Q      float64  `protobuf:"fixed64,11,opt,name=q,proto3" json:"q,omitempty"`
 	Causes []*Cause `protobuf:"bytes,14,rep,name=causes,proto3" json:"causes,omitempty"`
 	Movers []*Mover `protobuf:"bytes,12,rep,name=movers,proto3" json:"movers,omitempty"`
@@ -14419,7 +14467,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fnotable_only\x18\x03 \x01(\bR\vnotableOnly\"z\n" +
 	"\x13PeerSendersResponse\x121\n" +
 	"\boutcomes\x18\x01 \x03(\v2\x15.dmt.v1.SenderOutcomeR\boutcomes\x120\n" +
-	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\x89\x02\n" +
+	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xbe\x02\n" +
 	"\x0eChangesRequest\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -14430,10 +14478,13 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\rmax_staleness\x18\a \x01(\tR\fmaxStaleness\x12\x1d\n" +
 	"\apartial\x18' \x01(\bH\x01R\apartial\x88\x01\x01\x12\x16\n" +
 	"\x06period\x18\b \x01(\tR\x06period\x12\x0e\n" +
-	"\x02tz\x18\t \x01(\tR\x02tzB\x06\n" +
+	"\x02tz\x18\t \x01(\tR\x02tz\x12\x18\n" +
+	"\aexclude\x18\n" +
+	" \x03(\tR\aexclude\x12\x19\n" +
+	"\bgroup_by\x18\v \x03(\tR\agroupByB\x06\n" +
 	"\x04_topB\n" +
 	"\n" +
-	"\b_partial\"\xff\x02\n" +
+	"\b_partial\"\x9a\x04\n" +
 	"\x0fChangesResponse\x12.\n" +
 	"\achanges\x18\x01 \x03(\v2\x14.dmt.v1.MetricChangeR\achanges\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -14443,7 +14494,13 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\bexamined\x18\x06 \x01(\rR\bexamined\x12\x18\n" +
 	"\aomitted\x18\a \x01(\rR\aomitted\x126\n" +
 	"\bwarnings\x18\b \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\x12E\n" +
-	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\"\xc6\x03\n" +
+	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\x12\x17\n" +
+	"\x04idle\x18\t \x01(\rH\x00R\x04idle\x88\x01\x01\x125\n" +
+	"\bgroup_by\x18\n" +
+	" \x01(\v2\x1a.google.protobuf.ListValueR\agroupBy\x12,\n" +
+	"\x0funjudged_groups\x18\v \x01(\rH\x01R\x0eunjudgedGroups\x88\x01\x01B\a\n" +
+	"\x05_idleB\x12\n" +
+	"\x10_unjudged_groups\"\xc6\x03\n" +
 	"\fMetricChange\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x120\n" +
 	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x14\n" +
@@ -14938,114 +14995,115 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	164, // 229: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
 	165, // 230: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
 	165, // 231: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	164, // 232: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	157, // 233: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	157, // 234: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	69,  // 235: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	70,  // 236: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	164, // 237: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	164, // 238: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	42,  // 239: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	42,  // 240: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 241: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 242: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 243: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 244: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	43,  // 245: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	45,  // 246: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	48,  // 247: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	48,  // 248: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	51,  // 249: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	54,  // 250: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	57,  // 251: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	26,  // 252: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	59,  // 253: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	148, // 254: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	12,  // 255: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 256: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	62,  // 257: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	66,  // 258: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	154, // 259: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	74,  // 260: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	87,  // 261: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	89,  // 262: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	91,  // 263: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	104, // 264: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	105, // 265: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	108, // 266: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	109, // 267: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	113, // 268: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	115, // 269: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	116, // 270: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	93,  // 271: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	96,  // 272: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	97,  // 273: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	117, // 274: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	119, // 275: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	78,  // 276: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	129, // 277: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	123, // 278: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	125, // 279: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	137, // 280: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	141, // 281: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	143, // 282: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 283: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	136, // 284: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	99,  // 285: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	102, // 286: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	152, // 287: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	9,   // 288: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 289: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 290: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	28,  // 291: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	44,  // 292: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	46,  // 293: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	49,  // 294: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	49,  // 295: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	52,  // 296: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	55,  // 297: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	58,  // 298: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	27,  // 299: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	60,  // 300: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	149, // 301: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	13,  // 302: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 303: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	63,  // 304: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	67,  // 305: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	155, // 306: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	75,  // 307: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	88,  // 308: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	90,  // 309: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	92,  // 310: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	106, // 311: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	106, // 312: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	110, // 313: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	110, // 314: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	114, // 315: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	114, // 316: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	114, // 317: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	94,  // 318: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	95,  // 319: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	98,  // 320: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	118, // 321: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	120, // 322: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	79,  // 323: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	130, // 324: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	124, // 325: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	126, // 326: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	138, // 327: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	142, // 328: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	144, // 329: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 330: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	121, // 331: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	100, // 332: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	103, // 333: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	153, // 334: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	288, // [288:335] is the sub-list for method output_type
-	241, // [241:288] is the sub-list for method input_type
-	241, // [241:241] is the sub-list for extension type_name
-	241, // [241:241] is the sub-list for extension extendee
-	0,   // [0:241] is the sub-list for field type_name
+	165, // 232: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
+	164, // 233: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	157, // 234: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	157, // 235: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	69,  // 236: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	70,  // 237: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	164, // 238: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	164, // 239: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	42,  // 240: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	42,  // 241: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 242: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 243: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 244: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 245: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	43,  // 246: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	45,  // 247: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	48,  // 248: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	48,  // 249: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	51,  // 250: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	54,  // 251: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	57,  // 252: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	26,  // 253: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	59,  // 254: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	148, // 255: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	12,  // 256: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 257: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	62,  // 258: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	66,  // 259: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	154, // 260: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	74,  // 261: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	87,  // 262: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	89,  // 263: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	91,  // 264: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	104, // 265: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	105, // 266: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	108, // 267: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	109, // 268: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	113, // 269: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	115, // 270: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	116, // 271: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	93,  // 272: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	96,  // 273: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	97,  // 274: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	117, // 275: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	119, // 276: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	78,  // 277: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	129, // 278: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	123, // 279: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	125, // 280: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	137, // 281: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	141, // 282: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	143, // 283: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 284: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	136, // 285: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	99,  // 286: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	102, // 287: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	152, // 288: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	9,   // 289: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 290: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 291: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	28,  // 292: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	44,  // 293: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	46,  // 294: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	49,  // 295: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	49,  // 296: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	52,  // 297: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	55,  // 298: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	58,  // 299: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	27,  // 300: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	60,  // 301: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	149, // 302: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	13,  // 303: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 304: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	63,  // 305: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	67,  // 306: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	155, // 307: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	75,  // 308: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	88,  // 309: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	90,  // 310: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	92,  // 311: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	106, // 312: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	106, // 313: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	110, // 314: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	110, // 315: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	114, // 316: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	114, // 317: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	114, // 318: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	94,  // 319: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	95,  // 320: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	98,  // 321: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	118, // 322: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	120, // 323: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	79,  // 324: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	130, // 325: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	124, // 326: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	126, // 327: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	138, // 328: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	142, // 329: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	144, // 330: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 331: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	121, // 332: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	100, // 333: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	103, // 334: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	153, // 335: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	289, // [289:336] is the sub-list for method output_type
+	242, // [242:289] is the sub-list for method input_type
+	242, // [242:242] is the sub-list for extension type_name
+	242, // [242:242] is the sub-list for extension extendee
+	0,   // [0:242] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -15094,6 +15152,7 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[147].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[149].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[153].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[154].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[155].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

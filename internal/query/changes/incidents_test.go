@@ -1,0 +1,74 @@
+package changes
+
+import (
+	"math"
+	"slices"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+)
+
+// shiftBy returns the shift of a kind in steady values that are multiplied by a factor.
+func shiftBy(t *testing.T, kind Kind, factor func(minute int) float64) Shift {
+	t.Helper()
+	shifts := hour.Detect(stepsFrom(-historyMinutes, func(m int) Step { return histogramStep(factor(m), math.NaN()) }))
+
+	i := slices.IndexFunc(shifts, func(s Shift) bool { return s.Kind == kind })
+	if i < 0 {
+		t.Fatalf("Detect = %+v, want a shift of the kind %v", shifts, kind)
+	}
+	return shifts[i]
+}
+
+func TestShift_Includes(t *testing.T) {
+	shift := func(kind Kind, from, to int, factor float64) Shift {
+		return shiftBy(t, kind, func(m int) float64 { return during(m, from, to, factor) })
+	}
+	ended := shift(EndedRise, 10, 30, 10)
+	endTo := func(factor float64) Shift {
+		return shiftBy(t, LastingFall, func(m int) float64 { return during(m, 10, 30, 10) * during(m, 30, 60, factor) })
+	}
+
+	for _, c := range []struct {
+		name          string
+		listed, other Shift
+		want          bool
+	}{
+		{"larger, with the same start", shift(LastingRise, 30, 60, 1.5), shift(LastingRise, 31, 60, 50), true},
+		{"later and smaller", shift(LastingRise, 30, 60, 10), shift(LastingRise, 45, 60, 5), true},
+		{"later and far larger", shift(LastingRise, 30, 60, 1.5), shift(LastingRise, 45, 60, 50), false},
+		{"far earlier", shift(LastingRise, 50, 60, 10), shift(LastingRise, 10, 60, 2), false},
+		{"a burst at the start", shift(LastingRise, 30, 60, 2), shift(EndedRise, 30, 40, 10), true},
+		{"an earlier incident", shift(LastingRise, 40, 60, 10), ended, false},
+		{"a rise that outlasts the ended one", shift(EndedRise, 10, 50, 10), shift(LastingRise, 10, 60, 2), false},
+		{"the end of a rise", ended, endTo(1), true},
+		{"a collapse at the end of a rise", ended, endTo(0.3), false},
+		{"a later collapse", ended, shift(LastingFall, 50, 60, 0.01), false},
+		{"a collapse that outlasts the rise", ended, shift(LastingFall, 10, 60, 0.01), false},
+		{"a collapse with a lasting rise", shift(LastingRise, 30, 60, 10), shift(LastingFall, 31, 60, 0.01), true},
+		{"a collapse long after a lasting rise", shift(LastingRise, 10, 60, 10), shift(LastingFall, 50, 60, 0.01), false},
+		{"the end of an older rise", shift(EndedRise, 40, 50, 10), shift(LastingFall, -20, 20, 10), false},
+		{"the same fall", shift(LastingFall, 30, 60, 0.1), shift(LastingFall, 30, 60, 0.5), true},
+		{"a rise with a fall", shift(LastingFall, 30, 60, 0.1), shift(LastingRise, 30, 60, 2), false},
+	} {
+		if got := c.listed.Includes(c.other); got != c.want {
+			t.Errorf("%s: Includes = %v, want %v", c.name, got, c.want)
+		}
+	}
+}
+
+func TestIsWidespread(t *testing.T) {
+	f := func(factors []float64, judged int, want bool) {
+		t.Helper()
+		shifts := lists.Map(factors, func(factor float64) Shift { return Shift{size: math.Log(factor)} })
+		if got := IsWidespread(shifts, judged); got != want {
+			t.Errorf("IsWidespread(%v, %d) = %v, want %v", factors, judged, got, want)
+		}
+	}
+	f([]float64{3, 3}, 2, true)
+	f([]float64{2, 5, 20}, 4, true)
+
+	f([]float64{3}, 1, false)
+	f([]float64{3, 3}, 3, false)
+	f([]float64{1.5, 50}, 2, false)
+}

@@ -1,0 +1,103 @@
+package changes
+
+import (
+	"cmp"
+	"math"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+const (
+	// LongStep is the shortest step that can hide an outage: a rise of minEnded steps of a minute.
+	LongStep = minEnded * window.Minute
+
+	// A spike is spikeContrast times as high as a typical step is high or low, which is two standard deviations of
+	// normal noise. A lower value only costs reads, since shorter steps must confirm the spike.
+	spikeContrast = 3
+
+	// spikeNeighbours is the number of steps on each side with which a step is compared.
+	spikeNeighbours = 4
+)
+
+// FindSpikes returns the runs of long steps in the window that stand out from their neighbours, the clearest first.
+// Each may hold an outage that is too short for Detect. A spike has no Before if it starts with one of the first steps.
+func (search Search) FindSpikes(steps []Step) []Shift {
+	var spikes []Shift
+	for _, statistic := range statistics {
+		t := newTrack(steps, statistic, search)
+		if t == nil {
+			continue
+		}
+
+		heights := t.spikeHeights()
+		for _, s := range t.findHighSteps(heights) {
+			// A job that runs every night is usual, however long the window is.
+			stepsPerDay := int(int64(window.Day) / t.span(s.from, s.from+1).Seconds())
+			period := min(t.length(), max(1, stepsPerDay))
+			usual := usualMaximum(0, s.from-1, period, func(i int) float64 { return heights[i] })
+
+			if LastingRise.isUnusual(s.size, usual) {
+				length := float64(s.to - s.from)
+				score := s.size / (usual + baseVariation) * length / (length + halfLength)
+				spikes = append(spikes, t.shiftOf(s, score, search.Span))
+			}
+		}
+	}
+
+	slices.SortStableFunc(spikes, func(a, b Shift) int { return cmp.Compare(b.Score, a.Score) })
+	return spikes
+}
+
+// mayHaveSpike reports whether FindSpikes might find a spike if the steps began earlier.
+func (search Search) mayHaveSpike(steps []Step) bool {
+	isLong := func(s Step) bool { return s.Span.Seconds() >= int64(LongStep) }
+
+	return slices.ContainsFunc(steps, isLong) && slices.ContainsFunc(statistics, func(statistic statistic) bool {
+		t := newTrack(steps, statistic, search)
+		return t != nil && len(t.findHighSteps(t.spikeHeights())) > 0
+	})
+}
+
+// spikeHeights returns the level of each step above the neighbours on its higher side, so that the edge of a longer
+// change is no spike.
+func (t *track) spikeHeights() []float64 {
+	heights := make([]float64, len(t.levels))
+	for i, level := range t.levels {
+		before := t.levels[max(0, i-spikeNeighbours):i]
+		after := t.levels[i+1 : min(i+1+spikeNeighbours, len(t.levels))]
+
+		base := math.Inf(-1)
+		for _, side := range [][]float64{before, after} {
+			if len(side) > 0 {
+				base = max(base, median(side))
+			}
+		}
+		heights[i] = level - base
+	}
+	return heights
+}
+
+// findHighSteps returns the runs of long steps in the window that are high enough to be spikes. The size of a run is its
+// largest height.
+func (t *track) findHighSteps(heights []float64) (runs []segment) {
+	least := max(math.Log(minFactor), spikeContrast*median(lists.Map(heights, math.Abs)))
+
+	for i := t.first; i < len(heights); i++ {
+		if heights[i] < least || t.span(i, i+1).Seconds() < int64(LongStep) {
+			continue
+		}
+		if len(runs) == 0 || runs[len(runs)-1].to < i {
+			runs = append(runs, segment{base: max(0, i-2*spikeNeighbours), from: i, kind: EndedRise})
+		}
+
+		run := &runs[len(runs)-1]
+		run.to = i + 1
+		run.size = max(run.size, heights[i])
+		if run.to == len(heights) {
+			run.kind = LastingRise
+		}
+	}
+	return runs
+}

@@ -1,0 +1,153 @@
+package server_test
+
+import (
+	"errors"
+	"fmt"
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// servicesOf returns four series whose medians lie far apart, so that the second moves no quantile of them all. The
+// format gives the metric of a service, and factors say how much slower each has been for 12 minutes.
+func servicesOf(format string, factors ...float64) (list []pastSeries) {
+	for i, service := range []string{"auth", "cart", "pay", "export"} {
+		median := []float64{1, 10, 1000, 10000}[i]
+		list = append(list, pastSeries{metric: fmt.Sprintf(format, service), sigma: 0.3, median: slowerSince(12, median, factors[i])})
+	}
+	return list
+}
+
+func TestChanges_ExaminesEachService(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+		clients := []*client.Client{cluster.Client(), connectTo(t, startGateway(t, nil, cluster).Addr(), "")}
+		f := func(series []pastSeries, want ...string) {
+			t.Helper()
+			addPast(t, cluster, series...)
+			name, _, _ := strings.Cut(series[0].metric, "{")
+			for _, c := range clients {
+				wantChanges(t, c, window.ChangesQuery{Names: []string{name}}, want...)
+			}
+		}
+
+		f(servicesOf(`scraped{job=%q}`, 5, 1, 1, 1), `scraped{job="auth",*} median slower 12`)
+		f(servicesOf(`otlp{__res_job="shop/%[1]s",__res_service_name=%[1]q}`, 5, 1, 1, 1), `otlp{job="shop/auth",*} median slower 12`)
+		f(servicesOf(`collected{job="otel",service_name=%q}`, 5, 1, 1, 1), `collected{job="otel",service_name="auth",*} median slower 12`)
+		f(servicesOf(`jobless{service_name=%q}`, 5, 1, 1, 1), `jobless{service_name="auth",*} median slower 12`)
+		f(servicesOf(`quoted{job="\"%s\\"}`, 5, 1, 1, 1), `quoted{job="\"auth\\",*} median slower 12`)
+		f(append(servicesOf(`partly{job=%q}`, 1, 1, 1, 1), pastSeries{metric: "partly", median: slowerSince(12, 0.1, 3)}),
+			`partly{job="",*} median slower 12`)
+
+		// One incident has one row, at the level that describes it.
+		f(servicesOf(`tail{job=%q}`, 1, 1, 1, 5), `tail{job="export",*} median slower 12`)
+		f(servicesOf(`two_ms{job=%q}`, 5, 1, 1, 5), `two_ms{job="export",*} median slower 12`, `two_ms{job="auth",*} median slower 12`)
+		f(servicesOf(`all{job=%q}`, 5, 5, 5, 5), `all{*} median slower 12`)
+		f([]pastSeries{{metric: `single{job="cart"}`, median: slowerSince(12, 1, 5)}}, `single{*} median slower 12`)
+
+		// A new service changes only the whole.
+		f(append(servicesOf(`mix{job=%q}`, 1, 1, 1, 1), pastSeries{metric: `mix{job="new"}`, minutes: 12, median: steadyAt(1e6)}),
+			`mix{*} p90 slower 12 job="new" slower`)
+	})
+}
+
+func TestChanges_SelectsAndDivides(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+		addPast(t, cluster, servicesOf(`lat{env="prod",route=%q}`, 5, 1, 1, 1)...)
+		addPast(t, cluster, pastSeries{metric: `go_gc{env="test"}`, median: slowerSince(30, 1, 50)})
+		const route, gc = `lat{route="auth",*} median slower 12`, "go_gc{*} median slower 30"
+
+		for _, c := range []*client.Client{cluster.Client(), connectTo(t, startGateway(t, nil, cluster).Addr(), "")} {
+			wantChanges(t, c, window.ChangesQuery{}, gc)
+			wantChanges(t, c, window.ChangesQuery{GroupBy: []string{"route"}}, gc, route)
+			wantChanges(t, c, window.ChangesQuery{GroupBy: []string{"route"}, Exclude: []string{"go_*"}}, route)
+			wantChanges(t, c, window.ChangesQuery{Names: []string{`lat{route="auth"}`, `lat{route="auth",*}`}}, route)
+			wantChanges(t, c, window.ChangesQuery{Names: []string{`lat{route="auth"}`, "lat"}, GroupBy: []string{"route"}}, route)
+			wantChanges(t, c, window.ChangesQuery{Names: []string{`{env!="test",route=~"a.*"}`}},
+				`lat{env!="test",route=~"a.*"} median slower 12`)
+
+			got := wantChanges(t, c, window.ChangesQuery{Names: []string{"lat"}, GroupBy: []string{"route", "ruote"}}, route)
+			if want := []string{`no examined metric has the label "ruote", so it divides nothing`}; !reflect.DeepEqual(got.Warnings, want) {
+				t.Errorf("warnings = %q, want %q", got.Warnings, want)
+			}
+
+			for _, q := range []window.ChangesQuery{{Names: []string{`lat{env="none"}`}}, {Exclude: []string{"*"}, GroupBy: []string{"x"}}} {
+				if got, err := c.Changes(t.Context(), q); !errors.Is(err, client.ErrNoData) || got.Warnings != nil {
+					t.Errorf("Changes(%+v) = %+v, %v; want %v", q, got, err, client.ErrNoData)
+				}
+			}
+		}
+	})
+}
+
+func TestChanges_KeepsUnitsOfServicesApart(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+		addPast(t, cluster, servicesOf(`wait{__res_job=%q,__res_unit="ms"}`, 5, 1, 1, 1)...)
+		addPast(t, cluster, pastSeries{metric: `wait{__res_job="new",__res_unit="s"}`, median: slowerSince(20, 1, 2)})
+
+		// This service had another unit in the time that is read only as history.
+		addPast(t, cluster, servicesOf(`moved{__res_job=%q,__res_unit="ms"}`, 5, 1, 1, 1)...)
+		addAt(t, cluster, `moved{__res_job="auth",__res_unit="s"}`, "web-1", minutesAgo(200).Unix(), 1)
+
+		wantChanges(t, cluster.Client(), window.ChangesQuery{}, `wait{__res_unit="s",*} median slower 20`,
+			`moved{__res_unit="ms",job="auth",*} median slower 12`, `wait{__res_unit="ms",job="auth",*} median slower 12`)
+	})
+}
+
+func TestChanges_CountsServicesThatItCannotJudge(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+		addPast(t, cluster, servicesOf(`lat{job=%q}`, 1, 1, 1, 1)...)
+		addAt(t, cluster, `lat{job="rare"}`, "web-1", minutesAgo(20).Unix(), 5)
+		addAt(t, cluster, `lat{job="ended"}`, "web-1", minutesAgo(65).Unix(), 5)
+		addAt(t, cluster, "young", "web-1", minutesAgo(1).Unix(), 5)
+		for _, age := range []int{65, -1} {
+			addAt(t, cluster, "paused", "web-1", minutesAgo(age).Unix(), 5)
+		}
+
+		got := wantChanges(t, cluster.Client(), window.ChangesQuery{})
+		const want = "Found no unusual change in 1 metric name. " +
+			"Too few values to judge: 1 more, and 1 of the groups by job and service_name. Names without values: 1."
+		if text := display.ChangesSummary(got); text != want || got.Warnings != nil {
+			t.Errorf("summary = %q with the warnings %q, want %q", text, got.Warnings, want)
+		}
+	})
+}
+
+func TestChanges_RanksByAddedTimeAndExplainsEveryRow(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+		var want []string
+		for i, name := range []string{"a_seconds", "b_ms", "c", "d_us", "e_ns"} {
+			for _, node := range []string{"web-1", "web-2", "web-3"} {
+				addPast(t, cluster, pastSeries{metric: name, node: node, sigma: 0.3, median: steadyAt(20)})
+			}
+
+			// The smaller durations have the larger factors.
+			factor := 10 * (i + 1)
+			addPast(t, cluster, pastSeries{metric: name, node: "web-4", sigma: 0.3, median: slowerSince(10, 20, float64(factor))})
+			want = append(want, name+" node web-4")
+		}
+
+		changes, err := cluster.Client().Changes(t.Context(), window.ChangesQuery{})
+		var got []string
+		for _, c := range changes.Changes {
+			conditions, _ := display.MovedMost(c, true)
+			got = append(got, c.Name+" "+conditions)
+		}
+		if err != nil || !reflect.DeepEqual(got, want) {
+			t.Errorf("Changes = %q, %v; want %q", got, err, want)
+		}
+	})
+}

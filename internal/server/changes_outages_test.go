@@ -1,0 +1,124 @@
+package server_test
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/client/clustertest"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// episode multiplies the values from an age in minutes on, for some minutes.
+type episode struct {
+	age, minutes int
+	factor       float64
+}
+
+func withEpisodes(median float64, episodes ...episode) func(age int) float64 {
+	return func(age int) float64 {
+		result := median
+		for _, e := range episodes {
+			if age <= e.age && age > e.age-e.minutes {
+				result *= e.factor
+			}
+		}
+		return result
+	}
+}
+
+// addMinutes records values in each of the past minutes: one for each of the factors.
+func addMinutes(t *testing.T, cluster *clustertest.Cluster, metric string, minutes int, median func(age int) float64, factors ...float64) {
+	t.Helper()
+	c := cluster.Client()
+	handle := c.Recorder("web-1", client.RecorderOptions{}).Metric(metric)
+	for age := minutes; age > 0; age-- {
+		s := sketch.New(sketch.DefaultPrecision)
+		for _, factor := range factors {
+			if err := s.Add(median(age) * factor); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := handle.AddSketchAt(minutesAgo(age), s); err != nil {
+			t.Fatal(err)
+		}
+
+		if age%100 == 1 {
+			if err := c.Flush(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+}
+
+func TestChanges_ListsEachIncidentOfAName(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+		f := func(name string, episodes []episode, want ...string) {
+			t.Helper()
+			addMinutes(t, cluster, name, 300, withEpisodes(70, episodes...), 1)
+			wantChanges(t, cluster.Client(), window.ChangesQuery{Names: []string{name}}, want...)
+		}
+
+		f("ended", []episode{{40, 10, 10}}, "ended{*} median slower 40 ended")
+		f("failing", []episode{{40, 10, 3}, {8, 8, 0.01}}, "failing{*} median faster 8", "failing{*} median slower 40 ended")
+		f("relapse", []episode{{40, 10, 10}, {8, 8, 2}}, "relapse{*} median slower 8", "relapse{*} median slower 40 ended")
+		f("outages", []episode{{50, 10, 50}, {20, 10, 10}}, "outages{*} median slower 50 ended", "outages{*} median slower 20 ended")
+		f("bursts", []episode{{50, 10, 3}, {20, 10, 2}}, "bursts{*} median slower 50 ended")
+	})
+}
+
+func TestChanges_FindsAShortOutageInALongWindow(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		const day = 24 * 60
+		cluster := startCluster(t, 1)
+		c := cluster.Client()
+		f := func(name string, days int, want ...string) {
+			t.Helper()
+			q := window.ChangesQuery{Names: []string{name}, Span: window.Last(time.Duration(days) * 24 * time.Hour)}
+			wantChanges(t, c, q, want...)
+		}
+
+		addMinutes(t, cluster, "night", 4*day, withEpisodes(20, episode{421, 25, 50}), 1)
+		f("night", 1, "night{*} median slower 421 ended")
+		f("night", 30, "night{*} median slower 421 ended")
+
+		addMinutes(t, cluster, "ongoing", 4*day, withEpisodes(20, episode{24, 24, 50}), 1)
+		f("ongoing", 30, "ongoing{*} median slower 24")
+
+		// Neither is an outage, although each moves the tail of its step.
+		addMinutes(t, cluster, "minor", day, withEpisodes(20, episode{421, 25, 3}, episode{900, 1, 50}), 1)
+		f("minor", 1)
+
+		// The values stay higher beyond the neighbours of the spike, but a later step shows that they have returned.
+		addMinutes(t, cluster, "eased", 4*day, withEpisodes(20, episode{421, 25, 25}, episode{421, 200, 2}), 1)
+		f("eased", 30, "eased{*} median slower 421 ended")
+
+		// The usual tail is slower than most values of the outage, which therefore moves only the mean of its step.
+		addMinutes(t, cluster, "tail", 4*day, withEpisodes(20, episode{999, 25, 50}), append(slices.Repeat([]float64{1}, 49), 100)...)
+		f("tail", 30, "tail{*} median slower 999 ended")
+	})
+}
+
+func TestChanges_FindsAnOutageWithinAWideBucket(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		tiers := window.Tiers{{Width: window.TenSeconds, KeepNode: 1200, KeepFleet: 1200}, {Width: window.Hour}}
+		cluster := startCluster(t, 1, clustertest.Options{Raft: raftfsm.Options{Tiers: tiers}})
+
+		factors := []float64{1, 1}
+		addMinutes(t, cluster, "outage", 24*60, withEpisodes(20, episode{410, 25, 50}), factors...)
+		addMinutes(t, cluster, "minor", 24*60, withEpisodes(20, episode{410, 25, 3}), factors...)
+
+		// One huge value moves only the mean.
+		addMinutes(t, cluster, "outlier", 24*60, steadyAt(20), factors...)
+		addAt(t, cluster, "outlier", "web-1", minutesAgo(410).Unix(), 1e6)
+
+		wantChanges(t, cluster.Client(), window.ChangesQuery{Span: window.Last(12 * time.Hour)}, "outage{*} p90 slower 454 ended")
+	})
+}

@@ -1,0 +1,197 @@
+package query
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/internal/query/changes"
+	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// examination is the result of the search in one name and its groups, or in one unit of a name that has several.
+type examination struct {
+	name       string
+	usedLabels map[string]bool // those of the division that some values have
+
+	hasValues      bool // in the searched window
+	hasExpired     bool // values of the searched window have expired
+	isJudged       bool
+	unjudgedGroups int
+	warnings       []string
+	rows           []changeRow
+}
+
+// examineAll returns the examinations of some selectors, in their order. It stops at the first error that is not about
+// one metric.
+func (e examiner) examineAll(ctx context.Context, selectors []window.Selector) ([]examination, error) {
+	bySelector := make([][]examination, len(selectors))
+	err := ReadEach(ctx, e.source, len(selectors), func(ctx context.Context, i int) error {
+		whole, err := e.examineOrSkip(ctx, selectors[i])
+		mixed, isMixed := errors.AsType[mixedUnitsError](err)
+		if !isMixed {
+			bySelector[i] = []examination{whole}
+			return err
+		}
+
+		// Together, a shift of traffic between the units would look like a change.
+		bySelector[i] = nil
+		for _, unit := range mixed.units {
+			selector, err := narrowSelector(selectors[i], window.Label{Name: window.UnitLabel, Value: unit})
+			if err != nil {
+				return err
+			}
+			x, err := e.examineOrSkip(ctx, selector)
+			if err != nil {
+				return err
+			}
+			bySelector[i] = append(bySelector[i], x)
+		}
+		return nil
+	})
+	return slices.Concat(bySelector...), err
+}
+
+func narrowSelector(selector window.Selector, labels ...window.Label) (window.Selector, error) {
+	return newSelector(selector.Name(), selector.Conditions(), labels...)
+}
+
+// examineOrSkip examines a selector. It turns an error that concerns no other metric into a warning.
+func (e examiner) examineOrSkip(ctx context.Context, selector window.Selector) (examination, error) {
+	x := examination{name: selector.Name()}
+	err := e.examine(ctx, selector, &x)
+	if !isAboutOneMetric(err) {
+		return x, err
+	}
+
+	// A histogram that is scraped but has never been used is normal.
+	unknown, _ := unknownmetric.As(err)
+	if !errors.Is(err, window.ErrUnknownMetric) || unknown.AllQuarantined {
+		x.warnings = append(x.warnings, fmt.Sprintf("%s was not examined: %v", x.name, err))
+	}
+	return x, nil
+}
+
+// examine searches the values of a selector as a whole and in groups, and sets the results of x.
+func (e examiner) examine(ctx context.Context, selector window.Selector, x *examination) error {
+	groups, err := e.readRecent(ctx, selector, e.groupBy)
+	if _, isInput := errors.AsType[*window.InputError](err); isInput {
+		undivided := fmt.Sprintf("%s was examined only as a whole: %v", x.name, err)
+		if groups, err = e.readRecent(ctx, selector, nil); err == nil {
+			x.warnings = append(x.warnings, undivided)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	x.hasExpired = groups.hasExpired
+	x.usedLabels = groups.usedLabels()
+
+	// A single group is the whole, which saves most names a second read.
+	whole := groups
+	if len(groups.series) > 1 {
+		if whole, err = e.readRecent(ctx, selector, nil); err != nil {
+			return err
+		}
+	}
+	if len(whole.series) == 0 {
+		return nil
+	}
+
+	all := whole.series[0]
+	x.hasValues = e.hasValues(all)
+
+	wholeRows, isJudged, err := e.judge(ctx, all, 1)
+	if err != nil || len(groups.series) <= 1 {
+		x.rows = wholeRows
+		x.isJudged = isJudged
+		return err
+	}
+
+	var groupRows []changeRow
+	judgedGroups := 0
+	for _, group := range shortenLabels(groups.series, x.usedLabels) {
+		if !e.hasValues(group) {
+			continue
+		}
+		if group.selector, err = narrowSelector(selector, group.labels...); err != nil {
+			return err
+		}
+		group.units = all.units // an error about the units of its history must list those of all groups
+
+		rows, isJudged, err := e.judge(ctx, group, len(groups.series))
+		if err != nil {
+			return err
+		}
+		groupRows = append(groupRows, rows...)
+		if isJudged {
+			judgedGroups++
+		} else {
+			x.unjudgedGroups++
+		}
+	}
+
+	x.rows = mergeLevels(wholeRows, groupRows, judgedGroups)
+	x.isJudged = isJudged || judgedGroups > 0
+	return nil
+}
+
+// hasValues reports whether a series has values in the searched window, and not only before it.
+func (e examiner) hasValues(s stepSeries) bool {
+	return s.steps[len(s.steps)-1].Span.To > e.searched.From
+}
+
+// shortenLabels returns the groups with only those labels that tell them apart: the first used ones that no other group
+// shares. So a service is named by its job, unless that has several.
+func shortenLabels(groups []stepSeries, used map[string]bool) []stepSeries {
+	groups = slices.Clone(groups)
+	groupsByPrefix := make(map[string]int)
+	for i := range groups {
+		labels := slices.DeleteFunc(slices.Clone(groups[i].labels), func(l window.Label) bool { return !used[l.Name] })
+		for n := range labels {
+			groupsByPrefix[display.Labels(labels[:n+1])]++
+		}
+		groups[i].labels = labels
+	}
+
+	for i, group := range groups {
+		n := 1
+		for groupsByPrefix[display.Labels(group.labels[:n])] > 1 {
+			n++
+		}
+		groups[i].labels = group.labels[:n]
+	}
+	return groups
+}
+
+// mergeLevels returns one row for each incident. That of a group replaces that of the whole name, unless nearly all
+// groups have the same change.
+func mergeLevels(wholeRows, groupRows []changeRow, judgedGroups int) (rows []changeRow) {
+	for _, whole := range wholeRows {
+		isPart := func(group changeRow) bool {
+			return group.change.Change == whole.change.Change && (whole.shift.Includes(group.shift) || group.shift.Includes(whole.shift))
+		}
+
+		var parts []changes.Shift
+		best := whole.rank
+		for _, group := range groupRows {
+			if isPart(group) {
+				parts = append(parts, group.shift)
+				best = slices.MinFunc([]changes.Rank{best, group.rank}, changes.Rank.Compare)
+			}
+		}
+
+		switch {
+		case changes.IsWidespread(parts, judgedGroups):
+			whole.rank = best
+			rows = append(rows, whole)
+			groupRows = slices.DeleteFunc(groupRows, func(group changeRow) bool { return isPart(group) && whole.shift.Includes(group.shift) })
+		case !isIncluded(groupRows, whole.shift):
+			rows = append(rows, whole)
+		}
+	}
+	return append(rows, groupRows...)
+}

@@ -1,0 +1,144 @@
+package query
+
+import (
+	"context"
+	"slices"
+	"unsafe"
+
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/query/changes"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/render/plot"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// leadSteps is the number of steps before the window that are read of every name. Each adds to the cost of all
+// names, and with fewer, more names would need their history.
+const leadSteps = 8
+
+// stepSeries has the steps of a name or of a group.
+type stepSeries struct {
+	selector window.Selector
+	labels   []window.Label // of the group
+	units    []string       // as in window.Result
+	steps    []changes.Step // those that have values; not empty
+}
+
+// stepTable is the result of a read by groups.
+type stepTable struct {
+	series     []stepSeries
+	hasExpired bool // values of the searched window have expired
+}
+
+// mixedUnitsError ends the examination of values with different units.
+type mixedUnitsError struct{ units []string }
+
+func (mixedUnitsError) Error() string { return "the values have different units" }
+
+// mergeUnits returns the sorted union of two lists of units, or a mixedUnitsError.
+func mergeUnits(name string, a, b []string) ([]string, error) {
+	units := slices.Compact(slices.Sorted(slices.Values(slices.Concat(a, b))))
+	if plot.MixedUnits(name, units) != nil {
+		return units, mixedUnitsError{units}
+	}
+	return units, nil
+}
+
+func windowsQuery(selector window.Selector, windows []window.Span) storage.WindowsQuery {
+	return storage.WindowsQuery{
+		Name:    selector.Name(),
+		Labels:  labelConditions(selector.Conditions()),
+		Windows: windows,
+		Query:   window.Query{Quantiles: changes.Quantiles[:], Stats: []window.Stat{{Kind: window.Sum}}},
+	}
+}
+
+// lead returns the start of the first read.
+func (e examiner) lead() int64 { return e.searched.From - leadSteps*int64(e.step) }
+
+// readRecent reads the window and a few steps before it.
+func (e examiner) readRecent(ctx context.Context, selector window.Selector, groupBy []string) (stepTable, error) {
+	return e.readSteps(ctx, selector, groupBy, window.Span{From: e.lead(), To: e.searched.To})
+}
+
+// readSteps returns the groups that have values in a span.
+func (e examiner) readSteps(ctx context.Context, selector window.Selector, groupBy []string, span window.Span) (table stepTable, _ error) {
+	var windows []window.Span
+	for start := max(span.From, window.MinTime); start < span.To; start += int64(e.step) {
+		windows = append(windows, window.Span{From: start, To: min(start+int64(e.step), span.To)})
+	}
+	if len(windows) == 0 {
+		return table, nil
+	}
+
+	q := windowsQuery(selector, windows)
+	q.Query.GroupBy = groupBy
+
+	// The mean shows an outage within a long step whatever the usual tail is, and there it adds little to the cost.
+	numbers := evaluate.Numbers{SumIfWide: e.step < changes.LongStep}
+	hasFineBins := !numbers.SumIfWide
+	numbers.OnResult = func(r []sketch.Resolution) { hasFineBins = hasFineBins && len(r) == 0 }
+
+	var allUnits []string
+	stepCount := 0
+	numbers.OnSeries = func(s evaluate.Series) error {
+		const columns = 1 + len(changes.Quantiles) + 1 // with the count and the sum
+		steps := make([]changes.Step, len(s.Windows))
+		for i, w := range s.Windows {
+			row := s.Values[i*columns : (i+1)*columns]
+			steps[i] = changes.Step{Span: s.Spans[w], Count: row[0], Mean: row[columns-1] / row[0], HasFineBins: hasFineBins}
+			copy(steps[i].Quantiles[:], row[1:])
+		}
+		hasFineBins = !numbers.SumIfWide
+
+		table.series = append(table.series, stepSeries{selector: selector, labels: s.Labels, units: s.Units, steps: steps})
+		allUnits = append(allUnits, s.Units...)
+		stepCount += len(steps)
+		return querymem.From(ctx).Need(querymem.Points, stepCount, int(unsafe.Sizeof(changes.Step{})))
+	}
+
+	part, err := e.source.QueryNumbers(ctx, q, numbers)
+	if err != nil {
+		return table, err
+	}
+	table.hasExpired = part.ExpiredBefore > e.searched.From
+
+	_, err = mergeUnits(selector.Name(), allUnits, nil)
+	return table, err
+}
+
+// usedLabels returns the labels of the division that some group has.
+func (t stepTable) usedLabels() map[string]bool {
+	used := make(map[string]bool)
+	for _, s := range t.series {
+		for _, l := range s.labels {
+			used[l.Name] = used[l.Name] || l.Value != ""
+		}
+	}
+	return used
+}
+
+// readPeriods merges the values of two successive spans.
+func (e examiner) readPeriods(
+	ctx context.Context, selector window.Selector, first, second window.Span,
+) (before, after changes.Period, _ error) {
+	q := windowsQuery(selector, []window.Span{first, second})
+	err := e.source.QueryWindows(ctx, q, func(part storage.WindowsPart) error {
+		for _, r := range part.Results {
+			period := changes.Period{Span: r.Span, Count: r.Count, Mean: r.Stats[0].Value.Float64() / float64(r.Count)}
+			for i, estimate := range r.Estimates {
+				period.Quantiles[i] = estimate.Estimate
+			}
+
+			if r.Span.To < second.To {
+				before = period
+			} else {
+				after = period
+			}
+		}
+		return nil
+	})
+	return before, after, err
+}
