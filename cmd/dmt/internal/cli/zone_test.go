@@ -42,6 +42,14 @@ func TestZoneName_ShortensAPath(t *testing.T) {
 	}
 }
 
+// Without TZ, Go calls the zone of /etc/localtime "Local". The test cannot use time.Local, whose name depends on TZ.
+func TestZoneName_ResolvesTheLocalZone(t *testing.T) {
+	want := zoneNameOfFile("/etc/localtime")
+	if got := zoneName(time.FixedZone("Local", 0)); got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestFormatHours(t *testing.T) {
 	for seconds, want := range map[int64]string{0: "0h", 90: "1m30s", 165 * 3600: "165h", 10*3600 + 1800: "10h30m"} {
 		if got := formatHours(seconds); got != want {
