@@ -9,6 +9,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -87,7 +88,7 @@ func (c *Client) Delete(ctx context.Context, d Deletion) (*Deleted, error) {
 	request.Nodes, request.NodeSyntax = api.NodesToProto(d.NodeSyntax, d.Nodes)
 	request.Last, request.From, request.To = d.formatSpan()
 	request.WholeMetric = d.Span.IsAll() && all
-	r, err := callUnary(ctx, c, (*member).Delete, request)
+	r, err := callUnary(commandid.NewContext(ctx, commandid.New()), c, (*member).Delete, request)
 	if err != nil {
 		return nil, explainRejectedSelector(metric, err)
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -66,7 +67,7 @@ func (c *Client) sendQuarantineRequest(ctx context.Context, q Quarantine, releas
 	request := &dmtv1.QuarantineRequest{Metric: string(metric), Align: q.alignMode(), Release: release, Reason: q.Reason, By: q.By}
 	request.Nodes, request.NodeSyntax = api.NodesToProto(q.NodeSyntax, q.Nodes)
 	request.Last, request.From, request.To = q.formatSpan()
-	r, err := callUnary(ctx, c, (*member).Quarantine, request)
+	r, err := callUnary(commandid.NewContext(ctx, commandid.New()), c, (*member).Quarantine, request)
 	if err != nil {
 		return nil, explainRejectedSelector(metric, err)
 	}

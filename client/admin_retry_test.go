@@ -3,6 +3,7 @@ package client_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"testing"
@@ -98,6 +99,54 @@ func TestClient_RetryReturnsResultOfFirstAttempt(t *testing.T) {
 		wire.lose = func() {}
 		if err := c.Remove(ctx, "nobody"); !errors.As(err, &refused) || refused.Reason != "unknown_member" {
 			t.Errorf("Remove of an unknown name = %v, want unknown_member", err)
+		}
+	})
+}
+
+// A retry does not report the values of a similar command that has just preceded it.
+func TestClient_RetryCountsOnlyItsOwnAttempts(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		cluster := startCluster(t, 3)
+		ctx := t.Context()
+		for i := range cluster.Len() { // the leader, and followers that forward
+			wire := &responseDropper{}
+			c, err := client.New([]string{cluster.Addr(i)}, client.Options{HTTPClient: wire})
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			node := fmt.Sprint("n", i)
+			add := func(values ...int64) {
+				t.Helper()
+				if _, err := c.AddValues(ctx, "m", node, values, nil, ""); err != nil {
+					t.Fatal(err)
+				}
+			}
+			deletion := client.Deletion{Metric: "m", Nodes: []string{node}}
+
+			add(1, 2, 3)
+			if _, err := c.Delete(ctx, deletion); err != nil {
+				t.Fatal(err)
+			}
+			add(4, 5)
+			wire.lose = func() {}
+			if done, err := c.Delete(ctx, deletion); err != nil || done.Values != 2 {
+				t.Errorf("retried Delete at member %d = %+v, %v, want 2 values", i, done, err)
+			}
+
+			add(6)
+			if _, err := c.Quarantine(ctx, client.Quarantine{Deletion: deletion}); err != nil {
+				t.Fatal(err)
+			}
+			wire.lose = func() {}
+			if done, err := c.Quarantine(ctx, client.Quarantine{Deletion: deletion}); err != nil || done.Values != 0 || !done.Unchanged {
+				t.Errorf("retry of a second Quarantine at member %d = %+v, %v, want no change", i, done, err)
+			}
+
+			if err := c.Close(ctx); err != nil {
+				t.Error(err)
+			}
 		}
 	})
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -273,6 +274,7 @@ func (t *httpTransport) Do(r *http.Request) (*http.Response, error) {
 	if began, ok := r.Context().Value(firstAttemptTimeKey{}).(time.Time); ok {
 		api.SetRepeated(r.Header, time.Since(began))
 	}
+	api.SetCommandID(r.Header, commandid.FromContext(r.Context()))
 	if secret := t.token.currentSecret(); secret != "" {
 		r.Header.Set("Authorization", "Bearer "+secret)
 	}

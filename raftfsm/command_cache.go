@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -23,6 +24,9 @@ import (
 // carries the time since the first attempt, and its response combines the results of all matching
 // commands since then. The cache never affects the state, so it can stay in memory and match
 // commands by content.
+//
+// The results of deletes, quarantines and releases are summed, so a similar command must not pass
+// for an attempt. From cluster format 9 on, their entries therefore carry a command ID.
 
 // firstAttemptContextKey is the context key for the time of the first attempt of a retried command.
 type firstAttemptContextKey struct{}
@@ -39,7 +43,8 @@ func IsRepeated(ctx context.Context) bool { return ctx.Value(firstAttemptContext
 
 // appliedCommand is an admin command in the command cache.
 type appliedCommand struct {
-	cacheKey                 string // the command's kind and arguments as text; a retry has the same key
+	cacheKey                 string       // the command's kind and arguments as text; a retry has the same key
+	commandID                commandid.ID // commandid.None if the entry has none
 	index                    uint64
 	clockMs                  int64            // log clock when the command was applied
 	appliedAt                time.Time        // on this member
@@ -93,8 +98,8 @@ func (c *commandCache) add(o appliedCommand) {
 }
 
 // recordEntry caches an applied entry if it is an admin command that was not rejected.
-func (c *commandCache) recordEntry(e *storage.Entry, outcomes []storage.Outcome) {
-	o := appliedCommand{index: e.Index, clockMs: e.ClockMs}
+func (c *commandCache) recordEntry(e *storage.Entry, id commandid.ID, outcomes []storage.Outcome) {
+	o := appliedCommand{commandID: id, index: e.Index, clockMs: e.ClockMs}
 	switch e.Kind {
 	case storage.KindDelete:
 		o.cacheKey = deleteCacheKey(e.Deletion)
@@ -135,10 +140,19 @@ func (c *commandCache) earlierAttempts(ctx context.Context, key string, index ui
 	}
 	since := time.Since(began) // the retry may have waited long for the first attempt to finish
 	from := c.clockMs() - (since + retrySearchMargin).Milliseconds()
+
+	id := commandid.FromContext(ctx)
+	isAttempt := func(o appliedCommand) bool {
+		if id != commandid.None && o.commandID != commandid.None {
+			return o.commandID == id
+		}
+		return o.clockMs >= from
+	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	done = slices.DeleteFunc(slices.Clone(c.commands), func(o appliedCommand) bool {
-		return o.cacheKey != key || o.index >= index || o.clockMs < from
+		return o.cacheKey != key || o.index >= index || !isAttempt(o)
 	})
 	return done, !c.recordingStartedAt.Before(began)
 }

@@ -8,6 +8,9 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 )
 
 // A removal is retried before the first attempt is applied, and again at the next leader. Both
@@ -49,6 +52,26 @@ func TestRemove_Repeated(t *testing.T) {
 		}
 		if err := c.leader().running().Remove(t.Context(), gone.id); !errors.Is(err, ErrUnknownMember) {
 			t.Errorf("Remove requested once more = %v, want ErrUnknownMember", err)
+		}
+	})
+}
+
+func TestCommandCache_MatchesCommandIDsIfBothHaveOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := commandCache{clockMs: func() int64 { return time.Now().UnixMilli() }}
+		c.add(appliedCommand{cacheKey: "key", index: 1, commandID: 7, clockMs: c.clockMs()})
+		c.add(appliedCommand{cacheKey: "key", index: 2, clockMs: c.clockMs()})
+		time.Sleep(time.Minute)
+		c.add(appliedCommand{cacheKey: "key", index: 3, clockMs: c.clockMs()})
+		c.add(appliedCommand{cacheKey: "key", index: 4, commandID: 7, clockMs: c.clockMs()})
+		c.add(appliedCommand{cacheKey: "key", index: 5, commandID: 8, clockMs: c.clockMs()})
+		c.add(appliedCommand{cacheKey: "other", index: 6, commandID: 7, clockMs: c.clockMs()})
+
+		for id, want := range map[commandid.ID][]uint64{7: {1, 3, 4}, 8: {3, 5}, commandid.None: {3, 4, 5}} {
+			attempts, _ := c.earlierAttempts(Repeated(commandid.NewContext(t.Context(), id), 0), "key", 7)
+			if got := lists.Map(attempts, func(a appliedCommand) uint64 { return a.index }); !slices.Equal(got, want) {
+				t.Errorf("the attempts of command %d are the entries %v, want %v", id, got, want)
+			}
 		}
 	})
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/proposer"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -163,7 +164,8 @@ func (n *Node) submitRemoval(ctx context.Context, deletion *storage.Deletion, o 
 	defer unlock()
 
 	requested := deletion.Span
-	command := proposer.Command{Encode: func(clockMs int64) []byte { return codec.EncodeRemoval(clockMs, o.entry) }, OutcomeCount: 1}
+	encode := func(clockMs int64) []byte { return codec.EncodeRemoval(clockMs, o.entry, commandid.FromContext(ctx)) }
+	command := proposer.Command{Encode: encode, OutcomeCount: 1}
 	for realignments := 0; ; {
 		if err := n.alignDeleteSpan(ctx, deletion, requested, o); err != nil {
 			return storage.Outcome{}, err

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -141,7 +142,7 @@ func TestCommandCache_EarlierCommandDoesNotCoverARetryWhileTheLogClockIsAhead(t 
 		clockMs := time.Now().Add(time.Minute).UnixMilli()
 		cache := &commandCache{clockMs: func() int64 { return clockMs }}
 		d := &storage.Deletion{Metric: "m", Span: window.Span{From: window.MinTime, To: window.MaxTime}}
-		cache.recordEntry(&storage.Entry{Index: 7, ClockMs: clockMs, Kind: storage.KindDelete, Deletion: d}, nil)
+		cache.recordEntry(&storage.Entry{Index: 7, ClockMs: clockMs, Kind: storage.KindDelete, Deletion: d}, commandid.None, nil)
 
 		time.Sleep(30 * time.Second)
 		for since, want := range map[time.Duration]bool{time.Second: false, 31 * time.Second: true} {

@@ -157,7 +157,7 @@ func (f *fsm) applyCommand(entry *raft.Log) any {
 	if applied, _ := f.db.Applied(); entry.Index <= applied {
 		return []storage.Outcome(nil) // the entry is replayed after a restart, and the state already includes it
 	}
-	e, err := codec.Decode(entry.Data)
+	e, commandID, err := codec.DecodeWithCommandID(entry.Data)
 	if err != nil {
 		return f.stopWithError(&EntryError{Index: entry.Index, Reason: err.Error()})
 	}
@@ -176,7 +176,7 @@ func (f *fsm) applyCommand(entry *raft.Log) any {
 	if e.InSteps {
 		f.onRemovalBegun()
 	}
-	f.commandCache.recordEntry(&e, outcomes)
+	f.commandCache.recordEntry(&e, commandID, outcomes)
 	return outcomes
 }
 

@@ -20,6 +20,7 @@ import (
 // ingested so far, and the response reports the total of all attempts.
 func (s *Server) Delete(ctx context.Context, req *connect.Request[dmtv1.DeleteRequest]) (*connect.Response[dmtv1.DeleteResponse], error) {
 	req.Msg.Nodes, req.Msg.NodeSyntax = escapeLiteralNodes(req.Msg.GetNodes(), req.Msg.NodeSyntax)
+	ctx = forward.WithCommandID(ctx, req.Header())
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.DeleteRequest) (*dmtv1.DeleteResponse, error) {
 		d, err := api.DeletionFromProto(r, s.raftNode.Now())
 		if err != nil {

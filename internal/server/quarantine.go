@@ -20,6 +20,7 @@ import (
 // effect.
 func (s *Server) Quarantine(ctx context.Context, req *connect.Request[dmtv1.QuarantineRequest]) (*connect.Response[dmtv1.QuarantineResponse], error) {
 	req.Msg.Nodes, req.Msg.NodeSyntax = escapeLiteralNodes(req.Msg.GetNodes(), req.Msg.NodeSyntax)
+	ctx = forward.WithCommandID(ctx, req.Header())
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.QuarantineRequest) (*dmtv1.QuarantineResponse, error) {
 		d, err := api.QuarantineFromProto(r, s.raftNode.Now())
 		if err != nil {

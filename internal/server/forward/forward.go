@@ -9,12 +9,14 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"net/http"
 	"time"
 
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
 	"github.com/distributed-median-tracker/dmt/internal/server/peer"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
@@ -103,6 +105,18 @@ func AtLeader[Req, Res any](
 	return connect.NewResponse(res), nil
 }
 
+// WithCommandID returns a context for AtLeader that gives all attempts of a request the same ID. That is the
+// ID in the request's header h, or else a new one.
+func WithCommandID(ctx context.Context, h http.Header) context.Context {
+	id := api.CommandID(h)
+
+	// A new ID would hide the earlier attempts of a client that sends none.
+	if _, isRetry := api.RetryAge(h); id == commandid.None && !isRetry {
+		id = commandid.New()
+	}
+	return commandid.NewContext(ctx, id)
+}
+
 // Attempt runs a request on the leader, without retries. A request is never forwarded twice: if
 // forwarded is true and this member is not the leader, Attempt returns rpcerr.ErrNotLeader.
 func Attempt[Req, Res any](
@@ -164,6 +178,7 @@ func IsAnonymous(ctx context.Context) bool { return ctx.Value(anonymousContextKe
 func newForwardedRequest[Req any](ctx context.Context, f *Forwarder, req *Req) *connect.Request[Req] {
 	r := connect.NewRequest(req)
 	r.Header().Set(api.ForwardedHeader, f.raftNode.ID())
+	api.SetCommandID(r.Header(), commandid.FromContext(ctx))
 	if IsAnonymous(ctx) {
 		r.Header().Set(api.AnonymousHeader, "1")
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
 )
@@ -72,6 +73,40 @@ func TestAtLeader_RetriesOnlyTransientErrors(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestWithCommandID_IsTheSameInAllAttempts(t *testing.T) {
+	forwardedID := func(h http.Header) (id commandid.ID) {
+		synctest.Test(t, func(t *testing.T) {
+			l := &fakeLeader{errs: []error{connect.NewError(connect.CodeUnavailable, nil)}}
+			node, f := nodetest.Follow(t, l)
+			node.SetLeader(nodetest.LeaderAddress)
+			if err := remove(forward.WithCommandID(t.Context(), h), f, ""); err != nil {
+				t.Fatal(err)
+			}
+
+			id = api.CommandID(l.headers[0])
+			if second := api.CommandID(l.headers[1]); second != id {
+				t.Errorf("with %v, the attempts have the IDs %x and %x", h, id, second)
+			}
+		})
+		return id
+	}
+
+	h := make(http.Header)
+	if a, b := forwardedID(h), forwardedID(h); a == commandid.None || a == b {
+		t.Errorf("two requests without an ID get %x and %x, want new ones", a, b)
+	}
+
+	api.SetRepeated(h, time.Second)
+	if got := forwardedID(h); got != commandid.None {
+		t.Errorf("a retry without an ID gets %x, want none", got)
+	}
+
+	api.SetCommandID(h, 0xabc)
+	if got := forwardedID(h); got != 0xabc {
+		t.Errorf("a request with the ID abc gets %x", got)
+	}
 }
 
 func TestAtLeader_ReturnsTheCauseBeforeTheDeadline(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
 	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -155,15 +156,45 @@ func TestEntry_BytesArePinned(t *testing.T) {
 	f("RetentionRule", EncodeRetentionRule(-1, retention.Rule{Pattern: "a*", MaxAgeSeconds: 86400}), pinnedRetentionRule)
 	f("AcceptClock", EncodeAcceptClock(1_700_000_000_000), pinnedAcceptClock)
 	f("Verify", EncodeVerify(-1, [16]byte{1, 15: 2}), pinnedVerify)
-	f("Delete", EncodeRemoval(-1, &storage.Entry{Kind: storage.KindDelete, Deletion: sampleDeletion()}), pinnedDelete)
-	f("Quarantine", EncodeRemoval(-1, &storage.Entry{Kind: storage.KindQuarantine, Quarantine: sampleQuarantine()}), pinnedQuarantine)
-	f("DeleteInSteps", EncodeRemoval(-1, &storage.Entry{Kind: storage.KindDelete, Deletion: sampleDeletion(), InSteps: true}), pinnedDeleteInSteps)
-	f("QuarantineInSteps", EncodeRemoval(-1, &storage.Entry{Kind: storage.KindQuarantine, Quarantine: sampleQuarantine(), InSteps: true}), pinnedQuarantineInSteps)
+	f("Delete", EncodeRemoval(-1, &storage.Entry{Kind: storage.KindDelete, Deletion: sampleDeletion()}, commandid.None), pinnedDelete)
+	f("Quarantine", EncodeRemoval(-1, &storage.Entry{Kind: storage.KindQuarantine, Quarantine: sampleQuarantine()}, commandid.None), pinnedQuarantine)
+	f("DeleteInSteps", EncodeRemoval(-1, &storage.Entry{Kind: storage.KindDelete, Deletion: sampleDeletion(), InSteps: true}, commandid.None), pinnedDeleteInSteps)
+	f("QuarantineInSteps", EncodeRemoval(-1, &storage.Entry{Kind: storage.KindQuarantine, Quarantine: sampleQuarantine(), InSteps: true}, commandid.None), pinnedQuarantineInSteps)
 	f("RemovalStep", EncodeRemovalStep(-1, sampleStep()), pinnedRemovalStep)
 	f("SetClock", EncodeSetClock(-1, 300), pinnedSetClock)
 	f("Coarse", EncodeCoarse(-1, sampleCoarse()), pinnedCoarse)
 	f("Token", EncodeToken(-1, sampleToken()), pinnedToken)
 	f("Marked", encodeMarked(t, -1, sampleMarked()), pinnedMarked)
+}
+
+func TestEntry_HasACommandIDOnlyInSteps(t *testing.T) {
+	const id commandid.ID = 0x0102030405060708
+	f := func(e storage.Entry, want []byte, wantID commandid.ID) {
+		t.Helper()
+		entry := EncodeRemoval(e.ClockMs, &e, id)
+		if !bytes.Equal(entry, want) {
+			t.Errorf("entry is\n%x, want\n%x", entry, want)
+		}
+		if got, gotID, err := DecodeWithCommandID(entry); err != nil || gotID != wantID || !reflect.DeepEqual(got, e) {
+			t.Errorf("DecodeWithCommandID(%x) = %+v, %x, %v; want %+v, %x", entry, got, gotID, err, e, wantID)
+		}
+	}
+	extend := func(pinned, suffix string) []byte { return withChecksum(pinned[:len(pinned)-2*crc32.Size] + suffix) }
+
+	deletion := storage.Entry{ClockMs: -1, Kind: storage.KindDelete, Deletion: sampleDeletion()}
+	quarantine := storage.Entry{ClockMs: -1, Kind: storage.KindQuarantine, Quarantine: sampleQuarantine()}
+	f(deletion, extend(pinnedDelete, ""), commandid.None)
+	f(quarantine, extend(pinnedQuarantine, ""), commandid.None)
+
+	deletion.InSteps, quarantine.InSteps = true, true
+	f(deletion, extend(pinnedDeleteInSteps, "0102030405060708"), id)
+	f(quarantine, extend(pinnedQuarantineInSteps, "0102030405060708"), id)
+
+	for _, entry := range [][]byte{extend(pinnedDelete, "0102030405060708"), extend(pinnedDeleteInSteps, "01020304")} {
+		if _, err := Decode(entry); err == nil {
+			t.Errorf("Decode(%x) succeeds, want an error for the last bytes", entry)
+		}
+	}
 }
 
 func TestEntry_RoundTrip(t *testing.T) {

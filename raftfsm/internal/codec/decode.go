@@ -10,6 +10,7 @@ import (
 	"github.com/klauspost/compress/snappy"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
+	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
 	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -19,16 +20,26 @@ import (
 // Decode parses one log entry. Sketches and names in the result alias data, which
 // must not change while they are in use. Allocation is proportional to the decompressed size.
 func Decode(data []byte) (storage.Entry, error) {
+	e, _, err := DecodeWithCommandID(data)
+	return e, err
+}
+
+// DecodeWithCommandID is Decode, and also returns the ID that EncodeRemoval has stored. The ID is no part of
+// the state.
+func DecodeWithCommandID(data []byte) (storage.Entry, commandid.ID, error) {
 	var e storage.Entry
-	r := entryReader{binread.Reader{Rest: data, AllowOverlong: true}}
+	r := entryReader{Reader: binread.Reader{Rest: data, AllowOverlong: true}}
 	if err := r.readEntry(&e); err != nil {
-		return storage.Entry{}, err
+		return storage.Entry{}, commandid.None, err
 	}
-	return e, nil
+	return e, r.commandID, nil
 }
 
 // entryReader has a method for each compound field of an entry.
-type entryReader struct{ binread.Reader }
+type entryReader struct {
+	binread.Reader
+	commandID commandid.ID // set by readEntry
+}
 
 func (r *entryReader) readEntry(e *storage.Entry) error {
 	if len(r.Rest) > MaxEntryBytes {
@@ -99,6 +110,10 @@ func (r *entryReader) readEntry(e *storage.Entry) error {
 		e.Kind, e.SetMs = storage.KindSetClock, r.Varint("time")
 	default:
 		r.Fail("kind %d is unknown: a newer program wrote it, update this member", kind)
+	}
+
+	if e.InSteps && len(r.Rest) > 0 {
+		r.commandID = commandid.ID(r.Uint64("command ID"))
 	}
 	return r.Done()
 }

@@ -10,6 +10,7 @@ import (
 	"hash/crc32"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
+	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
 	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -146,8 +147,8 @@ import (
 //
 // kind 18, RetentionRule: see retention.Rule.Append.
 //
-// kind 19, DeleteInSteps, and kind 20, QuarantineInSteps: the bodies of kinds 7 and 8. Entries of kind 21
-// then apply the command to its metrics.
+// kind 19, DeleteInSteps, and kind 20, QuarantineInSteps: the bodies of kinds 7 and 8, and then, if the
+// command has one, its ID in 8 big-endian bytes. Entries of kind 21 then apply the command to its metrics.
 //
 // kind 21, RemovalStep: see removalstep.Step.Append.
 //
@@ -316,20 +317,29 @@ func EncodeVerify(clockMs int64, id [16]byte) []byte {
 	return appendChecksum(append(appendHeader(nil, KindVerify, clockMs), id[:]...))
 }
 
-// EncodeRemoval returns the entry for e, which is of storage.KindDelete or storage.KindQuarantine.
-func EncodeRemoval(clockMs int64, e *storage.Entry) []byte {
+// EncodeRemoval returns the entry for e, which is of storage.KindDelete or storage.KindQuarantine. It omits
+// the command ID unless e.InSteps is set, because members of earlier formats would reject the entry.
+func EncodeRemoval(clockMs int64, e *storage.Entry, id commandid.ID) []byte {
 	b := appendHeader(nil, KindOfRemoval(e), clockMs)
 	if e.Kind == storage.KindDelete {
-		return appendChecksum(appendDeletion(b, e.Deletion))
+		b = appendDeletion(b, e.Deletion)
+	} else {
+		b = appendQuarantine(b, e.Quarantine)
 	}
 
-	q := e.Quarantine
+	if e.InSteps && id != commandid.None {
+		b = binary.BigEndian.AppendUint64(b, uint64(id))
+	}
+	return appendChecksum(b)
+}
+
+func appendQuarantine(b []byte, q *storage.Quarantine) []byte {
 	release := byte(0)
 	if q.Release {
 		release = 1
 	}
 	b = append(appendDeletion(b, &q.Deletion), release)
-	return appendChecksum(binread.AppendBytes(binread.AppendBytes(b, q.Reason), q.By))
+	return binread.AppendBytes(binread.AppendBytes(b, q.Reason), q.By)
 }
 
 // KindOfRemoval returns the kind that EncodeRemoval gives to e.

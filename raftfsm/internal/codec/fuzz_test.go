@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -22,11 +23,11 @@ func FuzzEntry(f *testing.F) {
 	f.Add(strip(EncodeFormat(1, storage.ClusterFormat1)))
 	f.Add(strip(EncodeAcceptClock(1)))
 	f.Add(strip(EncodeVerify(1, [16]byte{1})))
-	f.Add(strip(EncodeRemoval(1, &storage.Entry{Kind: storage.KindDelete, Deletion: sampleDeletion()})))
+	f.Add(strip(EncodeRemoval(1, &storage.Entry{Kind: storage.KindDelete, Deletion: sampleDeletion()}, commandid.None)))
 	whole := &storage.Deletion{Metric: "m", Span: window.Span{From: window.MinTime, To: window.MaxTime}}
-	f.Add(strip(EncodeRemoval(1, &storage.Entry{Kind: storage.KindDelete, Deletion: whole, InSteps: true})))
+	f.Add(strip(EncodeRemoval(1, &storage.Entry{Kind: storage.KindDelete, Deletion: whole, InSteps: true}, 7)))
 	f.Add(strip(EncodeRemovalStep(1, sampleStep())))
-	f.Add(strip(EncodeRemoval(1, &storage.Entry{Kind: storage.KindQuarantine, Quarantine: sampleQuarantine()})))
+	f.Add(strip(EncodeRemoval(1, &storage.Entry{Kind: storage.KindQuarantine, Quarantine: sampleQuarantine()}, commandid.None)))
 	f.Add(strip(EncodeSetClock(1, -2)))
 	f.Add(strip(EncodeCoarse(1, sampleCoarse())))
 	f.Add(strip(EncodeToken(1, sampleToken())))
@@ -71,7 +72,7 @@ func encodeAgain(t *testing.T, e storage.Entry) []byte {
 	case storage.KindVerify:
 		return EncodeVerify(e.ClockMs, e.Verification)
 	case storage.KindDelete, storage.KindQuarantine:
-		return EncodeRemoval(e.ClockMs, &e)
+		return EncodeRemoval(e.ClockMs, &e, commandid.None)
 	case storage.KindRemovalStep:
 		return EncodeRemovalStep(e.ClockMs, e.RemovalStep)
 	default:

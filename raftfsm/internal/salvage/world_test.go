@@ -13,6 +13,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
@@ -52,7 +53,7 @@ func (h *clusterFork) apply(t testing.TB, e storage.Entry) []storage.Outcome {
 	case storage.KindMarked:
 		data = encodeMarked(t, e.ClockMs, e.Marked)
 	case storage.KindDelete:
-		data = codec.EncodeRemoval(e.ClockMs, &e)
+		data = codec.EncodeRemoval(e.ClockMs, &e, commandid.None)
 	}
 	if h.logs != nil {
 		h.unsynced = append(h.unsynced, &raft.Log{Index: e.Index, Term: 1, Type: raft.LogCommand, Data: data})
