@@ -185,14 +185,14 @@ func (f *flushTx) writeTiers() error {
 	f.fileState.rolledUpUntil, f.fileState.rollupProgress = slices.Clone(f.fileState.rolledUpUntil), slices.Clone(f.fileState.rollupProgress)
 	remover := &remover{rowTx: f.rowTx, totalSets: &f.flusher.totalSets}
 	for _, c := range f.frozenHead.segmentsBeforeRemovals {
-		if err := f.writeRows(c.bucketsByMetric, remover.applyRemovalsBeforeWrite); err != nil {
+		if err := f.writeRows(c.bucketsByMetric, &f.fileState, remover.applyRemovalsBeforeWrite); err != nil {
 			return err
 		}
 		if err := remover.planRemovals(c.run, c.removals); err != nil {
 			return err
 		}
 	}
-	if err := f.writeRows(f.frozenHead.bucketsByMetric, remover.applyRemovalsBeforeWrite); err != nil {
+	if err := f.writeRows(f.frozenHead.bucketsByMetric, &f.fileState, remover.applyRemovalsBeforeWrite); err != nil {
 		return err
 	}
 	if !f.isMaintenance {

@@ -494,10 +494,11 @@ func (rm *remover) writeMovedRows() error {
 	moved := rm.moved
 	rm.moved = quarantineMoveBuffer{}
 
-	// The cutoffs of the removal include the retention rules of its time.
-	cutoffs, rules := rm.fileState.cutoffs, rm.fileState.retentionRules
-	rm.fileState.cutoffs, rm.fileState.retentionRules = moved.cutoffs, retention.Rules{}
-	defer func() { rm.fileState.cutoffs, rm.fileState.retentionRules = cutoffs, rules }()
+	// The rows must not depend on when a member moves them, so they expire as of the command. Its cutoffs
+	// include the retention rules of that time.
+	asOfCommand := rm.fileState
+	asOfCommand.cutoffs = moved.cutoffs
+	asOfCommand.retentionRules = retention.Rules{}
 
-	return rm.writeRows(moved.bucketsByMetric, rm.applyRemovalsBeforeWrite)
+	return rm.writeRows(moved.bucketsByMetric, &asOfCommand, rm.applyRemovalsBeforeWrite)
 }

@@ -10,12 +10,13 @@ import (
 
 // writeRows merges head buckets into the stored rows, tier by tier. Within a tier it writes fleet
 // rows and then node rows, each in key order. It first calls beforeWrite with the buckets of each tier.
-func (tx *rowTx) writeRows(metrics map[uint32]map[int64]*headBucket, beforeWrite func([]bucketWrite) error) error {
+// It omits the rows that the cutoffs and retention rules of expiry allow to be dropped.
+func (tx *rowTx) writeRows(metrics map[uint32]map[int64]*headBucket, expiry *state, beforeWrite func([]bucketWrite) error) error {
 	pending := tx.collectPendingBuckets(metrics)
 	parts := make([]bucketWrite, 0, len(pending))
 	for tier := range tx.tiers {
 		var err error
-		parts, err = tx.planBucketWrites(parts[:0], tier, pending)
+		parts, err = tx.planBucketWrites(parts[:0], tier, pending, expiry)
 		if err == nil {
 			err = beforeWrite(parts)
 		}
@@ -38,7 +39,7 @@ func (tx *rowTx) writeRows(metrics map[uint32]map[int64]*headBucket, beforeWrite
 		slices.SortFunc(parts, func(a, b bucketWrite) int {
 			return cmp.Or(cmp.Compare(a.start, b.start), cmp.Compare(a.metric.number, b.metric.number))
 		})
-		from := tx.fileState.rowDropCutoffs(nodeRows)[tier]
+		from := expiry.rowDropCutoff(tier, nodeRows)
 		for i := range parts {
 			p := &parts[i]
 			p.concatenatePendingDeltas()
@@ -132,7 +133,7 @@ func (p *bucketWrite) concatenatePendingDeltas() {
 // planBucketWrites groups the pending data by the buckets of a tier. It skips buckets that have
 // expired and been dropped. It also skips buckets that are not rolled up yet, because the rollup
 // will bring in their data from the finer tier.
-func (tx *rowTx) planBucketWrites(parts []bucketWrite, tier int, pending []pendingBucket) ([]bucketWrite, error) {
+func (tx *rowTx) planBucketWrites(parts []bucketWrite, tier int, pending []pendingBucket, expiry *state) ([]bucketWrite, error) {
 	var row *rows.MetricRow
 	w := tx.tiers[tier].Width
 	for i := range pending {
@@ -145,7 +146,7 @@ func (tx *rowTx) planBucketWrites(parts []bucketWrite, tier int, pending []pendi
 			}
 		}
 		rolledUp, upTo := tx.isRolledUp(tier, start, c.metric.number)
-		hasExpired := tx.fileState.mayDropRow(c.metric, tier, fleetRows, c.start)
+		hasExpired := expiry.mayDropRow(c.metric, tier, fleetRows, c.start)
 		if hasExpired || !rolledUp || finestTierAfterDeletes(row.LowResolutionSpans, start) > tier {
 			continue
 		}
