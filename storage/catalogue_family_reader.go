@@ -240,7 +240,42 @@ func (c *catalogue) keepWhere(positions *rows.NodeSet, keep func(position uint32
 // eachIn visits the metrics that may have values in a span. If nodes is not nil, the values must be from
 // one of those nodes.
 func (r *familyReader) eachIn(span window.Span, nodes *rows.NodeSet, visit visitSets) error {
+	return r.each(overlapping(span), r.restrictVisitor(span, nodes, visit))
+}
+
+// searchBatchWords is how many words of 64 positions searchIn examines before it visits them. With more, a
+// search that ends early does more needless work. With fewer, it locks the catalogue more often.
+const searchBatchWords = 8
+
+// searchIn is eachIn for a visitor that may end the search early. It examines the metrics in small batches,
+// so it may visit the same labelSets several times.
+func (r *familyReader) searchIn(span window.Span, nodes *rows.NodeSet, visit visitSets) error {
+	if nodes != nil && nodes.Count == 0 {
+		return nil
+	}
+
+	visit = r.restrictVisitor(span, nodes, visit)
+	batch := new(rows.NodeSet)
 	return r.each(overlapping(span), func(sets labelSets, positions *rows.NodeSet) error {
+		for first := positions.Ceil(0); first >= 0; {
+			word := uint32(first / 64)
+			end := word + searchBatchWords
+			for batch.Reset(); word < end; word++ {
+				batch.AddWord(word, positions.Word(word))
+			}
+
+			if err := visit(sets, batch); err != nil {
+				return err
+			}
+			first = positions.Ceil(int64(end) * 64)
+		}
+		return nil
+	})
+}
+
+// restrictVisitor returns a visitor that passes only the metrics of eachIn to visit.
+func (r *familyReader) restrictVisitor(span window.Span, nodes *rows.NodeSet, visit visitSets) visitSets {
+	return func(sets labelSets, positions *rows.NodeSet) error {
 		r.view.catalogue.keepWhere(positions, func(p uint32) bool {
 			values, _ := sets.boundsAt(p)
 			return values.Overlaps(span)
@@ -255,7 +290,7 @@ func (r *familyReader) eachIn(span window.Span, nodes *rows.NodeSet, visit visit
 			return nil
 		}
 		return visit(sets, positions)
-	})
+	}
 }
 
 // keepMetricsOfNodes removes the positions of the metrics that have none of the nodes. It reads the series

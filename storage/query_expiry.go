@@ -101,7 +101,7 @@ func (p *planner) findSeriesIn(span window.Span, nodes *rows.NodeSet, maxLabelSe
 	series := filter.chooseSeries(!filter.selectsAll())
 	timeByNode := make(map[uint32]window.Span)
 
-	return p.selection.selected.eachIn(span, nodes, forEachMetric(func(m *metric) error {
+	return p.selection.selected.searchIn(span, nodes, forEachMetric(func(m *metric) error {
 		if maxLabelSets--; maxLabelSets < 0 {
 			return errTooManyCandidates
 		}

@@ -1,11 +1,15 @@
 package storage
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/retention"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -73,6 +77,74 @@ func TestExpiry_ReadsFewLabelSetsForANodePattern(t *testing.T) {
 	f("rpc", "*-99", 0)
 }
 
+func TestExpiry_ExaminesFewLabelSets(t *testing.T) {
+	const pods = 300
+	db, today := newRolloutDB(t, pods, 2)
+	span := spanOf(today-10*secondsPerDay, today-2*secondsPerDay)
+
+	withPlanner := func(ctx context.Context, nodes string, fn func(*planner) error) {
+		t.Helper()
+		q := checkedQuery(t, window.Query{Metric: "lat{*}", Nodes: []string{nodes}, Span: span})
+		if err := db.withPlanner(ctx, queryRequest{query: q}, db.queryLimits, fn); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	for _, place := range []string{"resident", "archived"} {
+		if place == "archived" {
+			archivePastPods(t, db, today)
+		}
+
+		// The check of visibility sees every label set that a search passes over.
+		examined := 0
+		counting := Visible(ctx, func(window.Metric) bool {
+			examined++
+			return true
+		})
+		withPlanner(counting, "none-*", func(p *planner) error {
+			examined = 0
+			err := p.findSeriesOfActiveNodes(span)
+			if examined > 0 {
+				t.Errorf("%s: a pattern without past nodes examines %d label sets, want none", place, examined)
+			}
+			return err
+		})
+
+		// The batches are small, and together have every label set once.
+		withPlanner(ctx, "*", func(p *planner) error {
+			var got, want []uint32
+			appendTo := func(numbers *[]uint32) visitSets {
+				return forEachMetric(func(m *metric) error {
+					*numbers = append(*numbers, m.number)
+					return nil
+				})
+			}
+			searchErr := p.selection.selected.searchIn(span, nil, func(sets labelSets, positions *rows.NodeSet) error {
+				if positions.Count > 64*searchBatchWords {
+					t.Errorf("%s: a batch has %d label sets, want at most %d", place, positions.Count, 64*searchBatchWords)
+				}
+				return appendTo(&got)(sets, positions)
+			})
+			eachErr := p.selection.selected.eachIn(span, nil, appendTo(&want))
+
+			if len(got) != 10*pods || !slices.Equal(got, want) {
+				t.Errorf("%s: searchIn visits %d label sets, want the %d of eachIn in their order", place, len(got), len(want))
+			}
+			return errors.Join(searchErr, eachErr)
+		})
+
+		for nodes, want := range map[string]bool{"new-*": false, "*-51": true, fmt.Sprint("*-", pods-1): true} {
+			withPlanner(ctx, nodes, func(p *planner) error {
+				got, err := p.hadValuesIn(span)
+				if got != want {
+					t.Errorf("%s: hadValuesIn for %s = %v, want %v", place, nodes, got, want)
+				}
+				return err
+			})
+		}
+	}
+}
+
 // A window that begins within a bucket includes it, whether the label set is resident or archived.
 func TestExpiry_CoversTheBucketInWhichAWindowBegins(t *testing.T) {
 	db, today := newRolloutDB(t, 100, 2)
@@ -92,19 +164,41 @@ func TestExpiry_CoversTheBucketInWhichAWindowBegins(t *testing.T) {
 func BenchmarkExpiry(b *testing.B) {
 	for _, pods := range []int{1000, 10_000} {
 		db, today := newRolloutDB(b, pods, 2)
-		run := func(metric window.Metric, nodes string, days int64) {
+		run := func(place string, metric window.Metric, nodes string, days int64) {
 			q := window.Query{Metric: metric, Nodes: []string{nodes}, Span: spanOf(today-days*secondsPerDay, today+10)}
-			b.Run(fmt.Sprintf("pods=%d/%s/nodes=%s/days=%d", pods, metric.Name(), nodes, days), func(b *testing.B) {
+			b.Run(fmt.Sprintf("pods=%d/%s/%s/nodes=%s/days=%d", pods, place, metric.Name(), nodes, days), func(b *testing.B) {
 				for b.Loop() {
 					mustQuery(b, db, q)
 				}
 			})
 		}
 
-		run("lat{*}", "new-*", 1)
-		run("lat{*}", "new-*", 10)
-		run("lat{*}", "*-0", 10)
-		run("lat{*}", "*-999", 10)
-		run("rpc", "new-*", 10)
+		for _, place := range []string{"resident", "archived"} {
+			if place == "archived" {
+				archivePastPods(b, db, today)
+			}
+			run(place, "lat{*}", "new-*", 1)
+			run(place, "lat{*}", "new-*", 10)
+			run(place, "lat{*}", "none-*", 10)
+			run(place, "lat{*}", "*-0", 10)
+			run(place, "lat{*}", "*-999", 10)
+			run(place, "lat{*}", fmt.Sprint("p*-", pods-1), 10)
+			run(place, "rpc", "new-*", 10)
+		}
+	}
+}
+
+// archivePastPods lets the label sets of newRolloutDB become idle, and archives them.
+func archivePastPods(t testing.TB, db *DB, today int64) {
+	for hour := range int64(3) {
+		index, _ := db.Applied()
+		mustApply(t, db, &Entry{Index: index + 1, Term: 1, ClockMs: (today + (hour+1)*3600) * 1000, Kind: KindTick})
+		mustFlush(t, db)
+	}
+	if err := db.archiveAtClose(); err != nil {
+		t.Fatal(err)
+	}
+	if resident := len(db.catalogue.metricsByName); resident > 100 {
+		t.Fatalf("%d label sets are resident, want the past ones archived", resident)
 	}
 }
