@@ -2,11 +2,15 @@ package server_test
 
 import (
 	"fmt"
+	"net/http"
 	"strings"
 	"testing"
 	"time"
 
+	dto "github.com/prometheus/client_model/go"
+
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite/writetest"
 )
 
 func TestPage_ComparesNodes(t *testing.T) {
@@ -61,7 +65,7 @@ func TestPage_ComparesNodes(t *testing.T) {
 			"<h2>Nodes</h2>", "Moves the median by\u00a0↓", `>&lt;b&gt;slow&lt;/b&gt;</a></td><td class="n">500</td>`, "6 more")
 		f("/metric?metric=m&sort=values", "Values\u00a0↓", ">&lt;b&gt;slow&lt;/b&gt;</a>", `>web-00</a></td><td class="n">30</td>`, `>web-18</a></td><td class="n">12</td>`, "6 more")
 		f("/metric?metric=m&sort=-values", "sort=values\" aria-current=\"true\">Values\u00a0↑", `>web-24</a></td><td class="n">6</td>`, `>web-23</a></td><td class="n">7</td>`)
-		f("/metric?metric=m&node=web-1*", "None: all 10 nodes seen", ">web-10</a>")
+		f("/metric?metric=m&node=web-1*", "None of the 10 nodes seen", ">web-10</a>")
 		if rest := f("/metric?metric=alone&last=all", "<h2>Nodes</h2>", ">a</a>", `<td class="n">-</td>`); strings.Contains(rest, "more;") {
 			t.Errorf("more nodes than one in\n%s", rest)
 		}
@@ -78,5 +82,36 @@ func TestPage_ComparesNodes(t *testing.T) {
 		if _, body := browser.get(link); strings.Contains(body, `http-equiv="refresh"`) {
 			t.Error("the page that compares all nodes refreshes itself")
 		}
+	})
+}
+
+func TestPage_DoesNotSayThatEndedNodesHaveValues(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+		for i := range uint64(20) {
+			count := 10 * i
+			h := &dto.Histogram{SampleCount: &count, SampleSum: new(float64(count))}
+			scrape := func(node string) [][]byte {
+				return writetest.Classic("lat", time.Now(), h, "instance", node, "job", "shop")
+			}
+
+			series := scrape("pod-live")
+			if i < 5 {
+				series = append(series, scrape("pod-ended")...)
+				series = append(series, scrape("silent")...)
+			} else if i == 5 {
+				series = append(series, writetest.StaleClassic("lat", time.Now(), h, "instance", "pod-ended", "job", "shop")...)
+			}
+			if status, response := remoteWrite(t, cluster.Addr(0), writetest.Compressed(series...)); status != http.StatusNoContent {
+				t.Fatalf("write = %d %q, want 204", status, response)
+			}
+			time.Sleep(30 * time.Second)
+		}
+
+		const page = "/metric?metric=lat%7B*%7D&last=5m"
+		c := dial(t, cluster.Addr(0))
+		wantPage(t, c, page+"&node=pod-*", http.StatusOK, "values of 1 node ", "None of the 2 nodes seen", "is missing.", "series have ended")
+		wantPage(t, c, page, http.StatusOK, "values of 1 node ", "1 of 3 nodes", "is missing in this window.")
 	})
 }

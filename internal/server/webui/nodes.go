@@ -27,11 +27,11 @@ const (
 	maxMissingRows = 10
 )
 
-// missingNodesView is the template data for the nodes that reported earlier but have no values in
-// the window.
+// missingNodesView is the template data for the nodes that reported earlier, and have fallen silent
+// without ending their series.
 type missingNodesView struct {
 	Missing  int
-	Expected string
+	Expected string // includes ended and idle nodes, which are not missing although they have no values
 	From, To string // the span before the window; a node with values in it is expected in the window too
 	Nodes    []missingNodeRow
 	Omitted  int    // number of missing nodes that are not listed
