@@ -62,7 +62,7 @@ func TestPage_ComparesNodes(t *testing.T) {
 		}
 		f("/metric?metric=m",
 			"Missing nodes", "1 of 26 nodes", "<td>&lt;i&gt;gone&lt;/i&gt;</td>",
-			"<h2>Nodes</h2>", "Moves the median by\u00a0↓", `>&lt;b&gt;slow&lt;/b&gt;</a></td><td class="n">500</td>`, "6 more")
+			"<h2>Nodes</h2>", "Node median\u00a0↓", `>&lt;b&gt;slow&lt;/b&gt;</a></td><td class="n">500</td>`, "6 more")
 		f("/metric?metric=m&sort=values", "Values\u00a0↓", ">&lt;b&gt;slow&lt;/b&gt;</a>", `>web-00</a></td><td class="n">30</td>`, `>web-18</a></td><td class="n">12</td>`, "6 more")
 		f("/metric?metric=m&sort=-values", "sort=values\" aria-current=\"true\">Values\u00a0↑", `>web-24</a></td><td class="n">6</td>`, `>web-23</a></td><td class="n">7</td>`)
 		f("/metric?metric=m&node=web-1*", "None of the 10 nodes seen", ">web-10</a>")
@@ -112,6 +112,6 @@ func TestPage_DoesNotSayThatEndedNodesHaveValues(t *testing.T) {
 		const page = "/metric?metric=lat%7B*%7D&last=5m"
 		c := dial(t, cluster.Addr(0))
 		wantPage(t, c, page+"&node=pod-*", http.StatusOK, "values of 1 node ", "None of the 2 nodes seen", "is missing.", "series have ended")
-		wantPage(t, c, page, http.StatusOK, "values of 1 node ", "1 of 3 nodes", "is missing in this window.")
+		wantPage(t, c, page, http.StatusOK, "values of 1 node ", "1 of 3 nodes", "is missing in this window.", "<td>silent</td><td>shop</td>")
 	})
 }

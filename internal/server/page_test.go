@@ -70,7 +70,7 @@ func TestPage_ShowsMetrics(t *testing.T) {
 		f("/metric?metric=old", 200, "No data in this window", "from 2020-01-02 03:04:00 to 2020-01-02 03:04:10", "from=2020-01-02T03%3A04%3A00Z")
 		f("/metric?metric=never", 200, "No values have been recorded for this metric yet")
 		f("/metric?metric=old&from=2020-01-02T03:00Z&to=2020-01-02T04:00Z&at=2020-01-02T03:04Z/2020-01-02T03:05Z", 200, "1 value of 1 node", "In the marked span",
-			"/metric?at=2020-01-02T03%3A04Z%2F2020-01-02T03%3A05Z&amp;from=2020-01-02T03%3A00Z&amp;metric=old&amp;sort=median&amp;to=2020-01-02T04%3A00Z",
+			"/metric?at=2020-01-02T03%3A04Z%2F2020-01-02T03%3A05Z&amp;from=2020-01-02T03%3A00Z&amp;metric=old&amp;sort=values&amp;to=2020-01-02T04%3A00Z",
 			"from=2020-01-02T02%3A00%3A00Z&amp;metric=old&amp;to=2020-01-02T03%3A00%3A00Z")
 		f("/metric?metric=latency_us%7B*%7D&by=route&sort=-median", 200, "Heatmap of", "<h2>By route</h2>", "&lt;script&gt;alert(1)&lt;/script&gt;", "Node median\u00a0↑")
 		f("/metric?metric=latency_us%7B*%7D&by=1", 400, "group_by")

@@ -97,7 +97,7 @@ func statisticLinks(form url.Values, chosen statistic) (links []pageLink) {
 	}
 
 	for _, s := range offered {
-		link := metricLink(form, graphParam, s.String(), groupSortParam, "")
+		link := metricLink(form, graphParam, s.String(), groupSortParam, "", "sort", "")
 		links = append(links, pageLink{s.String(), link, s == chosen})
 	}
 	return links

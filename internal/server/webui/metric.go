@@ -360,7 +360,7 @@ func (ui *UI) fillSummary(
 		v.Estimates = append(v.Estimates, row)
 	}
 
-	v.Missing, v.Warnings = newMissingNodesView(res.Completeness, v.zone), res.Warnings
+	v.Missing, v.Warnings = ui.listMissingNodes(ctx, res, v.zone), res.Warnings
 	if units := plot.MixedUnits(v.Name, r.Units); units != nil {
 		v.Units = &pageLink{Text: strings.Join(units, ", "), Link: metricLink(form, "by", unitLabel)}
 	}
@@ -385,7 +385,12 @@ func (ui *UI) fillSummary(
 	if tableQuery.GetPeriod() != "" { // a ranking of nodes has no calendar
 		tableQuery.From, tableQuery.To = formatURLTime(r.Span.From), formatURLTime(r.Span.To)
 	}
-	v.Compared, err = ui.compareNodes(ctx, form, tableQuery)
+
+	rankedBy := v.statistic
+	if rankedBy == medianStatistic && v.P99 != "" && (v.Groups == nil || len(v.Groups.worst) == 0) {
+		rankedBy = p99Statistic // the user has added its line to the median chart
+	}
+	v.Compared, err = ui.compareNodes(ctx, form, tableQuery, rankedBy)
 	if tooMany, ok := errors.AsType[*window.InputError](err); ok && tooMany.Reason == window.ReasonTooMany {
 		v.Compared, err = &nodesView{Problem: tooMany.Message}, nil
 	}

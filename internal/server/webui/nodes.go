@@ -5,13 +5,16 @@ import (
 	"context"
 	"math"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
+	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -25,6 +28,12 @@ const (
 	// table of missing nodes.
 	maxNodeRows    = 20
 	maxMissingRows = 10
+
+	// maxServicesPerNode limits the services that are named beside a node. More would crowd out its figures.
+	maxServicesPerNode = 3
+
+	// jobLabel holds the service: Prometheus' job, or the namespace and name of an OpenTelemetry service.
+	jobLabel = "job"
 )
 
 // missingNodesView is the template data for the nodes that reported earlier, and have fallen silent
@@ -37,22 +46,30 @@ type missingNodesView struct {
 	Omitted  int    // number of missing nodes that are not listed
 	Values   string // estimate of how many values the missing nodes would have sent; empty if unknown
 	Bounds   string // range in which the median would lie if the missing nodes had reported; may be empty
+
+	HasServices bool // a listed node has a service
 }
 
-type missingNodeRow struct{ Node, LastSeen string }
+type missingNodeRow struct{ Node, Service, LastSeen string }
 
-// newMissingNodesView builds the table of missing nodes for a query result. It returns nil if no
+// listMissingNodes builds the table of missing nodes for a query result. It returns nil if no
 // node reported before the window.
-func newMissingNodesView(c *window.Completeness, zone *time.Location) *missingNodesView {
+func (ui *UI) listMissingNodes(ctx context.Context, a window.Answer, zone *time.Location) *missingNodesView {
+	c := a.Completeness
 	if c == nil || c.Expected == 0 {
 		return nil
 	}
 	v := &missingNodesView{Missing: c.Missing, From: formatPageTime(c.Before.From, zone), To: formatPageTime(c.Before.To, zone)}
 	v.Expected = formatNodeCount(c.Expected, c.NodesUpperBound)
-	for _, n := range c.MissingNodes[:min(maxMissingRows, len(c.MissingNodes))] {
-		v.Nodes = append(v.Nodes, missingNodeRow{n.Node, formatPageTime(n.LastSeen, zone)})
+
+	listed := c.MissingNodes[:min(maxMissingRows, len(c.MissingNodes))]
+	services := ui.findServices(ctx, a.Metric, c.Before, lists.Map(listed, func(n window.MissingNode) string { return n.Node }))
+	v.HasServices = len(services) > 0
+	for _, n := range listed {
+		v.Nodes = append(v.Nodes, missingNodeRow{n.Node, services[n.Node], formatPageTime(n.LastSeen, zone)})
 	}
 	v.Omitted = c.Missing - len(v.Nodes)
+
 	if !c.Unknown {
 		v.Values = strconv.FormatUint(c.Estimated, 10)
 	}
@@ -77,18 +94,29 @@ type nodesView struct {
 	Nodes   []nodeRow // the listed nodes, in the sort order that the user has chosen
 	Omitted int       // number of nodes that are not listed
 
+	Quantile    string // name of the graphed quantile; empty for the median and the rate
+	HasServices bool   // a listed node has a service
+
 	expiredBefore int64 // as in window.Answer
 }
 
-// nodeRow is a row of the node comparison: a node's median and its effect on the median of all
+// nodeRow is a row of the node comparison: a node's quantiles and its effect on the median of all
 // nodes.
 type nodeRow struct {
 	pageLink
+	Service                                                    string
+	Quantile, QuantileWithin                                   string // empty unless nodesView.Quantile is set
 	Count, Share, Median, Within, Shift, ShiftWithin, Distance string
 }
 
-// compareNodes builds the table that ranks the nodes of a query by their effect on the median.
-func (ui *UI) compareNodes(ctx context.Context, form url.Values, q *dmtv1.QueryRequest) (*nodesView, error) {
+// comparedNode holds the figures of a nodeRow.
+type comparedNode struct {
+	window.Outlier
+	quantile sketch.Estimate // the graphed one
+}
+
+// compareNodes builds the table that ranks the nodes of a query by s, the highest first.
+func (ui *UI) compareNodes(ctx context.Context, form url.Values, q *dmtv1.QueryRequest, s statistic) (*nodesView, error) {
 	now := ui.Reader.Now()
 	parsed, err := api.OutliersFromProto(&dmtv1.OutliersRequest{
 		Metric: q.GetMetric(), Last: q.GetLast(), From: q.GetFrom(), To: q.GetTo(), Tz: q.GetTz(), Nodes: q.GetNodes(), Read: q.GetRead(),
@@ -100,38 +128,141 @@ func (ui *UI) compareNodes(ctx context.Context, form url.Values, q *dmtv1.QueryR
 	if err != nil {
 		return nil, err
 	}
-	v := newNodesView(o, form)
-	v.expiredBefore = o.ExpiredBefore
+	v := &nodesView{Omitted: max(0, len(o.List)-maxNodeRows), expiredBefore: o.ExpiredBefore}
+
+	// The outliers have only the median of each node.
+	quantiles := make(map[string]sketch.Estimate)
+	if s.quantileOrMedian() != medianStatistic {
+		v.Quantile = s.String()
+
+		byNode := parsed.Query
+		byNode.ByNode = true
+		byNode.Quantiles = []float64{s.q}
+		a, err := ui.Reader.Query(ctx, byNode, now)
+		if err != nil {
+			return nil, err
+		}
+		for _, r := range a.Results {
+			quantiles[r.Node], _ = r.Quantile(s.q)
+		}
+	}
+
+	// The sort is stable, so nodes with equal figures stay in the order of their effect on the median.
+	nodes := lists.Map(o.List, func(n window.Outlier) comparedNode { return comparedNode{n, quantiles[n.Node]} })
+	columns := nodeColumns(v.Quantile)
+	v.Columns = sortTable(nodes, columns, nodeOrder(form.Get("sort"), s, columns), func(by string) string {
+		return metricLink(form, "sort", by)
+	})
+	nodes = nodes[:len(nodes)-v.Omitted]
+
+	services := ui.findServices(ctx, o.Metric, o.Span, lists.Map(nodes, func(n comparedNode) string { return n.Node }))
+	v.HasServices = len(services) > 0
+	if v.HasServices {
+		v.Columns = slices.Insert(v.Columns, 1, columnHeader{pageLink: pageLink{Text: "Service"}})
+	}
+
+	for _, n := range nodes {
+		row := newNodeRow(n.Outlier, form)
+		row.Service = services[n.Node]
+		if e, ok := quantiles[n.Node]; ok {
+			row.Quantile, row.QuantileWithin = display.Value(e), display.Range(e)
+		}
+		v.Nodes = append(v.Nodes, row)
+	}
 	return v, nil
 }
 
-var nodeColumns = []columnSpec[window.Outlier]{
-	{"node", "Node", false, func(a, b window.Outlier) int { return strings.Compare(a.Node, b.Node) }},
-	{"values", "Values", true, func(a, b window.Outlier) int { return cmp.Compare(b.Count, a.Count) }},
-	{title: "Share", isNumeric: true},
-	{"median", "Node median", true, func(a, b window.Outlier) int { return b.Median.Value.Cmp(a.Median.Value) }},
-	{title: "Interval", isNumeric: true},
-	{"", "Moves the median by", true, func(a, b window.Outlier) int { return cmp.Compare(math.Abs(b.Shift.Value), math.Abs(a.Shift.Value)) }},
-	{title: "Interval", isNumeric: true},
-	{"distance", "Distance in MADs", true, func(a, b window.Outlier) int { return cmp.Compare(b.Distance, a.Distance) }},
+// nodeColumns returns the columns of the node comparison, without the service. quantile is nodesView.Quantile.
+func nodeColumns(quantile string) []columnSpec[comparedNode] {
+	highestFirst := func(a, b sketch.Estimate) int {
+		return plot.RankEstimate(b, plot.Unit{}).Compare(plot.RankEstimate(a, plot.Unit{}))
+	}
+	interval := columnSpec[comparedNode]{title: "Interval", isNumeric: true}
+
+	columns := []columnSpec[comparedNode]{
+		{"node", "Node", false, func(a, b comparedNode) int { return strings.Compare(a.Node, b.Node) }},
+		{"values", "Values", true, func(a, b comparedNode) int { return cmp.Compare(b.Count, a.Count) }},
+		{title: "Share", isNumeric: true},
+	}
+	if quantile != "" {
+		compare := func(a, b comparedNode) int { return highestFirst(a.quantile, b.quantile) }
+		columns = append(columns, columnSpec[comparedNode]{"quantile", "Node " + quantile, true, compare}, interval)
+	}
+
+	return append(columns, []columnSpec[comparedNode]{
+		{"median", "Node median", true, func(a, b comparedNode) int { return highestFirst(a.Median, b.Median) }},
+		interval,
+		{"shift", "Moves the median by", true, func(a, b comparedNode) int {
+			return cmp.Compare(math.Abs(b.Shift.Value), math.Abs(a.Shift.Value))
+		}},
+		interval,
+		{"distance", "Distance in MADs", true, func(a, b comparedNode) int { return cmp.Compare(b.Distance, a.Distance) }},
+	}...)
 }
 
-func newNodesView(o window.Outliers, form url.Values) *nodesView {
-	v := &nodesView{Omitted: max(0, len(o.List)-maxNodeRows)}
-	v.Columns = sortTable(o.List, nodeColumns, form.Get("sort"), func(by string) string { return metricLink(form, "sort", by) })
-	for _, n := range o.List[:len(o.List)-v.Omitted] {
-		line := nodeRow{
-			pageLink: pageLink{Text: n.Node, Link: metricLink(form, "node", nodeParameter(n.Node))},
-			Count:    strconv.FormatUint(n.Count, 10), Share: strconv.FormatFloat(100*n.Share, 'f', 2, 64) + " %",
-			Median: display.Value(n.Median), Within: display.Range(n.Median),
-			Shift: "-", ShiftWithin: "-", Distance: strconv.FormatFloat(n.Distance, 'f', 1, 64),
-		}
-		if n.Shift.Defined() { // the shift of the median is undefined if there is only one node
-			line.Shift, line.ShiftWithin = formatShift(n.Shift)
-		}
-		v.Nodes = append(v.Nodes, line)
+// nodeOrder returns the argument of sortTable for the URL parameter "sort". Unless that names one of the
+// columns, the order is that of s.
+func nodeOrder(parameter string, s statistic, columns []columnSpec[comparedNode]) string {
+	key := strings.TrimPrefix(parameter, "-")
+	switch {
+	case parameter == "-": // in links of released versions, where this column has an empty key
+		return "-shift"
+	case key != "" && slices.ContainsFunc(columns, func(c columnSpec[comparedNode]) bool { return c.sortKey == key }):
+		return parameter
+	case s.isRate:
+		return "values"
+	case s == medianStatistic:
+		return "median"
 	}
-	return v
+	return "quantile"
+}
+
+func newNodeRow(n window.Outlier, form url.Values) nodeRow {
+	row := nodeRow{
+		pageLink: pageLink{Text: n.Node, Link: metricLink(form, "node", nodeParameter(n.Node))},
+		Count:    strconv.FormatUint(n.Count, 10), Share: strconv.FormatFloat(100*n.Share, 'f', 2, 64) + " %",
+		Median: display.Value(n.Median), Within: display.Range(n.Median),
+		Shift: "-", ShiftWithin: "-", Distance: strconv.FormatFloat(n.Distance, 'f', 1, 64),
+	}
+	if n.Shift.Defined() { // the shift of the median is undefined if there is only one node
+		row.Shift, row.ShiftWithin = formatShift(n.Shift)
+	}
+	return row
+}
+
+// findServices returns, for each of a few nodes, the services that have values of a selector in span. It omits
+// the nodes without a service. After an error it returns none, because the tables are useful without them.
+func (ui *UI) findServices(ctx context.Context, selector window.Metric, span window.Span, nodes []string) map[string]string {
+	if len(nodes) == 0 {
+		return nil
+	}
+	a, err := ui.Reader.Query(ctx, window.Query{
+		Metric: selector, Span: span, Read: window.Stale,
+		Nodes: nodes, NodeSyntax: window.LiteralNodes,
+		ByNode: true, GroupBy: []string{window.ResourcePrefix + jobLabel, jobLabel},
+	}, ui.Reader.Now())
+	if err != nil {
+		return nil
+	}
+
+	names := make(map[string][]string)
+	for _, r := range a.Results {
+		// OTLP stores the service as a resource label. An attribute "job" of its points means something else.
+		if name := cmp.Or(r.Labels[0].Value, r.Labels[1].Value); name != "" {
+			names[r.Node] = append(names[r.Node], name)
+		}
+	}
+
+	services := make(map[string]string)
+	for node, list := range names {
+		slices.Sort(list)
+		list = slices.Compact(list)
+		if more := len(list) - maxServicesPerNode; more > 0 {
+			list = append(list[:maxServicesPerNode], strconv.Itoa(more)+" more")
+		}
+		services[node] = strings.Join(list, ", ")
+	}
+	return services
 }
 
 // formatShift formats a node's effect on the median, and its interval.

@@ -1,0 +1,97 @@
+package webui
+
+import (
+	"fmt"
+	"html"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
+)
+
+// nodeTable returns the texts of the cells in the table of nodes, beginning with its header.
+func nodeTable(page string) (rows [][]string) {
+	_, table, _ := strings.Cut(page, `id="nodes"`)
+	table, _, _ = strings.Cut(table, "</table>")
+	table = strings.NewReplacer("</td>", "|", "</th>", "|", "\u00a0", " ").Replace(table)
+
+	for _, row := range strings.Split(table, "<tr>")[1:] {
+		cells := strings.Split(html.UnescapeString(tagPattern.ReplaceAllString(row, "")), "|")
+		rows = append(rows, cells[:len(cells)-1])
+	}
+	return rows
+}
+
+func TestNodes_AreRankedByTheGraph(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t)
+		add := func(name string, values ...int64) {
+			for _, v := range values {
+				nodetest.Add(t, node, "lat", name, v)
+			}
+		}
+		for i := range maxNodeRows {
+			add(fmt.Sprint("healthy-", i), int64(10+i))
+		}
+		add("busy", 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1)
+		add("slow", 200)
+		add("tail", 9, 9, 9, 9, 909)
+
+		f := func(parameters, wantNode, wantColumn, wantCell string) {
+			t.Helper()
+			rows := nodeTable(wantPage(t, get, "/metric?metric=lat&"+parameters))
+			if len(rows) != 1+maxNodeRows || len(rows[0]) != len(rows[1]) {
+				t.Fatalf("nodes with %q = %q, want a header and %d rows of its length", parameters, rows, maxNodeRows)
+			}
+
+			column := slices.Index(rows[0], wantColumn)
+			if column < 0 || rows[1][0] != wantNode || !strings.HasPrefix(rows[1][column], wantCell) {
+				t.Errorf("nodes with %q begin with %q, want %s with %s in the column %q", parameters, rows[:2], wantNode, wantCell, wantColumn)
+			}
+		}
+		f("", "slow", "Node median ↓", "200")
+		f("graph=p90", "tail", "Node p90 ↓", "549")
+		f("graph=p99", "tail", "Node p99 ↓", "873")
+		f("graph=p99.9", "tail", "Node p99.9 ↓", "905")
+		f("graph=rate", "busy", "Values ↓", "12")
+		f("p99=on", "tail", "Node p99 ↓", "873")
+		f("by=node", "tail", "Node p99 ↓", "873")
+		f("by=node&graph=median&p99=on", "slow", "Node median ↓", "200")
+
+		f("graph=p99&sort=-quantile", "busy", "Node p99 ↑", "1")
+		f("graph=p99&sort=shift", "busy", "Moves the median by ↓", "-")
+		f("sort=quantile", "slow", "Node median ↓", "200")
+		wantPage(t, get, "/metric?metric=lat&sort=-", "Moves the median by\u00a0↑")
+		wantPage(t, get, "/metric?metric=lat&sort=node", `metric=lat">p99</a>`)
+	})
+}
+
+func TestNodes_ShowTheirService(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t)
+		nodetest.Add(t, node, `lat{job="<blink>"}`, "scraped*", 1)
+		nodetest.Add(t, node, `lat{__res_job="shop/cart",job="cleanup"}`, "otlp", 1)
+		nodetest.Add(t, node, `lat{__res_job="shop/cart",job="backup"}`, "otlp", 1)
+		nodetest.Add(t, node, "lat", "plain", 1)
+		for i := range 5 {
+			nodetest.Add(t, node, fmt.Sprintf(`lat{job="j%d"}`, i), "host", 1)
+		}
+
+		f := func(selector string, want ...string) {
+			t.Helper()
+			_, body := get("/metric?sort=node&metric=" + selector)
+			var got []string
+			for _, row := range nodeTable(body) {
+				got = append(got, row[0]+": "+row[1])
+			}
+			if !slices.Equal(got, want) || strings.Contains(body, "<blink>") {
+				t.Errorf("nodes of %s = %q, want %q as text", selector, got, want)
+			}
+		}
+		f("lat{*}", "Node ↓: Service", "host: j0, j1, j2, 2 more", "otlp: shop/cart", "plain: ", "scraped*: <blink>")
+		f(`lat{job="j3"}`, "Node ↓: Service", "host: j3")
+		f("lat", "Node ↓: Values", "plain: 1")
+	})
+}
