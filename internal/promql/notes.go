@@ -85,6 +85,29 @@ func FindCycles(ctx context.Context, source Source, tiers window.Tiers, q LagQue
 	return slices.Compact(schedule.cycles), false, err
 }
 
+// FindCommonCycle returns a time in seconds that has a whole number of points of each sender that q selects, at
+// the end of their values in its span. It leaves out the cycles with which the result would exceed limitSeconds.
+// The result is the base width for senders that are irregular or send exact values.
+func FindCommonCycle(ctx context.Context, source Source, tiers window.Tiers, q LagQuery, limitSeconds int64) (int64, error) {
+	findBefore := func(end int64) ([]int64, bool, error) {
+		at := q
+		at.Span.From = end
+		return FindCycles(ctx, source, tiers, at)
+	}
+
+	cycles, isExact, err := findBefore(q.Span.To)
+	if err == nil && !isExact && len(cycles) == 0 {
+		// The senders may have stopped earlier in the span.
+		v := &evaluation{Evaluator: Evaluator{Source: source, Tiers: tiers}, ctx: ctx}
+		var end int64
+		end, err = v.lastLiveTime(q.selector(), q.Span)
+		if err == nil && q.Span.From < end && end < q.Span.To-livenessGapSeconds {
+			cycles, _, err = findBefore(end)
+		}
+	}
+	return commonCycle(cycles, int64(tiers.Base()), limitSeconds), err
+}
+
 func (q LagQuery) selector() *resolvedSelector {
 	s := &resolvedSelector{resolvedName: resolvedName{name: q.Name}}
 	for _, c := range q.Conditions {

@@ -148,15 +148,16 @@ func newLinesView(chart *plot.Lines, s statistic, groups *groupsView) *linesView
 	return v
 }
 
-// queryLines returns a chart of s that has the time axis of series. It has a line for each of the worst
-// groups. Without groups it has one line, or is nil if series already shows s.
+// queryLines returns a chart of s that has the time axis of g. It has a line for each of the worst
+// groups. Without groups it has one line, or is nil if g already shows s.
 func (ui *UI) queryLines(
 	ctx context.Context,
 	form url.Values,
 	s statistic,
-	series plot.Series,
+	g metricGraphs,
 	groups *groupsView,
 ) (*plot.Lines, error) {
+	series := g.series
 	chart := &plot.Lines{Title: s.String() + " of " + series.Metric, Span: series.Span, Zone: series.Zone, Unit: series.Unit}
 	if s.isRate {
 		chart.Unit = plot.PerSecond
@@ -176,13 +177,13 @@ func (ui *UI) queryLines(
 	}
 	chart.Step = series.Step
 	if form.Get("step") == "" {
-		chart.Step = plot.Step(series.Span, tiers.Base(), s.maxSteps(series.Span))
+		chart.Step = g.cycle.fitStep(plot.Step(series.Span, tiers.Base(), s.maxSteps(series.Span)))
 	}
 
 	// Styles follow the names, so that a line keeps its colour when the ranks change.
 	byName := slices.SortedFunc(slices.Values(sources), func(a, b lineSource) int { return cmp.Compare(a.name, b.name) })
 	for _, source := range sources {
-		points, err := ui.queryPoints(ctx, source.form, s, chart.Step, tiers.Base())
+		points, err := ui.queryPoints(ctx, source.form, s, g.cycle, chart.Step, tiers.Base())
 		if err != nil {
 			return nil, err
 		}
@@ -194,12 +195,19 @@ func (ui *UI) queryLines(
 }
 
 // queryPoints returns s in each step, for the values that the parameters of a metric page select.
-func (ui *UI) queryPoints(ctx context.Context, form url.Values, s statistic, step, base window.Width) ([]plot.LinePoint, error) {
+func (ui *UI) queryPoints(
+	ctx context.Context,
+	form url.Values,
+	s statistic,
+	cycle senderCycle,
+	step, base window.Width,
+) ([]plot.LinePoint, error) {
 	now := ui.Reader.Now()
 	q, err := ui.parseGraphQuery(ctx, form, now)
 	if err != nil {
 		return nil, err
 	}
+	q = cycle.widenWindow(q)
 	q.Step = step.Duration()
 	q.Quantiles = []float64{s.q}
 
@@ -234,5 +242,5 @@ func (ui *UI) queryChosenLines(ctx context.Context, form url.Values, g metricGra
 	if err != nil {
 		return nil, err
 	}
-	return ui.queryLines(ctx, form, s, g.series, groups)
+	return ui.queryLines(ctx, form, s, g, groups)
 }

@@ -24,10 +24,12 @@ type metricGraphs struct {
 	expiredBefore int64
 	// before this Unix time, the chart's days begin at midnight UTC, not at local midnight
 	utcDaysUntil int64
+	// cycle is that of the senders. It is zero if the user has chosen the step.
+	cycle senderCycle
 }
 
 // queryGraphs runs the queries for the median chart and, if withHeatmap is true, the heat map. By
-// default it uses the smallest step that gives at most plot.MaxPoints points.
+// default it uses the smallest step that gives at most plot.MaxPoints points, fitted to the senders' cycle.
 func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeatmap bool) (g metricGraphs, err error) {
 	now := ui.Reader.Now()
 	q, err := ui.parseGraphQuery(ctx, form, now)
@@ -36,6 +38,7 @@ func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeatmap bool
 	}
 	q.Quantiles = plot.Quantiles()
 	var rows plot.Rows
+	var windowEnd int64 // before widening
 	if q.Step == 0 || withHeatmap {
 		survey, err := ui.Reader.Query(ctx, plot.SurveyQuery(q), now)
 		if err != nil {
@@ -51,7 +54,11 @@ func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeatmap bool
 			return g, err
 		}
 		if q.Step == 0 {
-			q.Step = plot.Step(survey.Span, tiers.Base(), plot.MaxPoints).Duration()
+			step := plot.Step(survey.Span, tiers.Base(), plot.MaxPoints)
+			g.cycle = ui.findSenderCycle(ctx, q, survey.Span, step, tiers)
+			windowEnd = survey.Span.To
+			q = g.cycle.widenWindow(q)
+			q.Step = g.cycle.fitStep(step).Duration()
 		}
 		if withHeatmap {
 			rows, withHeatmap = plot.RowsOf(survey.Results[0])
@@ -64,7 +71,13 @@ func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeatmap bool
 	if err != nil {
 		return g, err
 	}
-	g.expiredBefore = res.ExpiredBefore
+	g.expiredBefore = max(g.expiredBefore, res.ExpiredBefore)
+
+	// The widened window can end in the future, which must not look like a gap.
+	if n := len(res.Results); n > 0 && g.cycle.length != 0 {
+		res.Span.To = min(res.Span.To, max(windowEnd, res.Results[n-1].Span.To))
+	}
+
 	if g.series, err = plot.SeriesOf(res, window.Width(q.Step/time.Second)); err != nil {
 		return g, err
 	}

@@ -274,7 +274,7 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 
 	v.noteExpiredNodeRows(g.expiredBefore)
 
-	lines, err := ui.queryLines(ctx, form, v.statistic, g.series, v.Groups)
+	lines, err := ui.queryLines(ctx, form, v.statistic, g, v.Groups)
 	if err != nil {
 		return err
 	}
