@@ -62,11 +62,11 @@ func TestPage_ComparesNodes(t *testing.T) {
 		}
 		f("/metric?metric=m",
 			"Missing nodes", "1 of 26 nodes", "<td>&lt;i&gt;gone&lt;/i&gt;</td>",
-			"<h2>Nodes</h2>", "Node median\u00a0↓", `>&lt;b&gt;slow&lt;/b&gt;</a></td><td class="n">500</td>`, "6 more")
-		f("/metric?metric=m&sort=values", "Values\u00a0↓", ">&lt;b&gt;slow&lt;/b&gt;</a>", `>web-00</a></td><td class="n">30</td>`, `>web-18</a></td><td class="n">12</td>`, "6 more")
-		f("/metric?metric=m&sort=-values", "sort=values\" aria-current=\"true\">Values\u00a0↑", `>web-24</a></td><td class="n">6</td>`, `>web-23</a></td><td class="n">7</td>`)
+			"<h2>Nodes</h2>", "Node median\u00a0↓", `>&lt;b&gt;slow&lt;/b&gt;</a></td><td class="n" data-label="Values">500</td>`, "6 more")
+		f("/metric?metric=m&sort=values", "Values\u00a0↓", ">&lt;b&gt;slow&lt;/b&gt;</a>", `>web-00</a></td><td class="n" data-label="Values">30</td>`, `>web-18</a></td><td class="n" data-label="Values">12</td>`, "6 more")
+		f("/metric?metric=m&sort=-values", "sort=values\" aria-current=\"true\">Values\u00a0↑", `>web-24</a></td><td class="n" data-label="Values">6</td>`, `>web-23</a></td><td class="n" data-label="Values">7</td>`)
 		f("/metric?metric=m&node=web-1*", "None of the 10 nodes seen", ">web-10</a>")
-		if rest := f("/metric?metric=alone&last=all", "<h2>Nodes</h2>", ">a</a>", `<td class="n">-</td>`); strings.Contains(rest, "more;") {
+		if rest := f("/metric?metric=alone&last=all", "<h2>Nodes</h2>", ">a</a>", `"Moves the median by">-</td>`); strings.Contains(rest, "more;") {
 			t.Errorf("more nodes than one in\n%s", rest)
 		}
 

@@ -108,6 +108,8 @@ type groupsView struct {
 	Omitted int
 	Widths  display.Widths
 
+	CellTitles []string // of each row's Cells, for screens on which the rows do not form columns
+
 	expiredBefore int64        // as in window.Answer
 	worst         []lineSource // the groups with the highest statistic, highest first
 }
@@ -173,7 +175,9 @@ func (ui *UI) queryGroups(
 	}
 
 	order := cmp.Or(form.Get(groupSortParam), s.String())
-	v.Columns = sortTable(groups, groupColumns(shown, s), order, func(order string) string {
+	columns := groupColumns(shown, s)
+	v.CellTitles = lists.Map(columns[1:], func(c columnSpec[group]) string { return c.title })
+	v.Columns = sortTable(groups, columns, order, func(order string) string {
 		return metricLink(form, groupSortParam, order)
 	})
 
