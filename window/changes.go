@@ -96,9 +96,9 @@ func (q ChangesQuery) Matcher() (NodeMatcher, error) {
 	patterns = make([]string, len(q.Exclude))
 	for i, text := range q.Exclude {
 		patterns[i] = strings.TrimSuffix(text, "{*}")
-		if strings.ContainsAny(patterns[i], selectorSymbols) {
+		if strings.ContainsAny(patterns[i], selectorSymbols+",") {
 			return NodeMatcher{}, inputErrorf(fmt.Sprintf("exclude[%d]", i), ReasonBadMetric,
-				`%q is not a pattern of names, such as go_*: to leave out a label's value, select *{job!="cart"}`, text)
+				`%q is not one pattern of names, such as go_*: give each on its own; to leave out a label's value, select *{job!="cart"}`, text)
 		}
 	}
 	excluded, err := compileNodePatterns("exclude", patterns)
@@ -115,8 +115,9 @@ type Changes struct {
 	// Span is the window that was searched, in steps of the length Step.
 	Span Span
 	Step time.Duration
-	// Changes has an element for each incident of a name or of one of its groups. Lasting rises come first, unless
-	// they add less than a millisecond to each value. Clear changes, and those that add much time, rank high.
+	// Changes has an element for each incident of a name or of one of its groups. Lasting rises and collapses come
+	// first, unless they are below a millisecond or have a unit other than time. Clear changes, and those that add
+	// much time, rank high.
 	Changes []MetricChange
 	// Names is the number of matching names with data in Span, and Examined the number of those that have values in
 	// enough steps to be judged. Omitted is the number of changes beyond Top.

@@ -120,7 +120,7 @@ func noNamesError(q window.ChangesQuery, c window.Changes) error {
 	switch {
 	case len(patterns)+len(q.Exclude) == 0:
 		text = fmt.Sprintf("no metric has values in %v", c.Span)
-	case len(patterns) == 1 && !strings.ContainsAny(strings.TrimSuffix(patterns[0], "{*}"), "*?[{"):
+	case len(patterns) == 1 && len(q.Exclude) == 0 && !strings.ContainsAny(strings.TrimSuffix(patterns[0], "{*}"), "*?[{"):
 		part := strings.TrimSuffix(patterns[0], "{*}")
 		if q, ok := translate.PromQL(part); ok { // it drops a suffix such as _bucket
 			part = q.Name

@@ -3,6 +3,7 @@ package server_test
 import (
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"reflect"
 	"strings"
 	"testing"
@@ -50,9 +51,62 @@ func TestChanges_ExaminesEachService(t *testing.T) {
 		f(servicesOf(`all{job=%q}`, 5, 5, 5, 5), `all{*} median slower 12`)
 		f([]pastSeries{{metric: `single{job="cart"}`, median: slowerSince(12, 1, 5)}}, `single{*} median slower 12`)
 
+		// A service that is far worse off than all others keeps its row.
+		f(servicesOf(`worst{job=%q}`, 30, 3, 3, 3), `worst{job="auth",*} median slower 12`,
+			`worst{*} median slower 12 job="auth" about 30 times slower`)
+
+		// All have the same delay, which is most of the time of the fastest.
+		f(servicesOf(`proxied{job=%q}`, 100001, 10001, 101, 11),
+			`proxied{*} median slower 12 job="auth" about 100000 times slower; 1 more in the explanation`)
+
 		// A new service changes only the whole.
 		f(append(servicesOf(`mix{job=%q}`, 1, 1, 1, 1), pastSeries{metric: `mix{job="new"}`, minutes: 12, median: steadyAt(1e6)}),
 			`mix{*} p90 slower 12 job="new" slower`)
+		f(append(servicesOf(`both{job=%q}`, 3, 1, 1, 1), pastSeries{metric: `both{job="new"}`, minutes: 12, median: steadyAt(1e6)}),
+			`both{*} p90 slower 12 job="new" slower`, `both{job="auth",*} median slower 12`)
+	})
+}
+
+func TestChanges_CountsRareServicesTogether(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+
+		// No rare service has enough steps to be judged. The first ones get as much slower as the busy one.
+		f := func(name string, slower int, want string) {
+			t.Helper()
+			addMinutes(t, cluster, name+`{job="busy"}`, 60, slowerSince(20, 10, 5), 1, 1, 1, 1)
+			for age := 1; age <= 60; age++ {
+				value := int64(10)
+				if age <= slower {
+					value = 50
+				}
+				addAt(t, cluster, fmt.Sprintf(`%s{job="rare%d"}`, name, age%20), "web-1", minutesAgo(age).Unix(), value)
+			}
+			wantChanges(t, cluster.Client(), window.ChangesQuery{Names: []string{name}}, want)
+		}
+		f("all", 20, "all{*} median slower 20")
+		f("few", 5, `few{job="busy",*} median slower 20`)
+	})
+}
+
+func TestChanges_IgnoresRunsOfCacheMissesInManyServices(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+		rng := rand.New(rand.NewPCG(3, 4))
+		missAtTimes := func(int) float64 {
+			if rng.IntN(8) == 0 {
+				return 300
+			}
+			return 10
+		}
+
+		for i := range 200 {
+			addMinutes(t, cluster, fmt.Sprintf(`get_ms{job="s%d"}`, i), 120, missAtTimes, 1)
+		}
+		addMinutes(t, cluster, `get_ms{job="slow"}`, 120, slowerSince(10, 10, 30), 1)
+		wantChanges(t, cluster.Client(), window.ChangesQuery{}, `get_ms{job="slow",*} median slower 10`)
 	})
 }
 

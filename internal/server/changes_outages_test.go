@@ -99,9 +99,42 @@ func TestChanges_FindsAShortOutageInALongWindow(t *testing.T) {
 		addMinutes(t, cluster, "eased", 4*day, withEpisodes(20, episode{421, 25, 25}, episode{421, 200, 2}), 1)
 		f("eased", 30, "eased{*} median slower 421 ended")
 
+		// A remainder that lasts is a present change, however mild it is.
+		addMinutes(t, cluster, "lingering", 4*day, withEpisodes(20, episode{214, 25, 25}, episode{214, 214, 2}), 1)
+		f("lingering", 1, "lingering{*} median slower 214", "lingering{*} median slower 214 ended")
+		f("lingering", 30, "lingering{*} median slower 214", "lingering{*} median slower 214 ended")
+
+		// Long steps blur two outages into one rise, whose end looks like a fall.
+		addMinutes(t, cluster, "twice", 4*day, withEpisodes(20, episode{421, 25, 50}, episode{369, 25, 20}), 1, 1)
+		f("twice", 1, "twice{*} median slower 421 ended", "twice{*} median slower 369 ended")
+
+		// The shorter steps around its start see only a part of this rise.
+		addMinutes(t, cluster, "long", 4*day, withEpisodes(20, episode{814, 15, 1.6}, episode{814, 600, 10}), 1)
+		f("long", 1, "long{*} median slower 814 ended")
+
 		// The usual tail is slower than most values of the outage, which therefore moves only the mean of its step.
 		addMinutes(t, cluster, "tail", 4*day, withEpisodes(20, episode{999, 25, 50}), append(slices.Repeat([]float64{1}, 49), 100)...)
 		f("tail", 30, "tail{*} median slower 999 ended")
+	})
+}
+
+func TestChanges_ListsTheOutageOfAServiceOnce(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		const day = 24 * 60
+		cluster := startCluster(t, 1)
+		f := func(name string, cart, others []episode, want ...string) {
+			t.Helper()
+			addMinutes(t, cluster, name+`{job="cart"}`, day, withEpisodes(20, cart...), 1, 1)
+			addMinutes(t, cluster, name+`{job="auth"}`, day, withEpisodes(10, others...), 1)
+			addMinutes(t, cluster, name+`{job="pay"}`, day, withEpisodes(400, others...), 1)
+			wantChanges(t, cluster.Client(), window.ChangesQuery{Names: []string{name}, Span: window.Last(24 * time.Hour)}, want...)
+		}
+
+		// It touches three steps, in which the tail of the whole name rises mildly.
+		outage := []episode{{427, 21, 50}}
+		f("one", outage, nil, `one{job="cart",*} median slower 427 ended`)
+		f("all", outage, outage, "all{*} median slower 427 ended")
 	})
 }
 

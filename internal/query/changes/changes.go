@@ -90,6 +90,9 @@ type Shift struct {
 	stepSeconds int64   // the length of the first step of After
 	hasFineBins bool    // the statistic is the mean of such steps
 	track       *track
+	segment     segment
+
+	changePerValue float64 // set by WithPeriods
 }
 
 // Kind is the shape of a Shift.
@@ -157,6 +160,7 @@ func (t *track) shiftOf(s segment, score float64, searched window.Span) Shift {
 		index:     t.statistic.index,
 		size:      s.size,
 		track:     t,
+		segment:   s,
 
 		stepSeconds: t.span(s.from, s.from+1).Seconds(),
 		hasFineBins: t.isMeanOfFineBins(),

@@ -16,6 +16,7 @@ type Period struct {
 	Count     uint64
 	Quantiles [len(Quantiles)]sketch.Estimate
 	Mean      float64
+	AtMost    sketch.Ranks // the number of values up to a threshold, if one was given
 }
 
 // Summary returns the figures that a response has.
@@ -48,6 +49,48 @@ func (s Shift) IsConfirmed(before, after Period) bool {
 	isTail := s.index != medianIndex && gap(high.Quantiles[medianIndex], high.Quantiles[s.index]) >= 0
 	distance := gap(low.Quantiles[s.index], high.Quantiles[s.index])
 	return distance > 0 || distance == 0 && isTail
+}
+
+// valueIn returns the shifted statistic of a period.
+func (s Shift) valueIn(p Period) float64 {
+	if s.Statistic == window.StatisticMean {
+		return p.Mean
+	}
+	return p.Quantiles[s.index].Float64()
+}
+
+// IsSharedBy reports whether the shifted statistic of other values has moved at least half as far.
+func (s Shift) IsSharedBy(before, after Period) bool { return s.sizeIn(before, after) >= s.size/2 }
+
+// IsSharedByMost is IsSharedBy for the median of the other values, which a few of them cannot move.
+func (s Shift) IsSharedByMost(before, after Period) bool {
+	return s.ofMedian().IsSharedBy(before, after)
+}
+
+// RemainderIn returns s with at most the size that it has between the periods of another time. It returns false if that
+// is so small that the values have returned.
+func (s Shift) RemainderIn(before, after Period) (_ Shift, remains bool) {
+	size := max(s.sizeIn(before, after), s.ofMedian().sizeIn(before, after))
+	remains = size >= min(s.size/2, math.Log(maxRemainder))
+
+	s.size = min(s.size, size)
+	return s, remains
+}
+
+func (s Shift) ofMedian() Shift {
+	s.Statistic, s.index = window.StatisticMedian, medianIndex
+	return s
+}
+
+// sizeIn returns the size that the shift has between two periods, or 0 if they have too few values to tell.
+func (s Shift) sizeIn(before, after Period) float64 {
+	if before.Count == 0 || after.Count == 0 || s.index > medianIndex && !hasTail(s.index, before, after) {
+		return 0
+	}
+
+	levels := []float64{s.valueIn(before), s.valueIn(after)}
+	convertToLevels(levels)
+	return s.Kind.direction() * (levels[1] - levels[0])
 }
 
 // hasTail reports whether both periods have enough values to locate a quantile.

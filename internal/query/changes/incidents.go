@@ -1,18 +1,10 @@
 package changes
 
-import (
-	"math"
-	"slices"
+import "math"
 
-	"github.com/distributed-median-tracker/dmt/internal/base/lists"
-)
-
-// minSevere is the least factor of an outage. With a lower one, a long window would list every burst that the short
-// windows within it have.
-const minSevere = 4
-
-// IsSevere reports whether a shift is a rise that is large enough to be called an outage.
-func (s Shift) IsSevere() bool { return s.Kind != LastingFall && s.size >= math.Log(minSevere) }
+// maxSpread is the factor by which two changes may differ and still be alike. With a higher one, the row of a name would
+// hide the service that is worst off. With a lower one, noise would give one incident a row for each service.
+const maxSpread = 2
 
 // Includes reports whether a reader who is told of s needs no row for other. The shifts may be of different
 // statistics, or of a name and one of its groups.
@@ -55,14 +47,50 @@ func (s Shift) undoes(rise Shift) bool {
 	return len(earlier) == 0 || median(earlier)-median(later) < min(s.size/2, math.Log(maxRemainder))
 }
 
-// IsWidespread reports whether the shifts of some groups, out of a number of judged ones, are better described by one
-// shift of the whole name: three quarters of the groups have changed, and none stands out.
-func IsWidespread(shifts []Shift, judged int) bool {
-	if len(shifts) < 2 || 4*len(shifts) < 3*judged {
-		return false
-	}
+// coincides reports whether two shifts have the same direction, and share at least half of the time of each.
+func (s Shift) coincides(other Shift) bool {
+	shared := s.After.Intersect(other.After)
+	return s.Kind.Change() == other.Kind.Change() && !shared.Empty() &&
+		2*shared.Seconds() >= max(s.After.Seconds(), other.After.Seconds())
+}
 
-	sizes := lists.Map(shifts, func(s Shift) float64 { return s.size })
-	slices.Sort(sizes)
-	return sizes[len(sizes)-1] <= 2*sizes[(len(sizes)-1)/2]
+// StandsOutFrom reports whether the factor of s is clearly larger than that of other.
+func (s Shift) StandsOutFrom(other Shift) bool { return s.size > other.size+math.Log(maxSpread) }
+
+// Likeness is the way in which most groups of a name have changed alike.
+type Likeness int
+
+// These are the values of Likeness.
+const (
+	Unlike     Likeness = iota
+	SameFactor          // as under an overload
+	SameAmount          // as behind a slow proxy
+)
+
+// LikenessOf returns the way in which three quarters of a number of judged groups have changed like their whole name s.
+// All shifts are from WithPeriods.
+func (s Shift) LikenessOf(groups []Shift, judged int) Likeness {
+	for _, likeness := range []Likeness{SameFactor, SameAmount} {
+		alike := 0
+		for _, group := range groups {
+			if s.Absorbs(group, likeness) && group.Absorbs(s, likeness) {
+				alike++
+			}
+		}
+		if alike > 1 && 4*alike >= 3*judged {
+			return likeness
+		}
+	}
+	return Unlike
+}
+
+// Absorbs reports whether the row of a whole name s, whose groups have a likeness, replaces that of a group.
+func (s Shift) Absorbs(group Shift, likeness Likeness) bool {
+	switch {
+	case likeness == Unlike, !s.coincides(group), s.Kind == EndedRise && group.Kind == LastingRise:
+		return false
+	case likeness == SameAmount:
+		return group.changePerValue <= maxSpread*s.changePerValue
+	}
+	return !group.StandsOutFrom(s)
 }

@@ -4,8 +4,6 @@ import (
 	"math"
 	"slices"
 	"testing"
-
-	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 )
 
 // shiftBy returns the shift of a kind in steady values that are multiplied by a factor.
@@ -57,18 +55,51 @@ func TestShift_Includes(t *testing.T) {
 	}
 }
 
-func TestIsWidespread(t *testing.T) {
-	f := func(factors []float64, judged int, want bool) {
+// riseOf returns a lasting rise of the second half hour, by a factor and by an amount.
+func riseOf(factor, amount float64) Shift {
+	return Shift{After: minuteSpan(30, 60), size: math.Log(factor), changePerValue: amount}
+}
+
+func TestShift_LikenessOf(t *testing.T) {
+	f := func(judged int, want Likeness, groups ...Shift) {
 		t.Helper()
-		shifts := lists.Map(factors, func(factor float64) Shift { return Shift{size: math.Log(factor)} })
-		if got := IsWidespread(shifts, judged); got != want {
-			t.Errorf("IsWidespread(%v, %d) = %v, want %v", factors, judged, got, want)
+		if got := riseOf(5, 100).LikenessOf(groups, judged); got != want {
+			t.Errorf("LikenessOf(%+v, %d) = %v, want %v", groups, judged, got, want)
 		}
 	}
-	f([]float64{3, 3}, 2, true)
-	f([]float64{2, 5, 20}, 4, true)
+	f(4, SameFactor, riseOf(3, 1), riseOf(5, 100), riseOf(9, 1000))
+	f(4, SameAmount, riseOf(1.5, 90), riseOf(5, 100), riseOf(90, 110))
 
-	f([]float64{3}, 1, false)
-	f([]float64{3, 3}, 3, false)
-	f([]float64{1.5, 50}, 2, false)
+	f(1, Unlike, riseOf(5, 100))
+	f(3, Unlike, riseOf(5, 100), riseOf(5, 100))
+	f(2, Unlike, riseOf(5, 100), riseOf(1.5, 10))
+	f(2, Unlike, riseOf(5, 100), riseOf(50, 1000))
+}
+
+func TestShift_Absorbs(t *testing.T) {
+	whole := riseOf(5, 100)
+	ended, fall, later := whole, whole, whole
+	ended.Kind = EndedRise
+	fall.Kind = LastingFall
+	later.After = minuteSpan(50, 60)
+
+	for _, c := range []struct {
+		name         string
+		whole, group Shift
+		likeness     Likeness
+		want         bool
+	}{
+		{"a smaller factor", whole, riseOf(1.5, 1000), SameFactor, true},
+		{"a larger factor", whole, riseOf(12, 100), SameFactor, false},
+		{"the same amount", whole, riseOf(90, 100), SameAmount, true},
+		{"a larger amount", whole, riseOf(5, 300), SameAmount, false},
+		{"without a likeness", whole, whole, Unlike, false},
+		{"a later rise", whole, later, SameFactor, false},
+		{"a fall", whole, fall, SameFactor, false},
+		{"a group that has not recovered", ended, whole, SameFactor, false},
+	} {
+		if got := c.whole.Absorbs(c.group, c.likeness); got != c.want {
+			t.Errorf("%s: Absorbs = %v, want %v", c.name, got, c.want)
+		}
+	}
 }

@@ -2,6 +2,7 @@ package changes
 
 import (
 	"cmp"
+	"math"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -12,13 +13,14 @@ const (
 	// microseconds of a runtime would compete with requests. With a longer one, the drift of batch jobs would.
 	halfDelay = 100 * time.Millisecond
 
-	// minUrgentDelay is the added time from which a lasting rise precedes all other kinds. With a shorter one, a
-	// large factor of a tiny duration could push an outage off the first page.
+	// minUrgentDelay is the added time from which a lasting rise or a collapse precedes all other changes. With a
+	// shorter one, a large factor of a tiny duration could push an outage off the first page.
 	minUrgentDelay = time.Millisecond
 
-	// assumedDelay stands for the added time of values that are not known to be durations. It places them below the
-	// delays that users notice, and above those that they do not.
-	assumedDelay = 5 * time.Millisecond
+	// These stand for the added time of values that are not known to be durations. Those without a unit may be, so they
+	// rank between the delays that users notice and those that they do not. Sizes and the like are never urgent.
+	unknownUnitDelay = 5 * minUrgentDelay
+	otherUnitDelay   = minUrgentDelay / 2
 
 	// fallWeight is that of the score of a fall. Most are harmless, but a collapse can mean that requests fail at once.
 	fallWeight = 0.5
@@ -30,11 +32,19 @@ type Rank struct {
 	cost     float64
 }
 
-// Rank returns the rank of a confirmed shift. unit is the duration of the value 1, or 0 if values are no durations.
-func (s Shift) Rank(before, after Period, unit time.Duration) Rank {
-	delay := assumedDelay.Seconds()
-	if unit != 0 {
-		delay = s.changePerValue(before, after) * unit.Seconds()
+// Unit is the unit of the values, as far as the rank depends on it. The zero value is an unknown one.
+type Unit struct {
+	Duration time.Duration // that of the value 1; 0 unless the values are durations
+	IsKnown  bool
+}
+
+// Rank returns the rank of a shift from WithPeriods.
+func (s Shift) Rank(unit Unit) Rank {
+	delay := unknownUnitDelay.Seconds()
+	if unit.Duration != 0 {
+		delay = s.changePerValue * unit.Duration.Seconds()
+	} else if unit.IsKnown {
+		delay = otherUnitDelay.Seconds()
 	}
 
 	// This form of delay / (delay + halfDelay) also holds for an infinite delay.
@@ -42,23 +52,25 @@ func (s Shift) Rank(before, after Period, unit time.Duration) Rank {
 	if s.Kind == LastingFall {
 		cost *= fallWeight
 	}
-	return Rank{isUrgent: s.Kind == LastingRise && delay >= minUrgentDelay.Seconds(), cost: cost}
+
+	isCollapse := s.Kind == LastingFall && s.size >= math.Log(minCollapse)
+	return Rank{isUrgent: (s.Kind == LastingRise || isCollapse) && delay >= minUrgentDelay.Seconds(), cost: cost}
 }
 
-// changePerValue returns how far the mean has moved in the direction of the shift. One huge value can hide that, so it
-// is at least the movement of the shifted quantile, times the share of the values beyond it.
-func (s Shift) changePerValue(before, after Period) float64 {
+// WithPeriods returns s with the change of each value, which is how far the mean has moved in the direction of the shift.
+// One huge value can hide that, so it is at least the movement of the shifted quantile, times the share of the values
+// beyond it.
+func (s Shift) WithPeriods(before, after Period) Shift {
 	direction := s.Kind.direction()
-	change := 0.0
 	if moved := direction * (after.Mean - before.Mean); moved > 0 { // false for an unknown mean
-		change = moved
+		s.changePerValue = moved
 	}
 
 	if s.Statistic != window.StatisticMean {
-		moved := direction * (after.Quantiles[s.index].Float64() - before.Quantiles[s.index].Float64())
-		change = max(change, moved*(1-Quantiles[s.index]))
+		moved := direction * (s.valueIn(after) - s.valueIn(before))
+		s.changePerValue = max(s.changePerValue, moved*(1-Quantiles[s.index]))
 	}
-	return change
+	return s
 }
 
 // Compare orders ranks from the most important one down.

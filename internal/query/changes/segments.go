@@ -9,8 +9,8 @@ const (
 	// minFactor is the smallest change that is reported. A lower one would list the drift of very steady metrics.
 	minFactor = 1.25
 
-	// minCollapse is the least factor of a fall that is reported although it directly follows a burst. A lower one
-	// would list more of the swings of unsteady metrics.
+	// minCollapse is the least factor of a fall that may mean that requests fail at once. It is urgent, and is reported
+	// even directly after a burst. A lower one would list more of the swings of unsteady metrics.
 	minCollapse = 10
 
 	// minPhase, minBefore and minEnded are the least numbers of steps of a phase, before a change, and of a rise that
@@ -35,6 +35,7 @@ const (
 type segment struct {
 	base, from, to int
 	similarFrom    int // since this step, the level has been about that of the base
+	easedFrom      int // since this step, it has been below that of an outage
 	kind           Kind
 	size           float64 // the positive change of the level, in the direction of the kind
 }
@@ -96,7 +97,7 @@ func (t *track) segmentFrom(edges []int, phase int) segment {
 	levelOf := func(phase int) float64 { return t.mean(edges[phase], edges[phase+1]) }
 	step := levelOf(phase) - levelOf(phase-1)
 
-	s := segment{from: edges[phase], to: len(t.levels), kind: LastingRise}
+	s := segment{from: edges[phase], kind: LastingRise}
 	if step < 0 {
 		s.kind = LastingFall
 	}
@@ -121,18 +122,21 @@ func (t *track) segmentFrom(edges []int, phase int) segment {
 	s.base = min(s.base, s.from-minBefore)
 	base := t.mean(s.base, s.from)
 
-	// The change ends with the first steps that have returned to the base.
-	furthest := 0.0
-	for later := phase; later < len(edges)-1; later++ {
-		change := s.kind.direction() * (levelOf(later) - base)
-		furthest = max(furthest, change)
+	// findEnd returns the first of some steps that have undone half of the change, and are within a factor of the base.
+	findEnd := func(factor float64) int {
+		furthest := 0.0
+		for later := phase; later < len(edges)-1; later++ {
+			change := s.kind.direction() * (levelOf(later) - base)
+			furthest = max(furthest, change)
 
-		hasReturned := change < min(furthest/2, math.Log(maxRemainder))
-		if hasReturned && edges[later+1]-edges[later] >= minEnded {
-			s.to = edges[later]
-			break
+			if change < min(furthest/2, math.Log(factor)) && edges[later+1]-edges[later] >= minEnded {
+				return edges[later]
+			}
 		}
+		return len(t.levels)
 	}
+	s.to = findEnd(maxRemainder)
+	s.easedFrom = findEnd(minSevere)
 
 	if s.to < len(t.levels) {
 		if s.kind == LastingFall || s.to-s.from < minEnded {

@@ -17,6 +17,10 @@ const (
 	// normal noise. A lower value only costs reads, since shorter steps must confirm the spike.
 	spikeContrast = 3
 
+	// A spike that exceeds the usual one by the factor minExcess is unusual, however large the usual one is. With a
+	// higher one, a slow nightly job would hide an outage, and with a lower one, its slower runs would be listed.
+	minExcess = 1.75
+
 	// spikeNeighbours is the number of steps on each side with which a step is compared.
 	spikeNeighbours = 4
 )
@@ -38,7 +42,7 @@ func (search Search) FindSpikes(steps []Step) []Shift {
 			period := min(t.length(), max(1, stepsPerDay))
 			usual := usualMaximum(0, s.from-1, period, func(i int) float64 { return heights[i] })
 
-			if LastingRise.isUnusual(s.size, usual) {
+			if LastingRise.isUnusual(s.size, usual) || s.size > usual+math.Log(minExcess) {
 				length := float64(s.to - s.from)
 				score := s.size / (usual + baseVariation) * length / (length + halfLength)
 				spikes = append(spikes, t.shiftOf(s, score, search.Span))

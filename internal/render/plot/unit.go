@@ -112,6 +112,9 @@ func (u Unit) normalise(v float64) (converted float64, isTime bool) {
 // IsTime reports whether u is known to be a unit of time.
 func (u Unit) IsTime() bool { return slices.Equal(u.symbolsWithSIPrefix, timeSymbols) }
 
+// IsKnown reports whether the values have a unit, as opposed to plain numbers.
+func (u Unit) IsKnown() bool { return u.symbol != "" }
+
 // Duration returns the duration of the value 1, or 0 unless u is a unit of time.
 func (u Unit) Duration() time.Duration {
 	if nanoseconds, isTime := u.normalise(1); isTime {

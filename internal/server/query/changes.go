@@ -24,7 +24,7 @@ const (
 	maxChangeSteps = 100
 
 	// MaxExplainedChanges is the number of changes that are explained. Each reads all series of its selector. Those
-	// beyond minExplainedChanges, the rows of the first page, are explained only while half of the request's time is left.
+	// beyond minExplainedChanges, the rows of the first page, are explained only while the request has time to spare.
 	MaxExplainedChanges = 50
 	minExplainedChanges = 4
 
@@ -205,7 +205,14 @@ func rankChanges(list []examination, top int) (result window.Changes) {
 	active := make(map[string]bool)
 	var rows []changeRow
 
-	for _, x := range list {
+	// Overlapping selectors of the query can find the same change of the same values.
+	type values struct {
+		name, unit    string
+		before, after window.Period
+	}
+	firstFinder := make(map[values]int)
+
+	for i, x := range list {
 		names[x.name] = true
 		if x.isJudged {
 			judged[x.name] = true
@@ -214,30 +221,26 @@ func rankChanges(list []examination, top int) (result window.Changes) {
 		if x.hasValues || len(x.warnings) > 0 {
 			active[x.name] = true
 		}
-		rows = append(rows, x.rows...)
 		result.Warnings = append(result.Warnings, x.warnings...)
-	}
 
-	// A selector of the query can also be a group of another one.
-	type key struct {
-		metric window.Metric
-		span   window.Span
+		for _, row := range x.rows {
+			key := values{x.name, row.change.Unit, row.change.Before, row.change.After}
+			if finder, isFound := firstFinder[key]; !isFound || finder == i {
+				firstFinder[key] = i
+				rows = append(rows, row)
+			}
+		}
 	}
-	listed := make(map[key]bool)
 
 	slices.SortStableFunc(rows, func(a, b changeRow) int { return a.rank.Compare(b.rank) })
-	for _, row := range rows {
-		k := key{row.change.Metric, row.change.After.Span}
-		if !listed[k] && len(result.Changes) < top {
-			result.Changes = append(result.Changes, row.change)
-		}
-		listed[k] = true
+	for _, row := range rows[:min(len(rows), top)] {
+		result.Changes = append(result.Changes, row.change)
 	}
 
 	result.Names = len(names)
 	result.Examined = len(judged)
 	result.Idle = len(names) - len(active)
-	result.Omitted = len(listed) - len(result.Changes)
+	result.Omitted = len(rows) - len(result.Changes)
 	return result
 }
 
@@ -245,8 +248,11 @@ func rankChanges(list []examination, top int) (result window.Changes) {
 func explainChanges(ctx context.Context, source Source, result *window.Changes, began, now time.Time) error {
 	deadline, hasDeadline := ctx.Deadline()
 
+	// The next explanation may be slower than any so far, and the response needs time too.
+	reserve := deadline.Sub(began) / 5
+
 	for i := range min(len(result.Changes), MaxExplainedChanges) {
-		if i >= minExplainedChanges && hasDeadline && time.Until(deadline) < time.Since(began) {
+		if i >= minExplainedChanges && hasDeadline && time.Until(deadline) < reserve {
 			warning := fmt.Sprintf("the labels of only the first %d changes were searched, for lack of time", i)
 			result.Warnings = append(result.Warnings, warning)
 			break
@@ -256,7 +262,10 @@ func explainChanges(ctx context.Context, source Source, result *window.Changes, 
 		q := c.ExplainQuery()
 		q.Read = window.Stale // the source is up to date
 
+		start := time.Now()
 		e, err := Explain(ctx, source, q, now)
+		reserve = max(reserve, 3*time.Since(start))
+
 		if isAboutOneMetric(err) {
 			warning := fmt.Sprintf("the labels of %s were not searched: %v", display.ChangedSelector(c.Metric), err)
 			result.Warnings = append(result.Warnings, warning)

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/changes"
 	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -104,38 +103,44 @@ func (e examiner) examine(ctx context.Context, selector window.Selector, x *exam
 	all := whole.series[0]
 	x.hasValues = e.hasValues(all)
 
-	wholeRows, isJudged, err := e.judge(ctx, all, 1)
-	if err != nil || len(groups.series) <= 1 {
-		x.rows = wholeRows
-		x.isJudged = isJudged
-		return err
+	if len(groups.series) > 1 {
+		if err := e.judgeGroups(ctx, groups.series, &all, x); err != nil {
+			return err
+		}
 	}
 
-	var groupRows []changeRow
-	judgedGroups := 0
-	for _, group := range shortenLabels(groups.series, x.usedLabels) {
+	rows, isJudged, err := e.judge(ctx, all)
+	if err != nil {
+		return err
+	}
+	x.rows = mergeLevels(rows, all.groupRows)
+	x.isJudged = isJudged || all.judgedGroups > 0
+	return nil
+}
+
+// judgeGroups adds the results of the groups of a name to its whole series, and counts the unjudged ones in x.
+func (e examiner) judgeGroups(ctx context.Context, groups []stepSeries, whole *stepSeries, x *examination) (err error) {
+	for _, group := range shortenLabels(groups, x.usedLabels) {
 		if !e.hasValues(group) {
 			continue
 		}
-		if group.selector, err = narrowSelector(selector, group.labels...); err != nil {
+		if group.selector, err = narrowSelector(whole.selector, group.labels...); err != nil {
 			return err
 		}
-		group.units = all.units // an error about the units of its history must list those of all groups
+		group.units = whole.units // an error about the units of its history must list those of all groups
+		group.peers = len(groups)
 
-		rows, isJudged, err := e.judge(ctx, group, len(groups.series))
+		rows, isJudged, err := e.judge(ctx, group)
 		if err != nil {
 			return err
 		}
-		groupRows = append(groupRows, rows...)
+		whole.groupRows = append(whole.groupRows, rows...)
 		if isJudged {
-			judgedGroups++
+			whole.judgedGroups++
 		} else {
 			x.unjudgedGroups++
 		}
 	}
-
-	x.rows = mergeLevels(wholeRows, groupRows, judgedGroups)
-	x.isJudged = isJudged || judgedGroups > 0
 	return nil
 }
 
@@ -165,33 +170,4 @@ func shortenLabels(groups []stepSeries, used map[string]bool) []stepSeries {
 		groups[i].labels = group.labels[:n]
 	}
 	return groups
-}
-
-// mergeLevels returns one row for each incident. That of a group replaces that of the whole name, unless nearly all
-// groups have the same change.
-func mergeLevels(wholeRows, groupRows []changeRow, judgedGroups int) (rows []changeRow) {
-	for _, whole := range wholeRows {
-		isPart := func(group changeRow) bool {
-			return group.change.Change == whole.change.Change && (whole.shift.Includes(group.shift) || group.shift.Includes(whole.shift))
-		}
-
-		var parts []changes.Shift
-		best := whole.rank
-		for _, group := range groupRows {
-			if isPart(group) {
-				parts = append(parts, group.shift)
-				best = slices.MinFunc([]changes.Rank{best, group.rank}, changes.Rank.Compare)
-			}
-		}
-
-		switch {
-		case changes.IsWidespread(parts, judgedGroups):
-			whole.rank = best
-			rows = append(rows, whole)
-			groupRows = slices.DeleteFunc(groupRows, func(group changeRow) bool { return isPart(group) && whole.shift.Includes(group.shift) })
-		case !isIncluded(groupRows, whole.shift):
-			rows = append(rows, whole)
-		}
-	}
-	return append(rows, groupRows...)
 }

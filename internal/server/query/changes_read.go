@@ -3,11 +3,13 @@ package query
 import (
 	"context"
 	"slices"
+	"strconv"
 	"unsafe"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/changes"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -24,6 +26,13 @@ type stepSeries struct {
 	labels   []window.Label // of the group
 	units    []string       // as in window.Result
 	steps    []changes.Step // those that have values; not empty
+
+	group string // identifies the group by all labels of the division
+	peers int    // the number of groups that are judged with this one; 1 for a whole name
+
+	// groupRows and judgedGroups are the results of the groups, if this is their whole name.
+	groupRows    []changeRow
+	judgedGroups int
 }
 
 // stepTable is the result of a read by groups.
@@ -46,7 +55,7 @@ func mergeUnits(name string, a, b []string) ([]string, error) {
 	return units, nil
 }
 
-func windowsQuery(selector window.Selector, windows []window.Span) storage.WindowsQuery {
+func windowsQuery(selector window.Selector, windows ...window.Span) storage.WindowsQuery {
 	return storage.WindowsQuery{
 		Name:    selector.Name(),
 		Labels:  labelConditions(selector.Conditions()),
@@ -73,7 +82,7 @@ func (e examiner) readSteps(ctx context.Context, selector window.Selector, group
 		return table, nil
 	}
 
-	q := windowsQuery(selector, windows)
+	q := windowsQuery(selector, windows...)
 	q.Query.GroupBy = groupBy
 
 	// The mean shows an outage within a long step whatever the usual tail is, and there it adds little to the cost.
@@ -93,7 +102,9 @@ func (e examiner) readSteps(ctx context.Context, selector window.Selector, group
 		}
 		hasFineBins = !numbers.SumIfWide
 
-		table.series = append(table.series, stepSeries{selector: selector, labels: s.Labels, units: s.Units, steps: steps})
+		table.series = append(table.series, stepSeries{
+			selector: selector, labels: s.Labels, units: s.Units, steps: steps, group: display.Labels(s.Labels), peers: 1,
+		})
 		allUnits = append(allUnits, s.Units...)
 		stepCount += len(steps)
 		return querymem.From(ctx).Need(querymem.Points, stepCount, int(unsafe.Sizeof(changes.Step{})))
@@ -120,19 +131,28 @@ func (t stepTable) usedLabels() map[string]bool {
 	return used
 }
 
-// readPeriods merges the values of two successive spans.
-func (e examiner) readPeriods(
-	ctx context.Context, selector window.Selector, first, second window.Span,
-) (before, after changes.Period, _ error) {
-	q := windowsQuery(selector, []window.Span{first, second})
+// readPeriods merges the values of the two successive windows of q. It leaves out the groups in omitted.
+func (e examiner) readPeriods(ctx context.Context, q storage.WindowsQuery, omitted map[string]bool) (before, after changes.Period, _ error) {
+	if omitted != nil {
+		q.Query.GroupBy = e.groupBy
+		q.GroupKey = func(labels []window.Label) string { return strconv.FormatBool(omitted[display.Labels(labels)]) }
+	}
+
 	err := e.source.QueryWindows(ctx, q, func(part storage.WindowsPart) error {
 		for _, r := range part.Results {
+			if omitted[display.Labels(r.Labels)] {
+				continue
+			}
+
 			period := changes.Period{Span: r.Span, Count: r.Count, Mean: r.Stats[0].Value.Float64() / float64(r.Count)}
 			for i, estimate := range r.Estimates {
 				period.Quantiles[i] = estimate.Estimate
 			}
+			if len(r.Counts) > 0 {
+				period.AtMost = r.Counts[0].Ranks
+			}
 
-			if r.Span.To < second.To {
+			if r.Span.To < q.Windows[1].To {
 				before = period
 			} else {
 				after = period

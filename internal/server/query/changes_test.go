@@ -136,7 +136,7 @@ func TestChanges_ListsWhatItCanAndSaysWhatItLeftOut(t *testing.T) {
 		}
 		const undivided = "a was examined only as a whole: group_by: too many"
 		f(time.Minute, undivided)
-		f(23*time.Second, undivided, "the labels of only the first 6 changes were searched, for lack of time")
+		f(23*time.Second, undivided, "the labels of only the first 9 changes were searched, for lack of time")
 		f(9*time.Second, undivided, "the labels of only the first 4 changes were searched, for lack of time")
 	})
 }

@@ -1,0 +1,53 @@
+package changes
+
+import (
+	"math"
+
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// Threshold returns a value between the shifted statistic of both periods. It returns false if there is none.
+func (s Shift) Threshold(before, after Period) (sketch.Number, bool) {
+	a, b := s.valueIn(before), s.valueIn(after)
+	middle := a/2 + b/2
+	if a > 0 && b > 0 {
+		middle = math.Sqrt(a) * math.Sqrt(b)
+	}
+
+	threshold, err := sketch.Float(middle)
+	return threshold, err == nil
+}
+
+// ExceedsChance reports whether the share of the values beyond the Threshold has changed by more than chance would give
+// in any of a number of trials. Both periods need AtMost.
+//
+// The noise of the steps does not show that. If a rare value is far from the usual ones, as a cache miss is, the median of
+// a few values is steady, and then jumps.
+func (s Shift) ExceedsChance(before, after Period, trials int) bool {
+	low, high := before, after
+	if s.Kind == LastingFall {
+		low, high = after, before
+	}
+
+	// The values of a wide bucket that holds the threshold count for the shift.
+	lowAbove, lowCount := float64(low.Count-low.AtMost.Upper), float64(low.Count)
+	highAbove, highCount := float64(high.Count-high.AtMost.Lower), float64(high.Count)
+	if highAbove/highCount <= lowAbove/lowCount {
+		return false
+	}
+
+	// By chance, two shares fit better than one by this ratio about once in as many trials.
+	logRatio := logLikelihood(lowAbove, lowCount) + logLikelihood(highAbove, highCount) -
+		logLikelihood(lowAbove+highAbove, lowCount+highCount)
+	return logRatio > math.Log(float64(trials))
+}
+
+// logLikelihood returns the logarithm of the probability of a sequence with some hits, if their share is the true one.
+func logLikelihood(hits, count float64) (sum float64) {
+	for _, n := range []float64{hits, count - hits} {
+		if n > 0 {
+			sum += n * math.Log(n/count)
+		}
+	}
+	return sum
+}

@@ -1,0 +1,58 @@
+package changes
+
+import (
+	"math"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// minSevere is the least factor of an outage. With a lower one, a long window would list every burst that the short
+// windows within it have.
+const minSevere = 4
+
+// IsSevere reports whether a shift is a rise that is large enough to be called an outage.
+func (s Shift) IsSevere() bool { return s.Kind != LastingFall && s.size >= math.Log(minSevere) }
+
+// OutageIn returns the outage with which a rise begins, if there is one. It leaves out a milder remainder, such as the
+// time in which a queue drains, because the average of both can be small.
+func (search Search) OutageIn(rise Shift) (Shift, bool) {
+	t, s := rise.track, rise.segment
+	if s.easedFrom == s.to || s.easedFrom-s.from < minEnded {
+		return rise, rise.IsSevere()
+	}
+
+	s.kind = EndedRise
+	s.to = s.easedFrom
+	s.size = t.mean(s.from, s.to) - t.mean(s.base, s.from)
+
+	outage := t.shiftOf(s, t.score(s), search.Span)
+	outage.Score = max(outage.Score, rise.Score)
+	return outage, outage.IsSevere()
+}
+
+// SpansWithout returns the spans in which s must still show if it is more than some outages that shorter steps have found.
+// For a rise, after is the longest part of its time without them, or the last part if it lasts; it may be empty. For a
+// fall, before precedes the outages that have raised its base.
+func (s Shift) SpansWithout(outages []Shift) (before, after window.Span) {
+	before = s.Before
+	rest := spanset.Set{s.After}
+
+	for _, o := range outages {
+		switch {
+		case o.Kind == LastingFall || o.stepSeconds >= s.stepSeconds:
+		case s.Kind != LastingFall:
+			// The step on each side of an outage may have some of its values.
+			rest = spanset.Subtract(rest, spanset.Set{{From: o.After.From - o.stepSeconds, To: o.After.To + o.stepSeconds}})
+		case o.After.Overlaps(s.Before) && o.Before.To < before.To:
+			before = o.Before
+		}
+	}
+
+	for _, part := range rest {
+		if s.Kind == LastingRise || part.Seconds() > after.Seconds() {
+			after = part
+		}
+	}
+	return before, after
+}
