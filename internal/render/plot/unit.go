@@ -46,6 +46,7 @@ const maxUnitLength = 8
 // uses the suffix of the metric name, such as _seconds.
 func UnitOf(name, stated string) Unit {
 	if stated == "" {
+		name = strings.TrimSuffix(name, "_total") // in Prometheus' names, it follows the unit
 		if at := strings.LastIndexByte(name, '_'); at >= 0 {
 			return knownUnits[name[at+1:]]
 		}

@@ -21,6 +21,8 @@ func TestUnit_Format(t *testing.T) {
 	f("http_seconds", "", "-inf", "-inf")
 	f("page_us", "", "1,500,000", "1.5 s")
 	f("page_ns", "", "9007199254740993", "9007199254740993 ns")
+	f("pauses_seconds_total", "", "0.00007", "70 µs")
+	f("requests_total", "", "70", "70")
 	f("body_bytes", "", "2000", "2 kB")
 	f("lat_seconds", "ms", "20", "20 ms")
 	f("body", "By", "999", "999 B")
