@@ -35,6 +35,9 @@ const (
 // Retries send the elapsed time to the member in a header.
 type firstAttemptTimeKey struct{}
 
+// longAttemptsKey is the context key that marks a query which does less if its attempt has less time.
+type longAttemptsKey struct{}
+
 // errOutcomeUnknown is returned when the context ends before a call has succeeded or been rejected.
 var errOutcomeUnknown = errors.New("gave up")
 
@@ -128,10 +131,18 @@ type retrier struct {
 // attemptContext returns the context for one attempt, with its timeout. For a query or command,
 // each attempt that times out doubles the timeout, at most three times.
 func (r *retrier) attemptContext(ctx context.Context, try int) (context.Context, context.CancelFunc) {
+	const maxDoublings = 3
+
 	timeout := r.conn.attemptTimeout
 	if r.policy.isForeground {
-		timeout <<= min(r.timeoutCount, 3)
+		timeout <<= min(r.timeoutCount, maxDoublings)
 	}
+
+	// Such a query would never time out and earn more. A third of its time is kept for another member.
+	if deadline, ok := ctx.Deadline(); ok && ctx.Value(longAttemptsKey{}) != nil {
+		timeout = min(max(timeout, time.Until(deadline)/3*2), r.conn.attemptTimeout<<maxDoublings)
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	if r.policy.isForeground && try > 0 {
 		ctx = context.WithValue(ctx, firstAttemptTimeKey{}, r.firstAttemptAt)

@@ -329,6 +329,9 @@ func warnIgnoredFields(q window.Query) (warnings []string) {
 // Changes ranks the metric names and services whose distribution has changed, and finds the time of each change. The
 // list is empty for a quiet system. Retries and errors are as for Query. If no matching name has values in the window,
 // it returns the response and ErrNoData.
+//
+// A member that is short of time examines less, and warns of that. So an attempt gets two thirds of the time that ctx
+// has left, up to eight times Options.Timeout.
 func (c *Client) Changes(ctx context.Context, q window.ChangesQuery) (window.Changes, error) {
 	if _, err := q.Check(time.Now()); err != nil {
 		return window.Changes{}, newRefusedError(err, "")
@@ -336,7 +339,7 @@ func (c *Client) Changes(ctx context.Context, q window.ChangesQuery) (window.Cha
 
 	request := api.ChangesQueryToProto(q)
 	request.Partial = c.allowPartial()
-	res, err := callUnary(ctx, c, (*member).Changes, request)
+	res, err := callUnary(context.WithValue(ctx, longAttemptsKey{}, true), c, (*member).Changes, request)
 	if err != nil {
 		return window.Changes{}, reportOldMember(err)
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -17,6 +18,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/hint"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
@@ -120,6 +122,8 @@ func noNamesError(q window.ChangesQuery, c window.Changes) error {
 	switch {
 	case len(patterns)+len(q.Exclude) == 0:
 		text = fmt.Sprintf("no metric has values in %v", c.Span)
+	case slices.ContainsFunc(patterns, mentionsNode):
+		text += "; " + display.NodeIsNoLabel
 	case len(patterns) == 1 && len(q.Exclude) == 0 && !strings.ContainsAny(strings.TrimSuffix(patterns[0], "{*}"), "*?[{"):
 		part := strings.TrimSuffix(patterns[0], "{*}")
 		if q, ok := translate.PromQL(part); ok { // it drops a suffix such as _bucket
@@ -128,6 +132,13 @@ func noNamesError(q window.ChangesQuery, c window.Changes) error {
 		text += "; to match a part of a name, run: " + shell.Join("dmt", "changes", "*"+part+"*")
 	}
 	return cli.NoDataError(text)
+}
+
+// mentionsNode reports whether a pattern ends with a condition on "instance" or "node".
+func mentionsNode(pattern string) bool {
+	_, conditions, _ := strings.Cut(pattern, "{")
+	selector, err := window.ParseSelector("name{" + conditions)
+	return err == nil && hint.MentionsNode(selector)
 }
 
 func (a *changesArgs) explainCommand(c window.MetricChange) string {

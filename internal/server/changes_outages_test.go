@@ -30,15 +30,20 @@ func withEpisodes(median float64, episodes ...episode) func(age int) float64 {
 	}
 }
 
-// addMinutes records values in each of the past minutes: one for each of the factors.
+// addMinutes records values in each of the past minutes: one for each of the factors. A median of 0 is a pause.
 func addMinutes(t *testing.T, cluster *clustertest.Cluster, metric string, minutes int, median func(age int) float64, factors ...float64) {
 	t.Helper()
 	c := cluster.Client()
 	handle := c.Recorder("web-1", client.RecorderOptions{}).Metric(metric)
 	for age := minutes; age > 0; age-- {
+		value := median(age)
+		if value == 0 {
+			continue
+		}
+
 		s := sketch.New(sketch.DefaultPrecision)
 		for _, factor := range factors {
-			if err := s.Add(median(age) * factor); err != nil {
+			if err := s.Add(value * factor); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -69,6 +74,11 @@ func TestChanges_ListsEachIncidentOfAName(t *testing.T) {
 		f("relapse", []episode{{40, 10, 10}, {8, 8, 2}}, "relapse{*} median slower 8", "relapse{*} median slower 40 ended")
 		f("outages", []episode{{50, 10, 50}, {20, 10, 10}}, "outages{*} median slower 50 ended", "outages{*} median slower 20 ended")
 		f("bursts", []episode{{50, 10, 3}, {20, 10, 2}}, "bursts{*} median slower 50 ended")
+		f("worse", []episode{{50, 50, 10}, {4, 4, 5}}, "worse{*} median slower 50", "worse{*} median slower 4")
+		f("gradual", []episode{{50, 50, 10}, {30, 30, 3}, {24, 24, 3}}, "gradual{*} median slower 50")
+
+		// The fall is to half of the level before the outage, which is no collapse.
+		f("mended", []episode{{40, 10, 25}, {30, 30, 0.5}}, "mended{*} median slower 40 ended", "mended{*} median faster 30")
 	})
 }
 
@@ -91,6 +101,9 @@ func TestChanges_FindsAShortOutageInALongWindow(t *testing.T) {
 		addMinutes(t, cluster, "ongoing", 4*day, withEpisodes(20, episode{24, 24, 50}), 1)
 		f("ongoing", 30, "ongoing{*} median slower 24")
 
+		today := window.Span{From: minutesAgo(1000).Unix(), To: minutesAgo(-300).Unix()}
+		wantChanges(t, c, window.ChangesQuery{Names: []string{"ongoing"}, Span: today}, "ongoing{*} median slower 24")
+
 		// Neither is an outage, although each moves the tail of its step.
 		addMinutes(t, cluster, "minor", day, withEpisodes(20, episode{421, 25, 3}, episode{900, 1, 50}), 1)
 		f("minor", 1)
@@ -111,6 +124,16 @@ func TestChanges_FindsAShortOutageInALongWindow(t *testing.T) {
 		// The shorter steps around its start see only a part of this rise.
 		addMinutes(t, cluster, "long", 4*day, withEpisodes(20, episode{814, 15, 1.6}, episode{814, 600, 10}), 1)
 		f("long", 1, "long{*} median slower 814 ended")
+
+		// The outage goes on beyond the neighbours of its spike.
+		addMinutes(t, cluster, "stays", 4*day, withEpisodes(20, episode{421, 25, 20}, episode{421, 421, 10}), 1)
+		f("stays", 1, "stays{*} median slower 421")
+
+		addMinutes(t, cluster, "young", day, withEpisodes(20, episode{421, 25, 50}), 1)
+		f("young", 30, "young{*} median slower 421 ended")
+
+		addMinutes(t, cluster, "paused", 4*day, withEpisodes(20, episode{1100, 679, 0}, episode{421, 25, 50}), 1)
+		f("paused", 1, "paused{*} median slower 421 ended")
 
 		// The usual tail is slower than most values of the outage, which therefore moves only the mean of its step.
 		addMinutes(t, cluster, "tail", 4*day, withEpisodes(20, episode{999, 25, 50}), append(slices.Repeat([]float64{1}, 49), 100)...)
@@ -135,6 +158,13 @@ func TestChanges_ListsTheOutageOfAServiceOnce(t *testing.T) {
 		outage := []episode{{427, 21, 50}}
 		f("one", outage, nil, `one{job="cart",*} median slower 427 ended`)
 		f("all", outage, outage, "all{*} median slower 427 ended")
+
+		// Only the fastest service has an outage, and so is dated in shorter steps.
+		for job, factor := range map[string]float64{"cart": 3, "pay": 3, "auth": 5} {
+			addMinutes(t, cluster, `alike{job="`+job+`"}`, day, withEpisodes(100/(factor*factor), episode{424, 90, factor}), 1)
+		}
+		wantChanges(t, cluster.Client(), window.ChangesQuery{Names: []string{"alike"}, Span: window.Last(24 * time.Hour)},
+			`alike{*} median slower 424 ended job="auth" about 5 times slower`)
 	})
 }
 

@@ -36,6 +36,7 @@ type statistic struct {
 	weight float64
 }
 
+// statistics has the quantiles at their indexes.
 var statistics = []statistic{
 	{window.StatisticMedian, medianIndex, 1, 1},
 	{window.StatisticP90, p90Index, 4, 0.5},
@@ -158,7 +159,6 @@ func (t *track) shiftOf(s segment, score float64, searched window.Span) Shift {
 		After:     t.span(s.from, s.to),
 		Score:     t.statistic.weight * score,
 		index:     t.statistic.index,
-		size:      s.size,
 		track:     t,
 		segment:   s,
 
@@ -169,10 +169,7 @@ func (t *track) shiftOf(s segment, score float64, searched window.Span) Shift {
 		shift.Before = t.span(s.base, s.from-1)
 	}
 
-	factor := math.Exp(s.kind.direction() * s.size)
-	if t.areLogarithms && !math.IsInf(factor, 0) {
-		shift.Factor = factor
-	}
+	shift.setSize(s.size)
 
 	// A rise has also ended if its values have. Rare values get as much time as their steps usually are apart.
 	silence := searched.To - shift.After.To
@@ -181,6 +178,15 @@ func (t *track) shiftOf(s segment, score float64, searched window.Span) Shift {
 		shift.Kind = EndedRise
 	}
 	return shift
+}
+
+// setSize sets the change of level, and the factor that it means.
+func (s *Shift) setSize(size float64) {
+	s.size = size
+	s.Factor = math.Exp(s.Kind.direction() * size)
+	if !s.track.areLogarithms || math.IsInf(s.Factor, 0) {
+		s.Factor = 0
+	}
 }
 
 // CanJudge reports whether there are enough steps for Detect to find a shift.

@@ -64,21 +64,22 @@ func (s Shift) IsSharedBy(before, after Period) bool { return s.sizeIn(before, a
 
 // IsSharedByMost is IsSharedBy for the median of the other values, which a few of them cannot move.
 func (s Shift) IsSharedByMost(before, after Period) bool {
-	return s.ofMedian().IsSharedBy(before, after)
+	return s.ofQuantile(medianIndex).IsSharedBy(before, after)
 }
 
-// RemainderIn returns s with at most the size that it has between the periods of another time. It returns false if that
-// is so small that the values have returned.
+// RemainderIn returns s with the size that it has between the periods of another time. It returns false if that is so
+// small that the values have returned.
 func (s Shift) RemainderIn(before, after Period) (_ Shift, remains bool) {
-	size := max(s.sizeIn(before, after), s.ofMedian().sizeIn(before, after))
+	// The median serves periods that are too short for a tail, and the p90 shows an incident that flaps.
+	size := max(s.sizeIn(before, after), s.ofQuantile(medianIndex).sizeIn(before, after), s.ofQuantile(p90Index).sizeIn(before, after))
 	remains = size >= min(s.size/2, math.Log(maxRemainder))
 
-	s.size = min(s.size, size)
+	s.size = size
 	return s, remains
 }
 
-func (s Shift) ofMedian() Shift {
-	s.Statistic, s.index = window.StatisticMedian, medianIndex
+func (s Shift) ofQuantile(index int) Shift {
+	s.Statistic, s.index = statistics[index].name, index
 	return s
 }
 
@@ -87,10 +88,7 @@ func (s Shift) sizeIn(before, after Period) float64 {
 	if before.Count == 0 || after.Count == 0 || s.index > medianIndex && !hasTail(s.index, before, after) {
 		return 0
 	}
-
-	levels := []float64{s.valueIn(before), s.valueIn(after)}
-	convertToLevels(levels)
-	return s.Kind.direction() * (levels[1] - levels[0])
+	return s.Kind.direction() * changeOfLevel(s.valueIn(before), s.valueIn(after))
 }
 
 // hasTail reports whether both periods have enough values to locate a quantile.

@@ -13,7 +13,7 @@ func (s Shift) Includes(other Shift) bool {
 	case s.Kind != LastingFall && other.Kind == LastingFall:
 		// Time-outs and fast failures often come together, but the end of a rise must not hide the failures.
 		return other.undoes(s) || s.Kind == LastingRise && s.beginsWith(other)
-	case s.Kind == LastingFall && other.Kind != LastingFall, s.Kind == EndedRise && other.Kind == LastingRise:
+	case s.Kind == LastingFall && other.Kind != LastingFall, s.Kind == EndedRise && other.Kind == LastingRise, other.Escalates(s):
 		return false
 	}
 
@@ -28,11 +28,26 @@ func (s Shift) beginsWith(other Shift) bool {
 	return max(distance, -distance) <= 2*min(s.stepSeconds, other.stepSeconds)
 }
 
+// Escalates reports whether s is a sudden outage on top of an earlier rise of the same statistic and series.
+func (s Shift) Escalates(rise Shift) bool {
+	from := s.segment.from
+	if s.track != rise.track || !s.IsSevere() || from < rise.segment.from+minBefore || from >= rise.segment.to {
+		return false
+	}
+	return jump{before: 1, after: 1}.height(s.track, from) >= math.Log(minSevere)
+}
+
 // undoes reports whether a fall only takes back a rise: it starts from the time of the rise, and returns to about
 // the level before that.
 func (s Shift) undoes(rise Shift) bool {
-	if !s.Before.Overlaps(rise.After) {
-		return false
+	return s.Beyond(rise).size < min(s.size/2, math.Log(maxRemainder))
+}
+
+// Beyond returns the part of a fall that goes below the level before a rise, if that has raised its base. Otherwise the
+// end of an outage could look like a collapse. Other shifts are returned as they are.
+func (s Shift) Beyond(rise Shift) Shift {
+	if s.Kind != LastingFall || rise.Kind == LastingFall || !s.Before.Overlaps(rise.After) {
+		return s
 	}
 
 	var earlier, later []float64
@@ -44,7 +59,17 @@ func (s Shift) undoes(rise Shift) bool {
 			earlier = append(earlier, level)
 		}
 	}
-	return len(earlier) == 0 || median(earlier)-median(later) < min(s.size/2, math.Log(maxRemainder))
+
+	size := 0.0
+	if len(earlier) > 0 {
+		size = median(earlier) - median(later)
+	}
+	if size < s.size {
+		s.Before = rise.Before
+		s.Score *= size / s.size
+		s.setSize(size)
+	}
+	return s
 }
 
 // coincides reports whether two shifts have the same direction, and share at least half of the time of each.
@@ -56,6 +81,12 @@ func (s Shift) coincides(other Shift) bool {
 
 // StandsOutFrom reports whether the factor of s is clearly larger than that of other.
 func (s Shift) StandsOutFrom(other Shift) bool { return s.size > other.size+math.Log(maxSpread) }
+
+// Exceeds reports whether a whole name has changed by more than a group can have made it, in factor or in amount. Both
+// shifts are from WithPeriods.
+func (s Shift) Exceeds(group Shift) bool {
+	return s.StandsOutFrom(group) || s.changePerValue > group.changePerValue
+}
 
 // Likeness is the way in which most groups of a name have changed alike.
 type Likeness int

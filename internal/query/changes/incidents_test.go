@@ -103,3 +103,15 @@ func TestShift_Absorbs(t *testing.T) {
 		}
 	}
 }
+
+func TestShift_Exceeds(t *testing.T) {
+	f := func(group Shift, want bool) {
+		t.Helper()
+		if got := riseOf(5, 100).Exceeds(group); got != want {
+			t.Errorf("Exceeds(%+v) = %v, want %v", group, got, want)
+		}
+	}
+	f(riseOf(50, 0.3), true)
+	f(riseOf(1.5, 1000), true)
+	f(riseOf(4, 200), false)
+}

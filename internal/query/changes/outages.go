@@ -31,6 +31,42 @@ func (search Search) OutageIn(rise Shift) (Shift, bool) {
 	return outage, outage.IsSevere()
 }
 
+// ContinueIn extends an outage that lasts until the end of its steps over longer ones. It has ended unless it comes within
+// a step of end.
+func (s Shift) ContinueIn(longer []Step, end int64) Shift {
+	s.Kind = EndedRise
+
+	// The tail of a longer step is higher, so the base comes from those too.
+	var earlier []float64
+	for _, step := range longer {
+		value := s.track.statistic.of(&step)
+		if math.IsNaN(value) {
+			continue
+		}
+		if step.Span.To <= s.After.From {
+			earlier = append(earlier, value)
+		}
+		if step.Span.From < s.After.To || len(earlier) == 0 {
+			continue
+		}
+
+		size := changeOfLevel(median(earlier[max(0, len(earlier)-MinLength):]), value)
+		if size < min(s.size/2, math.Log(minSevere)) {
+			s.Kind = EndedRise
+			break
+		}
+
+		s.After.To = step.Span.To
+		share := float64(step.Span.Seconds()) / float64(s.After.Seconds())
+		s.setSize(s.size + share*(size-s.size))
+
+		if end-step.Span.To <= step.Span.Seconds() {
+			s.Kind = LastingRise
+		}
+	}
+	return s
+}
+
 // SpansWithout returns the spans in which s must still show if it is more than some outages that shorter steps have found.
 // For a rise, after is the longest part of its time without them, or the last part if it lasts; it may be empty. For a
 // fall, before precedes the outages that have raised its base.

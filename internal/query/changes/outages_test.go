@@ -66,3 +66,36 @@ func TestShift_RemainderIn(t *testing.T) {
 	f(tail, 5, 0, false, false)
 	f(riseOf(1.5, 0), 1.4, 1000, true, false)
 }
+
+func TestShift_RemainderInCountsAnIncidentThatFlaps(t *testing.T) {
+	before, after := periodBetween(t, 10, 10), periodBetween(t, 300, 300)
+	after.Quantiles[medianIndex] = before.Quantiles[medianIndex]
+
+	if _, remains := riseOf(5, 0).RemainderIn(before, after); !remains {
+		t.Error("RemainderIn = false for a usual median and a high p90, want true")
+	}
+}
+
+func TestShift_ContinueIn(t *testing.T) {
+	outage := shiftBy(t, LastingRise, func(m int) float64 { return during(m, 30, 60, 100) })
+
+	// The longer steps have half an hour each, and twice the level. Four of them follow the outage.
+	f := func(wantKind Kind, wantEnd int, wantFactor float64, factors ...float64) {
+		t.Helper()
+		var longer []Step
+		for i, factor := range append([]float64{1, 100}, factors...) {
+			longer = append(longer, histogramStep(2*factor, math.NaN()))
+			longer[i].Span = minuteSpan(30*i, 30*i+30)
+		}
+
+		got := outage.ContinueIn(longer, 180*60)
+		if got.Kind != wantKind || got.After != minuteSpan(30, wantEnd) || math.Round(got.Factor) != wantFactor {
+			t.Errorf("ContinueIn(%v) = %+v, want the kind %v and the factor %v until minute %d", factors, got, wantKind, wantFactor, wantEnd)
+		}
+	}
+	f(EndedRise, 60, 100, 3, 100, 100, 100)
+	f(EndedRise, 90, 50, 25)
+	f(EndedRise, 150, 100, 100, 100, 100, 1)
+	f(LastingRise, 150, 100, 100, 100, 100)
+	f(LastingRise, 180, 100, 100, math.NaN(), 100, 100)
+}

@@ -17,6 +17,10 @@ const (
 	// normal noise. A lower value only costs reads, since shorter steps must confirm the spike.
 	spikeContrast = 3
 
+	// A step that is maxSpikeThreshold times as high as its neighbours needs no such contrast. A lower value costs reads
+	// of noisy series, and a higher one misses outages.
+	maxSpikeThreshold = 8
+
 	// A spike that exceeds the usual one by the factor minExcess is unusual, however large the usual one is. With a
 	// higher one, a slow nightly job would hide an outage, and with a lower one, its slower runs would be listed.
 	minExcess = 1.75
@@ -86,7 +90,9 @@ func (t *track) spikeHeights() []float64 {
 // findHighSteps returns the runs of long steps in the window that are high enough to be spikes. The size of a run is its
 // largest height.
 func (t *track) findHighSteps(heights []float64) (runs []segment) {
-	least := max(math.Log(minFactor), spikeContrast*median(lists.Map(heights, math.Abs)))
+	// A daily cycle makes every step high or low, which must not rule out an outage.
+	least := min(spikeContrast*median(lists.Map(heights, math.Abs)), math.Log(maxSpikeThreshold))
+	least = max(least, math.Log(minFactor))
 
 	for i := t.first; i < len(heights); i++ {
 		if heights[i] < least || t.span(i, i+1).Seconds() < int64(LongStep) {

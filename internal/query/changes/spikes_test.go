@@ -50,6 +50,7 @@ func TestFindSpikes_Shapes(t *testing.T) {
 		{"a nightly job", halfHour, -240, every(48, 10), nil},
 		{"more than the nightly job", halfHour, -240, func(i int) float64 { return every(48, 3)(i) * single(20, 50)(i) }, []int{20}},
 		{"twice a slow nightly job", halfHour, -240, func(i int) float64 { return every(48, 25)(i) * single(20, 50)(i) }, []int{20}},
+		{"on top of a daily cycle", 3 * window.Hour, -240, func(i int) float64 { return during((i+240)%8, 0, 4, 5) * single(18, 20)(i) }, []int{18}},
 		{"an outage every ten days", halfDay, -240, every(20, 50), []int{0, 20, 40}},
 	} {
 		steps, search := longSteps(c.length, c.first, func(i int) Step { return histogramStep(c.factor(i), math.NaN()) })

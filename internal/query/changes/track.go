@@ -94,6 +94,13 @@ func convertToLevels(values []float64) (areLogarithms bool) {
 	return false
 }
 
+// changeOfLevel returns the difference of the levels of two values.
+func changeOfLevel(from, to float64) float64 {
+	levels := []float64{from, to}
+	convertToLevels(levels)
+	return levels[1] - levels[0]
+}
+
 // sumsWithoutSpikes returns the running sums of the medians of three neighbours. These keep the edges of a shift.
 func sumsWithoutSpikes(levels []float64) []float64 {
 	sums := make([]float64, len(levels)+1)

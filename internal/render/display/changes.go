@@ -92,3 +92,6 @@ func ChangesSummary(c window.Changes) string {
 	}
 	return text
 }
+
+// NodeIsNoLabel is the advice for a search for changes that selects or divides by "instance" or "node".
+const NodeIsNoLabel = "the node is not a label: dmt explain compares each node with its own past"

@@ -12,6 +12,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -51,7 +52,7 @@ func Changes(ctx context.Context, source Source, q window.ChangesQuery, now time
 	if err != nil {
 		return window.Changes{}, err
 	}
-	e := examiner{source: source, groupBy: q.GroupBy, tiers: tiers}
+	e := examiner{source: source, groupBy: q.GroupBy, tiers: tiers, budget: newTimeBudget(ctx)}
 	if len(e.groupBy) == 0 {
 		e.groupBy = serviceLabels
 	}
@@ -60,6 +61,7 @@ func Changes(ctx context.Context, source Source, q window.ChangesQuery, now time
 	e.searched = q.Span.Outward(tiers.Base())
 	e.step = plot.Step(e.searched, tiers.Base(), maxChangeSteps)
 	e.searched.From = e.step.Floor(e.searched.From)
+	e.end = min(e.searched.To, tiers.Base().Ceil(now.Unix()+1))
 
 	selectors, err := listSelectors(ctx, source, q)
 	if err != nil {
@@ -76,7 +78,12 @@ func Changes(ctx context.Context, source Source, q window.ChangesQuery, now time
 
 	result := rankChanges(list, q.Top)
 	result.Warnings = append(result.Warnings, display.ExpiredNamesWarnings(expired)...)
-	result.Warnings = append(result.Warnings, unusedLabelWarnings(q.GroupBy, list)...)
+	if e.budget.hasSkipped.Load() {
+		result.Warnings = append(result.Warnings, budgetWarning)
+	} else {
+		result.Warnings = append(result.Warnings, unusedLabelWarnings(q.GroupBy, list)...)
+	}
+
 	result.Span = e.searched
 	result.Step = e.step.Duration()
 	result.GroupBy = slices.Clone(e.groupBy)
@@ -191,9 +198,15 @@ func unusedLabelWarnings(groupBy []string, list []examination) (warnings []strin
 	}
 
 	for _, label := range groupBy {
-		if !slices.ContainsFunc(list, func(x examination) bool { return x.usedLabels[label] }) {
-			warnings = append(warnings, fmt.Sprintf("no examined metric has the label %q, so it divides nothing", label))
+		if slices.ContainsFunc(list, func(x examination) bool { return x.usedLabels[label] }) {
+			continue
 		}
+
+		warning := fmt.Sprintf("no examined metric has the label %q, so it divides nothing", label)
+		if translate.IsNodeLabel(label) {
+			warning += "; " + display.NodeIsNoLabel
+		}
+		warnings = append(warnings, warning)
 	}
 	return warnings
 }

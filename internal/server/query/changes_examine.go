@@ -19,11 +19,11 @@ type examiner struct {
 	searched window.Span // starts at a multiple of step
 	step     window.Width
 	groupBy  []string
+	budget   *timeBudget
 
-	// If the window is a part of a longer one, only the rises that overlap focus are of interest. endsEarly is set if
-	// the longer window goes on after searched.
-	focus     window.Span
-	endsEarly bool
+	// If searched is a part of the query's window, only the rises that overlap focus are of interest.
+	focus window.Span
+	end   int64 // of the query's window, or the present if that is earlier
 
 	tiers                     window.Tiers
 	nodeCutoffs, fleetCutoffs []int64 // the retention cutoffs of each tier
@@ -36,7 +36,9 @@ type changeRow struct {
 	rank   changes.Rank
 	group  string // as in stepSeries
 
-	likeness changes.Likeness // of the groups, if the series is their whole name
+	// These are set for a whole name that keeps its row although some of its groups have one.
+	isBeyondGroups bool
+	likeness       changes.Likeness
 
 	// isHidden is set if another row tells enough. This one then only keeps its end from being listed as a fall.
 	isHidden bool
@@ -50,26 +52,37 @@ func isIncluded(rows []changeRow, shift changes.Shift) bool {
 	})
 }
 
-// judge returns the changes of a series from readRecent. isJudged is false if its steps are
-// too few to rule out a change.
+// judge returns the changes of a series from readRecent. isJudged is false if its steps are too few to
+// rule out a change.
 func (e examiner) judge(ctx context.Context, s stepSeries) (rows []changeRow, isJudged bool, err error) {
 	search := changes.Search{Span: e.searched, Groups: s.peers}
 
+	var spikes []changes.Shift
 	if search.NeedsHistory(s.steps) {
 		if err := e.addHistory(ctx, &s); err != nil {
 			return nil, false, err
 		}
-		if rows, err = e.confirmShifts(ctx, s, e.keepFocused(search.Detect(s.steps))); err != nil {
-			return nil, false, err
-		}
+		e.bridgePause(&s)
 
-		outages, err := e.findOutages(ctx, s, rows, e.keepFocused(search.FindSpikes(s.steps)))
-		if err != nil {
+		shifts := e.keepFocused(search.Detect(s.steps))
+		if rows, err = e.confirmShifts(ctx, s, e.isolateOutages(s, shifts)); err != nil {
 			return nil, false, err
 		}
-		if rows, err = e.mergeOutages(ctx, s, rows, outages); err != nil {
-			return nil, false, err
-		}
+		spikes = search.FindSpikes(s.steps)
+	}
+
+	// A new series has too few long steps for one to stand out, so all are examined in shorter ones.
+	if !search.CanJudge(s.steps) && e.step >= changes.LongStep && e.hasValues(s) {
+		lifetime := window.Span{From: s.steps[0].Span.From, To: s.steps[len(s.steps)-1].Span.To}
+		spikes = append(spikes, changes.Shift{After: lifetime.Intersect(e.searched)})
+	}
+
+	outages, err := e.findOutages(ctx, s, rows, e.keepFocused(spikes))
+	if err != nil {
+		return nil, false, err
+	}
+	if rows, err = e.mergeOutages(ctx, s, rows, outages); err != nil {
+		return nil, false, err
 	}
 
 	return rows, len(rows) > 0 || search.CanJudge(s.steps) && !search.RisesTooEarly(s.steps), nil
@@ -94,17 +107,25 @@ func (e examiner) addHistory(ctx context.Context, s *stepSeries) error {
 	return err
 }
 
-// confirmShifts returns the first shift of each kind that the merged values confirm, and further outages that have
-// ended. It leaves out those that are part of an earlier one.
+// confirmShifts returns the first shift of each kind that the merged values confirm, and further outages. It leaves out
+// those that are part of an earlier one.
 func (e examiner) confirmShifts(ctx context.Context, s stepSeries, shifts []changes.Shift) (rows []changeRow, _ error) {
-	for _, shift := range shifts {
-		if isIncluded(rows, shift) {
+	for _, detected := range shifts {
+		if isIncluded(rows, detected) {
 			continue
 		}
 
-		hasKind := slices.ContainsFunc(rows, func(r changeRow) bool { return !r.isHidden && r.shift.Kind == shift.Kind })
-		isEndedOutage := shift.Kind == changes.EndedRise && shift.IsSevere()
-		if hasKind && !isEndedOutage {
+		shift := detected
+		hasKind := false
+		isFurtherOutage := shift.Kind == changes.EndedRise && shift.IsSevere()
+		for _, row := range rows {
+			hasKind = hasKind || !row.isHidden && row.shift.Kind == shift.Kind
+			isFurtherOutage = isFurtherOutage || shift.Escalates(row.shift)
+			if part := detected.Beyond(row.shift); part.Score < shift.Score {
+				shift = part
+			}
+		}
+		if hasKind && !isFurtherOutage {
 			rows = append(rows, changeRow{shift: shift, isHidden: true})
 			continue
 		}

@@ -76,6 +76,10 @@ func (e examiner) examineOrSkip(ctx context.Context, selector window.Selector) (
 
 // examine searches the values of a selector as a whole and in groups, and sets the results of x.
 func (e examiner) examine(ctx context.Context, selector window.Selector, x *examination) error {
+	if e.budget.isSpent() {
+		e.groupBy = nil
+	}
+
 	groups, err := e.readRecent(ctx, selector, e.groupBy)
 	if _, isInput := errors.AsType[*window.InputError](err); isInput {
 		undivided := fmt.Sprintf("%s was examined only as a whole: %v", x.name, err)
@@ -121,7 +125,7 @@ func (e examiner) examine(ctx context.Context, selector window.Selector, x *exam
 // judgeGroups adds the results of the groups of a name to its whole series, and counts the unjudged ones in x.
 func (e examiner) judgeGroups(ctx context.Context, groups []stepSeries, whole *stepSeries, x *examination) (err error) {
 	for _, group := range shortenLabels(groups, x.usedLabels) {
-		if !e.hasValues(group) {
+		if !e.hasValues(group) || e.budget.isSpent() {
 			continue
 		}
 		if group.selector, err = narrowSelector(whole.selector, group.labels...); err != nil {

@@ -23,10 +23,11 @@ func (e examiner) compareWithGroups(ctx context.Context, whole stepSeries, row c
 		if group.shift.After.Overlaps(row.shift.After) || group.shift.Includes(row.shift) {
 			shifts = append(shifts, group.shift)
 			changed[group.group] = true
-			exceedsGroups = exceedsGroups && row.shift.StandsOutFrom(group.shift)
+			exceedsGroups = exceedsGroups && row.shift.Exceeds(group.shift)
 		}
 	}
 
+	row.isBeyondGroups = true
 	if row.likeness = row.shift.LikenessOf(shifts, whole.judgedGroups); row.likeness != changes.Unlike {
 		return row, nil
 	}

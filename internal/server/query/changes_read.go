@@ -22,10 +22,11 @@ const leadSteps = 8
 
 // stepSeries has the steps of a name or of a group.
 type stepSeries struct {
-	selector window.Selector
-	labels   []window.Label // of the group
-	units    []string       // as in window.Result
-	steps    []changes.Step // those that have values; not empty
+	selector    window.Selector
+	labels      []window.Label // of the group
+	units       []string       // as in window.Result
+	steps       []changes.Step // those that have values; not empty
+	longerSteps []changes.Step // in a part of the window, those of the enclosing searches
 
 	group string // identifies the group by all labels of the division
 	peers int    // the number of groups that are judged with this one; 1 for a whole name

@@ -3,6 +3,7 @@ package query
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -141,6 +142,35 @@ func TestChanges_ListsWhatItCanAndSaysWhatItLeftOut(t *testing.T) {
 	})
 }
 
+// slowStepsSource takes a second for each read of steps, and three if it is by groups.
+type slowStepsSource struct{ Source }
+
+func (s slowStepsSource) QueryNumbers(ctx context.Context, q storage.WindowsQuery, n evaluate.Numbers) (storage.WindowsPart, error) {
+	time.Sleep(time.Duration(1+len(q.Query.GroupBy)) * time.Second)
+	return s.Source.QueryNumbers(ctx, q, n)
+}
+
+func TestChanges_FallsBackToWholeNamesBeforeItsDeadline(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, forwarder := nodetest.Open(t)
+		reader := NewReader(node, forwarder, nodetest.NoOutcomes{}, func(window.Read, int, time.Duration) {})
+		for _, value := range []int64{10, 10, 10, 10, 10, 10, 90, 90, 90} {
+			time.Sleep(5 * time.Minute)
+			for i := range 100 {
+				nodetest.Add(t, node, fmt.Sprintf(`m%d{job="j%d"}`, i%5, i), "n", value)
+			}
+		}
+
+		ctx, cancel := context.WithTimeout(t.Context(), 24*time.Second)
+		defer cancel()
+
+		got, err := Changes(ctx, slowStepsSource{reader}, window.ChangesQuery{Span: window.Last(6 * time.Hour)}, reader.Now())
+		if err != nil || len(got.Changes) != 5 || !slices.Contains(got.Warnings, budgetWarning) {
+			t.Errorf("Changes = %d changes with the warnings %q, %v; want one for each name, and %q", len(got.Changes), got.Warnings, err, budgetWarning)
+		}
+	})
+}
+
 // hourlySource has one bucket for each hour before a time, and records the spans of its reads.
 type hourlySource struct {
 	Source
@@ -169,7 +199,7 @@ func (s *hourlySource) QueryNumbers(_ context.Context, q storage.WindowsQuery, n
 func TestExamine_HistoryEndsBeforeAWidenedFirstStep(t *testing.T) {
 	const hour = int64(window.Hour)
 	source := &hourlySource{until: 10 * hour}
-	e := examiner{source: source, searched: window.Span{From: 10 * hour, To: 11 * hour}, step: window.Minute}
+	e := examiner{source: source, searched: window.Span{From: 10 * hour, To: 11 * hour}, step: window.Minute, budget: new(timeBudget)}
 	if err := e.examine(t.Context(), window.Selector{}, new(examination)); err != nil {
 		t.Fatal(err)
 	}

@@ -3,6 +3,7 @@ package query
 import (
 	"context"
 	"slices"
+	"sort"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/changes"
@@ -39,7 +40,7 @@ func (e examiner) findOutages(ctx context.Context, s stepSeries, coarse []change
 	var examined []window.Span
 	for _, shift := range slices.Concat(rises, spikes) {
 		isExamined := func(span window.Span) bool { return span.Intersect(shift.After) == shift.After }
-		if len(examined) == len(rises)+maxSpikes || slices.ContainsFunc(examined, isExamined) {
+		if len(examined) == len(rises)+maxSpikes || slices.ContainsFunc(examined, isExamined) || e.budget.isSpent() {
 			continue
 		}
 
@@ -49,7 +50,7 @@ func (e examiner) findOutages(ctx context.Context, s stepSeries, coarse []change
 			examined = append(examined, shift.After)
 			found, err = closer.judgeAgain(ctx, s)
 		} else if !shift.Before.Empty() && !isIncluded(coarse, shift) { // no shorter steps are kept
-			found, err = e.confirmShifts(ctx, s, []changes.Shift{shift})
+			found, err = e.confirmShifts(ctx, s, e.isolateOutages(s, []changes.Shift{shift}))
 		}
 		if err != nil {
 			return nil, err
@@ -69,10 +70,16 @@ func (e examiner) findOutages(ctx context.Context, s stepSeries, coarse []change
 
 // mergeOutages returns the rows of a series in long steps together with its outages, so that none repeats another.
 func (e examiner) mergeOutages(ctx context.Context, s stepSeries, coarse, outages []changeRow) ([]changeRow, error) {
-	causes := lists.Map(slices.Concat(outages, s.groupRows), func(r changeRow) changes.Shift { return r.shift })
+	all := lists.Map(slices.Concat(outages, s.groupRows), func(r changeRow) changes.Shift { return r.shift })
+	own := all[:len(outages)]
 
 	var kept []changeRow
 	for _, row := range coarse {
+		causes := all
+		if row.isBeyondGroups {
+			causes = own
+		}
+
 		// A row that is gone without the time of the outages is only their blur.
 		base, changed := row.shift.SpansWithout(causes)
 		if changed.Empty() {
@@ -101,11 +108,14 @@ func (e examiner) mergeOutages(ctx context.Context, s stepSeries, coarse, outage
 // and at least the buckets that are kept of that time.
 func (e examiner) zoomTo(focus window.Span) examiner {
 	span := window.Span{From: focus.From - int64(e.step), To: focus.To + int64(e.step)}.Intersect(e.searched)
+	if focus.From < e.end { // the future would look like a pause of the values
+		span.To = min(span.To, e.end)
+	}
+
 	width := e.tiers[e.tiers.Finest(focus.From, e.fleetCutoffs)].Width
 	minutes := plot.Steps(span, window.Minute)
 
 	e.focus = focus
-	e.endsEarly = e.endsEarly || span.To < e.searched.To
 	e.step = plot.Step(span, width, min(minutes, maxChangeSteps))
 	e.searched = window.Span{From: e.step.Floor(span.From), To: span.To}
 	return e
@@ -118,33 +128,55 @@ func (e examiner) judgeAgain(ctx context.Context, s stepSeries) ([]changeRow, er
 		return nil, err
 	}
 
+	later := s.longerSteps[countEndedBy(s.longerSteps, s.steps[len(s.steps)-1].Span.To):]
+	s.longerSteps = slices.Concat(s.steps, later)
 	s.steps = table.series[0].steps
 	rows, _, err := e.judge(ctx, s)
 	return rows, err
 }
 
-// keepFocused returns the shifts that are of interest. In a part of a window, outages come first, so that a milder view
-// of one does not take its row.
+func countEndedBy(steps []changes.Step, t int64) int {
+	return sort.Search(len(steps), func(i int) bool { return steps[i].Span.To > t })
+}
+
+// bridgePause prepends some longer steps to a series whose history lies in a pause, such as a night without requests.
+func (e examiner) bridgePause(s *stepSeries) {
+	if n := countEndedBy(s.longerSteps, s.steps[0].Span.From); n > 0 && countEndedBy(s.steps, e.focus.From) < leadSteps {
+		s.steps = slices.Concat(s.longerSteps[max(0, n-leadSteps):n], s.steps)
+	}
+}
+
+// keepFocused removes the shifts that are of no interest in a part of the window.
 func (e examiner) keepFocused(shifts []changes.Shift) []changes.Shift {
+	return slices.DeleteFunc(shifts, func(s changes.Shift) bool {
+		return !e.focus.Empty() && (s.Kind == changes.LastingFall || !s.After.Overlaps(e.focus))
+	})
+}
+
+// isolateOutages replaces the rises in a part of the window by their outages. These come first, so that a milder view of
+// one does not take its row. The other rises follow, with those that outlast their outage until the end of the window.
+func (e examiner) isolateOutages(s stepSeries, rises []changes.Shift) []changes.Shift {
 	if e.focus.Empty() {
-		return shifts
+		return rises
 	}
 
 	var outages, others []changes.Shift
-	for _, s := range shifts {
-		if s.Kind == changes.LastingFall || !s.After.Overlaps(e.focus) {
-			continue
-		}
-		if e.endsEarly { // the longer steps would have shown a rise that lasts
-			s.Kind = changes.EndedRise
+	for _, rise := range rises {
+		outage, hasOutage := changes.Search{Span: e.searched}.OutageIn(rise)
+
+		// The end of the part is not the present. A mild rise that goes on is left to the longer steps.
+		if e.searched.To < e.end {
+			rise.Kind = changes.EndedRise
+			if outage.Kind == changes.LastingRise {
+				outage = outage.ContinueIn(s.longerSteps, e.end)
+			}
 		}
 
-		outage, hasOutage := changes.Search{Span: e.searched}.OutageIn(s)
 		if hasOutage {
 			outages = append(outages, outage)
 		}
-		if !hasOutage || outage.Kind != s.Kind {
-			others = append(others, s)
+		if !hasOutage || rise.Kind == changes.LastingRise && outage.Kind == changes.EndedRise {
+			others = append(others, rise)
 		}
 	}
 

@@ -1,0 +1,36 @@
+package query
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+)
+
+// budgetWarning accompanies the result of a search that has spent its timeBudget.
+const budgetWarning = "for lack of time, some names were examined only as a whole and in the steps of the window, " +
+	"so a slow service or a short outage may be missing: select fewer names, or run dmt changes with --timeout 1m"
+
+// timeBudget limits the time for groups and shorter steps, whose cost grows with the size of an incident. The zero value
+// has no limit. It is safe for concurrent use.
+type timeBudget struct {
+	until      time.Time
+	hasSkipped atomic.Bool
+}
+
+// newTimeBudget takes half of the time that ctx has left. The rest is for whole names, and for the explanations.
+func newTimeBudget(ctx context.Context) *timeBudget {
+	b := new(timeBudget)
+	if deadline, ok := ctx.Deadline(); ok {
+		b.until = deadline.Add(-time.Until(deadline) / 2)
+	}
+	return b
+}
+
+// isSpent reports whether the caller must skip its work, and records that.
+func (b *timeBudget) isSpent() bool {
+	if b.until.IsZero() || time.Now().Before(b.until) {
+		return false
+	}
+	b.hasSkipped.Store(true)
+	return true
+}
