@@ -101,8 +101,9 @@ func TestChanges_FindsAShortOutageInALongWindow(t *testing.T) {
 		addMinutes(t, cluster, "ongoing", 4*day, withEpisodes(20, episode{24, 24, 50}), 1)
 		f("ongoing", 30, "ongoing{*} median slower 24")
 
-		today := window.Span{From: minutesAgo(1000).Unix(), To: minutesAgo(-300).Unix()}
-		wantChanges(t, c, window.ChangesQuery{Names: []string{"ongoing"}, Span: today}, "ongoing{*} median slower 24")
+		// The future is no pause after the outage.
+		span := window.Span{From: minutesAgo(600).Unix(), To: minutesAgo(-120).Unix()}
+		wantChanges(t, c, window.ChangesQuery{Names: []string{"ongoing"}, Span: span}, "ongoing{*} median slower 24")
 
 		// Neither is an outage, although each moves the tail of its step.
 		addMinutes(t, cluster, "minor", day, withEpisodes(20, episode{421, 25, 3}, episode{900, 1, 50}), 1)
@@ -128,6 +129,14 @@ func TestChanges_FindsAShortOutageInALongWindow(t *testing.T) {
 		// The outage goes on beyond the neighbours of its spike.
 		addMinutes(t, cluster, "stays", 4*day, withEpisodes(20, episode{421, 25, 20}, episode{421, 421, 10}), 1)
 		f("stays", 1, "stays{*} median slower 421")
+
+		// Shorter steps find only the first bursts, after which the others look usual.
+		var bursts []episode
+		for age := 302; age > 0; age -= 20 {
+			bursts = append(bursts, episode{age, 8, 30})
+		}
+		addMinutes(t, cluster, "flapping", 4*day, withEpisodes(20, append(bursts, episode{302, 8, 1.5})...), 1)
+		f("flapping", 1, "flapping{*} p90 slower 304")
 
 		addMinutes(t, cluster, "young", day, withEpisodes(20, episode{421, 25, 50}), 1)
 		f("young", 30, "young{*} median slower 421 ended")
@@ -155,7 +164,7 @@ func TestChanges_ListsTheOutageOfAServiceOnce(t *testing.T) {
 		}
 
 		// It touches three steps, in which the tail of the whole name rises mildly.
-		outage := []episode{{427, 21, 50}}
+		outage := []episode{{427, 36, 50}}
 		f("one", outage, nil, `one{job="cart",*} median slower 427 ended`)
 		f("all", outage, outage, "all{*} median slower 427 ended")
 

@@ -31,8 +31,8 @@ func (search Search) OutageIn(rise Shift) (Shift, bool) {
 	return outage, outage.IsSevere()
 }
 
-// ContinueIn extends an outage that lasts until the end of its steps over longer ones. It has ended unless it comes within
-// a step of end.
+// ContinueIn extends an outage that lasts until the end of its steps over longer ones, which must not be empty. It has
+// ended unless it comes within a step of end.
 func (s Shift) ContinueIn(longer []Step, end int64) Shift {
 	s.Kind = EndedRise
 
@@ -52,17 +52,17 @@ func (s Shift) ContinueIn(longer []Step, end int64) Shift {
 
 		size := changeOfLevel(median(earlier[max(0, len(earlier)-MinLength):]), value)
 		if size < min(s.size/2, math.Log(minSevere)) {
-			s.Kind = EndedRise
-			break
+			return s
 		}
 
 		s.After.To = step.Span.To
 		share := float64(step.Span.Seconds()) / float64(s.After.Seconds())
 		s.setSize(s.size + share*(size-s.size))
+	}
 
-		if end-step.Span.To <= step.Span.Seconds() {
-			s.Kind = LastingRise
-		}
+	// The newest step may have no values yet.
+	if end-s.After.To <= longer[len(longer)-1].Span.Seconds() {
+		s.Kind = LastingRise
 	}
 	return s
 }

@@ -98,4 +98,8 @@ func TestShift_ContinueIn(t *testing.T) {
 	f(EndedRise, 150, 100, 100, 100, 100, 1)
 	f(LastingRise, 150, 100, 100, 100, 100)
 	f(LastingRise, 180, 100, 100, math.NaN(), 100, 100)
+
+	if got := outage.ContinueIn([]Step{{Span: minuteSpan(30, 60)}}, 61*60); got.Kind != LastingRise {
+		t.Errorf("ContinueIn = %+v just after the start of a step, want a lasting rise", got)
+	}
 }
