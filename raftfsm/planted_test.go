@@ -52,7 +52,7 @@ var plantedBugs = []struct{ name, file, before, bug, storageTest string }{
 	{
 		name: "a delete removes later values", file: "storage/flush_flusher.go",
 		before: "if err := remover.planRemovals(c.run, c.removals); err != nil {",
-		bug: `if err := f.writeRows(f.frozenHead.bucketsByMetric, remover.applyRemovalsBeforeWrite); err != nil { return err }
+		bug: `if err := f.writeRows(f.frozenHead.bucketsByMetric, &f.fileState, remover.applyRemovalsBeforeWrite); err != nil { return err }
 			h := *f.frozenHead; h.bucketsByMetric = nil; f.frozenHead = &h`,
 		storageTest: "TestTiers_AnyPathGivesTheSameResult",
 	},
