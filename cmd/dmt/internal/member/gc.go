@@ -23,13 +23,13 @@ const (
 )
 
 // BoundGarbage adapts GOGC to the live heap after each collection, until ctx ends.
-// It does nothing if GOGC or GOMEMLIMIT is set.
+// It does nothing if GOGC is set. A soft memory limit applies as well, and can only make collections earlier.
 func BoundGarbage(ctx context.Context) {
-	if os.Getenv("GOGC") != "" || os.Getenv("GOMEMLIMIT") != "" {
+	if os.Getenv("GOGC") != "" {
 		return
 	}
 	sample := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
-	current := 100
+	current := 0 // not set yet
 	for {
 		collected := make(chan struct{})
 		runtime.AddCleanup(new(*byte), func(c chan struct{}) { close(c) }, collected)
