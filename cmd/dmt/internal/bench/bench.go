@@ -88,13 +88,15 @@ and with --baseline a second one of another build, which gets the same data and 
 --baseline-prometheus compares with a Prometheus server instead. --classic sends classic
 histograms with a pod label, and --victoriametrics then adds that server to the comparison.
 --age first gives the servers the history of daily roll-outs, to measure an old database,
-and --dashboards keeps queries running while data arrives in real time.
+and --age-interval fills those days with scrapes. --dashboards keeps queries running while
+data arrives in real time.
 
 docs/benchmarks.md describes the scenarios. Scenarios that kill members need --local.`,
 		Example: `  dmt bench all --local
   dmt bench ingest --addr 10.0.0.1:7171,10.0.0.2:7171 --clients 16 --batch 1000
   dmt bench fleet --local --series 2000 --baseline ./dmt-old
-  dmt bench fleet --local --classic --series 300 --age 360`,
+  dmt bench fleet --local --classic --series 300 --age 360
+  dmt bench fleet --local --classic --series 1000 --age 30 --age-interval 10m --step 3h`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) == 0 {
 				return errors.New("SCENARIO is missing: " + strings.Join(allScenarioNames(), ", ") + " or all")

@@ -25,10 +25,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// These are names inside the --keep directory: the data directory of the server to compare with,
+// These are names inside the --keep directory: the data directories of the servers to compare with,
 // and the file that describes the sent data.
 const (
 	baselineDir  = "baseline"
+	victoriaDir  = "victoriametrics"
 	manifestFile = "fleet.json"
 )
 
@@ -65,7 +66,7 @@ func (b *scenarioRun) startFleetMembers(ctx context.Context) error {
 		return err
 	}
 	if o.victoriaBinary != "" {
-		b.victoriaCluster = &localCluster{opts: b.opts, dir: filepath.Join(dir, "victoriametrics")}
+		b.victoriaCluster = &localCluster{opts: b.opts, dir: filepath.Join(dir, victoriaDir), keepFiles: b.localCluster.keepFiles}
 		if err := b.victoriaCluster.startPeer(ctx, productVictoriaMetrics, o.victoriaBinary); err != nil {
 			return flagerr.Errorf("victoriametrics", "%w", err)
 		}
@@ -94,6 +95,9 @@ func (opts *options) fleetDir() (string, error) {
 	case o.dirWithDataToReuse != "":
 		if _, err := os.Stat(filepath.Join(o.dirWithDataToReuse, baselineDir)); err != nil && o.baselineBinary != "" {
 			return "", cli.BadFlagf("reuse", "with --baseline, the data must be from a run with both --keep and --baseline: %v", err)
+		}
+		if _, err := os.Stat(filepath.Join(o.dirWithDataToReuse, victoriaDir)); err != nil && o.victoriaBinary != "" {
+			return "", cli.BadFlagf("reuse", "with --victoriametrics, the data must be from a run with both --keep and --victoriametrics: %v", err)
 		}
 		return o.dirWithDataToReuse, nil
 	case o.dirToKeepDataIn != "":
@@ -171,6 +175,9 @@ func (b *scenarioRun) runFleetScenario(ctx context.Context) error {
 	if err := r.sendOrReuseData(ctx); err != nil {
 		return err
 	}
+	if err := r.awaitTotals(ctx); err != nil {
+		return err
+	}
 	if b.victoriaCluster != nil {
 		if err := r.servers[len(r.servers)-1].mergeVictoriaParts(ctx); err != nil {
 			return err
@@ -203,6 +210,9 @@ func (r *fleetRun) sendOrReuseData(ctx context.Context) (err error) {
 		if !o.resumesSending {
 			return r.waitUntilFlushedAndIdle(ctx)
 		}
+		if err := r.awaitTotals(ctx); err != nil {
+			return err
+		}
 		return r.sendScrapes(ctx, r.sentDataManifest.WithNewPods(r.sentDataManifest.End, r.historyBegin()))
 	}
 
@@ -219,7 +229,10 @@ func (r *fleetRun) sendOrReuseData(ctx context.Context) (err error) {
 		return err
 	}
 
-	c.Begin = r.historyBegin() // the time that the ageing took must not lengthen the history
+	// The time that the ageing took must not lengthen the history, but a dense past must not be followed by a gap.
+	if o.ageInterval == 0 {
+		c.Begin = r.historyBegin()
+	}
 	return r.sendScrapes(ctx, c)
 }
 

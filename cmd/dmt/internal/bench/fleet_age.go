@@ -53,7 +53,10 @@ func (r *fleetRun) age(ctx context.Context) error {
 	}
 
 	r.reportAge()
-	return r.restartMembers(ctx)
+	if err := r.restartMembers(ctx); err != nil {
+		return err
+	}
+	return r.awaitTotals(ctx)
 }
 
 // restartMembers restarts the local dmt members, with extraFlags for this run of their processes only.
@@ -84,14 +87,14 @@ func (r *fleetRun) sendPastDays(ctx context.Context) error {
 	m := &r.sentDataManifest
 	reportedAt := time.Now()
 	for daysAgo := r.options.ageDays; daysAgo > 0; daysAgo-- {
-		for requests := range m.PastDay(daysAgo) {
+		for requests, added := range m.PastDay(daysAgo) {
 			if err := r.sendToAllServers(ctx, requests); err != nil {
 				return err
 			}
+			m.Aged = m.Aged.Add(added)
 		}
 
 		m.AgeDays++
-		m.Aged = m.Aged.Add(m.PastDayTotals())
 		m.Totals = m.Aged
 
 		if time.Since(reportedAt) > progressInterval {
@@ -126,6 +129,9 @@ func (r *fleetRun) reportAge() {
 
 	series := float64(m.AgeDays) * float64(m.Series)
 	r.reportResult("age_days", float64(m.AgeDays), "days", "with one roll-out of all pods each")
+	if m.PastIntervalSeconds > 0 {
+		r.reportResult("age_interval", float64(m.PastIntervalSeconds), "s", "between the scrapes of those days")
+	}
 	r.reportResult("age_pods", series/float64(fleet.SeriesPerPod), "pods", "past ones, each a node")
 	r.reportResult("age_series", series, "series", "of those pods")
 	if m.Classic {

@@ -18,6 +18,7 @@ import (
 type fleetOptions struct {
 	seriesCount, podsPerService         int
 	ageDays                             int
+	ageInterval                         time.Duration
 	scrapeInterval, podLifetime         time.Duration
 	historyDuration, liveDuration       time.Duration
 	queryStep, waitForIdleTimeout       time.Duration
@@ -43,11 +44,12 @@ func (o *fleetOptions) declareFlags(cmd *cobra.Command) {
 	f.IntVar(&o.podsPerService, "pods", 10, "in fleet: `number` of pods per service")
 	cli.DurationVar(f, &o.scrapeInterval, "interval", 15*time.Second, "in fleet: time between two scrapes of a pod")
 	cli.DurationVar(f, &o.podLifetime, "pod-lifetime", 24*time.Hour, "in fleet: time after which a pod is replaced")
-	f.IntVar(&o.ageDays, "age", 0, "in fleet: first send the sparse history of this many `days`, each with new names for all pods")
+	f.IntVar(&o.ageDays, "age", 0, "in fleet: first send the history of this many `days`, each with new names for all pods")
+	cli.DurationVar(f, &o.ageInterval, "age-interval", 0, "in fleet, with --age: time between the scrapes of past days, a multiple of --interval (default: one value per series and day)")
 	cli.DurationVar(f, &o.historyDuration, "history", 65*time.Minute, "in fleet: length of the past data, which is sent at full speed")
 	cli.DurationVar(f, &o.liveDuration, "live", 2*time.Minute, "in fleet: how long ingest is measured in real time after the history; 0 skips that")
 	cli.DurationVar(f, &o.queryStep, "step", 15*time.Second, "in fleet: step of the range queries, which have 240 points")
-	cli.DurationVar(f, &o.waitForIdleTimeout, "settle", 3*time.Minute, "in fleet: longest wait for flushes and background work before a measurement")
+	cli.DurationVar(f, &o.waitForIdleTimeout, "settle", 3*time.Minute, "in fleet: longest wait for flushes and background work before a measurement; unless it is 0, unbuilt totals get at least 6h")
 	f.StringVar(&o.queryPattern, "queries", "", "in fleet: run only the queries whose name matches this `regexp`, or "+noQueries)
 	f.IntVar(&o.maxRepeats, "repeats", 5, "in fleet: maximum `number` of repeats of each query; repeats stop after 2s in total")
 	f.StringVar(&o.baselineBinary, "baseline", "", "in fleet, with --local: dmt binary `file` to compare with")
@@ -75,12 +77,12 @@ func (opts *options) checkFleet() error {
 		return cli.BadFlagf("baseline-prometheus", "cannot be combined with --baseline, --keep or --reuse")
 	case o.victoriaBinary != "" && (!o.sendsClassic || !opts.startsOwnCluster || !slices.Contains(opts.scenarioNames, "fleet")):
 		return cli.BadFlagf("victoriametrics", "can be used only in the fleet scenario with --local and --classic")
-	case o.victoriaBinary != "" && o.dirToKeepDataIn+o.dirWithDataToReuse != "":
-		return cli.BadFlagf("victoriametrics", "cannot be combined with --keep or --reuse")
 	case o.dirToKeepDataIn != "" && o.dirWithDataToReuse != "":
 		return cli.BadFlagf("keep", "is not needed with --reuse, which leaves the data in place")
 	case o.ageDays != 0 && o.dirWithDataToReuse != "":
 		return cli.BadFlagf("age", "cannot be combined with --reuse, whose data is already aged; give it to the run with --keep")
+	case o.ageInterval != 0 && o.ageDays == 0:
+		return cli.BadFlagf("age-interval", "needs --age, with the number of past days")
 	case o.resumesSending && o.dirWithDataToReuse == "":
 		return cli.BadFlagf("resume", "needs --reuse, with the directory of an earlier run")
 	case o.seriesCount%fleet.SeriesPerPod != 0:
@@ -91,9 +93,12 @@ func (opts *options) checkFleet() error {
 		checkSeconds("interval", o.scrapeInterval, time.Second, time.Hour), checkSeconds("pod-lifetime", o.podLifetime, time.Second, 1000*day),
 		checkSeconds("history", o.historyDuration, 0, 1000*day), checkSeconds("live", o.liveDuration, 0, day),
 		checkSeconds("step", o.queryStep, time.Second, 7*day), checkSeconds("settle", o.waitForIdleTimeout, 0, day),
-		checkRange("age", o.ageDays, 0, maxAgeDays),
+		checkRange("age", o.ageDays, 0, maxAgeDays), checkSeconds("age-interval", o.ageInterval, 0, time.Hour),
 	); err != nil {
 		return err
+	}
+	if o.ageInterval != 0 && (o.ageInterval%o.scrapeInterval != 0 || day%o.ageInterval != 0) {
+		return cli.BadFlagf("age-interval", "%v must be a multiple of --interval %v, and divide a day", o.ageInterval, o.scrapeInterval)
 	}
 	if o.historyDuration+o.liveDuration <= o.scrapeInterval {
 		return cli.Usagef("--history, --live: must together be longer than --interval, because the first scrape is only a baseline")
@@ -168,6 +173,7 @@ func (o *fleetOptions) config() fleet.Config {
 	return fleet.Config{
 		Series: o.seriesCount, Pods: o.podsPerService, Classic: o.sendsClassic,
 		IntervalSeconds: wholeSeconds(o.scrapeInterval), LifetimeSeconds: wholeSeconds(o.podLifetime),
+		PastIntervalSeconds: wholeSeconds(o.ageInterval),
 	}
 }
 

@@ -37,8 +37,7 @@ type queryExecutions struct {
 // runQueries measures the selected queries, and returns the names of those that failed on the build
 // under test.
 func (r *fleetRun) runQueries(ctx context.Context) (failed []string, err error) {
-	// End the queries at a multiple of 30 s, because Grafana also aligns a graph to its step. Both
-	// the default step and the 10 s buckets divide 30 s.
+	// Instant queries end on a bucket boundary, so that their cost does not depend on the second of the run.
 	end := r.sentDataManifest.End - r.sentDataManifest.End%30
 	queries := slices.DeleteFunc(r.sentDataManifest.Queries(end, wholeSeconds(r.options.queryStep)), func(q fleet.Query) bool {
 		return !r.options.queryRegexp.MatchString(q.Name)

@@ -23,6 +23,14 @@ const (
 
 	// firstScrapeDelay exceeds the ten seconds for which dmt waits for further buckets of a new classic histogram.
 	firstScrapeDelay = 13 * time.Second
+
+	// totalsPlanDelay exceeds the time between two flushes. A member plans new totals only in a flush, so it may
+	// report no unbuilt ones for that long, although some are due.
+	totalsPlanDelay = 12 * time.Second
+
+	// minTotalsTimeout ends the wait for a member that cannot build its totals, unless --settle is longer. A smaller
+	// value would fail runs with a large past.
+	minTotalsTimeout = 6 * time.Hour
 )
 
 // measuredServer is a dmt member, dmt cluster or other product that the fleet scenario
@@ -96,6 +104,7 @@ type flushState struct {
 	flushCount       uint64 // number of finished flushes
 	isFlushing       bool
 	hasUnflushedData bool
+	unbuiltTotals    int
 }
 
 // readFlushState reads the progress of flushes from the member's metrics. It returns zeros for
@@ -114,6 +123,7 @@ func (s *measuredServer) readFlushState(ctx context.Context) (flushState, error)
 	return flushState{
 		flushedIndex: uint64(m["dmt_store_flushed_index"]), flushCount: uint64(m["dmt_store_flush_seconds_count"]),
 		isFlushing: running, hasUnflushedData: running || m["dmt_store_head_bytes"] > 0,
+		unbuiltTotals: int(m["dmt_store_unbuilt_totals"]),
 	}, nil
 }
 
@@ -146,6 +156,43 @@ func (r *fleetRun) awaitFlushes(ctx context.Context, pause func() error) error {
 			}
 			if err := pause(); err != nil {
 				return err
+			}
+		}
+	}
+	return nil
+}
+
+// awaitTotals waits until every local member has built its totals, without which long queries are many times slower.
+// With --settle 0 it does not wait.
+func (r *fleetRun) awaitTotals(ctx context.Context) error {
+	if r.options.waitForIdleTimeout == 0 || !r.servers[0].hasProcessCounters {
+		return nil
+	}
+
+	timeout := max(r.options.waitForIdleTimeout, minTotalsTimeout)
+	deadline := time.Now().Add(timeout)
+	var reportedAt time.Time
+	for unbuiltAt := time.Now(); time.Since(unbuiltAt) < totalsPlanDelay; {
+		if err := sleepUntil(ctx, time.Now().Add(time.Second)); err != nil {
+			return err
+		}
+
+		for _, s := range r.servers {
+			f, err := s.readFlushState(ctx)
+			if err != nil {
+				return err
+			}
+			if f.unbuiltTotals == 0 {
+				continue
+			}
+
+			unbuiltAt = time.Now()
+			if unbuiltAt.After(deadline) {
+				return s.annotateError(fmt.Errorf("%d sets of totals are unbuilt after %v; check the free disk space, or raise --settle above that time", f.unbuiltTotals, timeout))
+			}
+			if time.Since(reportedAt) > progressInterval {
+				reportedAt = unbuiltAt
+				r.printProgress("waiting for %s to build %d sets of totals", s.name, f.unbuiltTotals)
 			}
 		}
 	}

@@ -154,22 +154,12 @@ func TestReloadDashboard_LoadsOnceAStepWithinLimits(t *testing.T) {
 	f := func(timeRange time.Duration, wantLoads int) {
 		t.Helper()
 		synctest.Test(t, func(t *testing.T) {
-			var network memnet.Network
-			listener, err := network.Listen("127.0.0.1:0")
-			if err != nil {
-				t.Fatal(err)
-			}
-			server := &http.Server{Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})}
-			go func() { _ = server.Serve(listener) }()
-			defer server.Close()
-
-			b := &scenarioRun{opts: &options{}, transport: &http.Transport{DialContext: network.DialContext}}
-			defer b.transport.CloseIdleConnections()
+			s := newServerInMemory(t, func(http.ResponseWriter, *http.Request) {})
 			o := &fleetOptions{seriesCount: 50, podsPerService: 1, podLifetime: time.Hour, queryPattern: "p99_5m"}
 			if err := o.compileQueries(); err != nil {
 				t.Fatal(err)
 			}
-			r := &fleetRun{scenarioRun: b, options: o, servers: []*measuredServer{{run: b, url: "http://" + listener.Addr().String()}}}
+			r := &fleetRun{scenarioRun: s.run, options: o, servers: []*measuredServer{s}}
 
 			sending, stop := context.WithTimeout(t.Context(), 5*time.Minute+time.Second)
 			defer stop()
@@ -182,4 +172,64 @@ func TestReloadDashboard_LoadsOnceAStepWithinLimits(t *testing.T) {
 	f(time.Hour, 11)
 	f(4*time.Hour, 6)
 	f(30*24*time.Hour, 2)
+}
+
+func TestAwaitTotals_WaitsForEveryMember(t *testing.T) {
+	f := func(settle time.Duration, wantBuilt bool) {
+		t.Helper()
+		synctest.Test(t, func(t *testing.T) {
+			// The baseline plans its totals only in its first flush.
+			plannedAt := time.Now().Add(5 * time.Second)
+			builtAt := plannedAt.Add(time.Minute)
+			own := newServerInMemory(t, func(http.ResponseWriter, *http.Request) {})
+			base := newServerInMemory(t, func(w http.ResponseWriter, _ *http.Request) {
+				if now := time.Now(); now.After(plannedAt) && now.Before(builtAt) {
+					io.WriteString(w, "dmt_store_unbuilt_totals 2\n")
+				}
+			})
+			own.hasProcessCounters = true
+			base.hasProcessCounters = true
+			r := &fleetRun{scenarioRun: own.run, options: &fleetOptions{waitForIdleTimeout: settle}, servers: []*measuredServer{own, base}}
+
+			err := r.awaitTotals(t.Context())
+			if built := time.Now().After(builtAt); err != nil || built != wantBuilt {
+				t.Errorf("awaitTotals with --settle %v = %v, totals built: %v, want %v", settle, err, built, wantBuilt)
+			}
+		})
+	}
+	f(time.Second, true)
+	f(0, false)
+}
+
+func TestAwaitTotals_FailsIfTheyAreNeverBuilt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newServerInMemory(t, func(w http.ResponseWriter, _ *http.Request) {
+			time.Sleep(time.Minute) // reaches the timeout in fewer requests
+			io.WriteString(w, "dmt_store_unbuilt_totals 2\n")
+		})
+		s.hasProcessCounters = true
+		r := &fleetRun{scenarioRun: s.run, options: &fleetOptions{waitForIdleTimeout: time.Second}, servers: []*measuredServer{s}}
+
+		const want = "2 sets of totals are unbuilt after 6h"
+		if err := r.awaitTotals(t.Context()); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("awaitTotals = %v, want %q", err, want)
+		}
+	})
+}
+
+// newServerInMemory returns a server that can be used in a synctest bubble.
+func newServerInMemory(t *testing.T, handler http.HandlerFunc) *measuredServer {
+	t.Helper()
+	var network memnet.Network
+	listener, err := network.Listen("127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := &http.Server{Handler: handler}
+	go func() { _ = server.Serve(listener) }()
+	t.Cleanup(func() { server.Close() })
+
+	b := &scenarioRun{opts: &options{}, transport: &http.Transport{DialContext: network.DialContext}, streams: cli.Streams{Err: io.Discard}}
+	t.Cleanup(b.transport.CloseIdleConnections)
+	return &measuredServer{run: b, url: "http://" + listener.Addr().String()}
 }

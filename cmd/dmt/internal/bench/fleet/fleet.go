@@ -58,6 +58,10 @@ type Config struct {
 
 	// EarlierRollouts is the number of generations of pods whose names were used before Begin. It may be 0.
 	EarlierRollouts int64 `json:"earlier_rollouts,omitempty"`
+
+	// PastIntervalSeconds is the time between the scrapes of PastDay. It is a multiple of IntervalSeconds that
+	// divides a day, or 0 for a sparse past.
+	PastIntervalSeconds int64 `json:"past_interval_seconds,omitempty"`
 }
 
 // WithNewPods returns a fleet that begins at Unix time begin, and shares no pod with c before Unix time end.

@@ -1,7 +1,6 @@
 package fleet
 
 import (
-	"slices"
 	"testing"
 
 	"github.com/klauspost/compress/snappy"
@@ -15,7 +14,11 @@ func TestPastDay_SharesNoNameWithOtherDaysOrTheLiveFleet(t *testing.T) {
 
 		generations := [][][]byte{New(c).Scrape(c.Begin, c.Begin+c.IntervalSeconds)}
 		for daysAgo := 1; daysAgo <= 3; daysAgo++ {
-			generations = append(generations, slices.Concat(slices.Collect(c.PastDay(daysAgo))...))
+			var day [][]byte
+			for requests := range c.PastDay(daysAgo) {
+				day = append(day, requests...)
+			}
+			generations = append(generations, day)
 		}
 
 		for _, label := range []string{"instance", "pod"} {
@@ -33,6 +36,28 @@ func TestPastDay_SharesNoNameWithOtherDaysOrTheLiveFleet(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestPastDay_HasTheTrafficOfADayIfDense(t *testing.T) {
+	f := func(intervalSeconds int64, wantPoints, wantValues uint64) {
+		t.Helper()
+		c := testConfig()
+		c.Series = SeriesPerPod
+		c.PastIntervalSeconds = intervalSeconds
+
+		var got Totals
+		for _, added := range c.PastDay(1) {
+			got = got.Add(added)
+		}
+
+		tolerance := wantValues / 100
+		if got.Points != wantPoints || got.Values < wantValues-tolerance || got.Values > wantValues+tolerance {
+			t.Errorf("a day with an interval of %d s has %+v, want %d points and about %d values", intervalSeconds, got, wantPoints, wantValues)
+		}
+	}
+	f(0, 2*50, 50)
+	f(3600, 25*50, peakPodRequestsPerSecond*secondsPerDay)
+	f(1800, 49*50, peakPodRequestsPerSecond*secondsPerDay)
 }
 
 func addLabelValues(t *testing.T, values map[string]bool, requests [][]byte, label string) {

@@ -18,15 +18,25 @@ type Query struct {
 	IsByPod bool
 }
 
-// Queries returns the queries of a typical dashboard whose time range ends at Unix time end.
+// Queries returns the queries of a typical dashboard whose time range ends at Unix time end. As in Grafana,
+// its graphs end on the last multiple of their step, and their window is $__rate_interval.
 func (c Config) Queries(end, stepSeconds int64) []Query {
 	text := func(n int64) string { return strconv.FormatInt(n, 10) }
-	start := end - (GraphSteps-1)*stepSeconds
+	lastStep := end - end%stepSeconds
+	start := lastStep - (GraphSteps-1)*stepSeconds
+	graphWindow := text(max(stepSeconds+c.IntervalSeconds, 4*c.IntervalSeconds)) + "s"
+
+	service := min(1, c.Services()-1)
+	onePod := c.Pod(service, 0, lastStep)
+	if lastStep <= c.Begin {
+		onePod = pastPodName(service, 0, 1+int((c.Begin-lastStep)/secondsPerDay)) // a wide step ends before any live pod
+	}
+
 	instant := func(expr string) string {
 		return "/api/v1/query?" + url.Values{"query": {expr}, "time": {text(end)}}.Encode()
 	}
 	graph := func(expr string) string {
-		return "/api/v1/query_range?" + url.Values{"query": {expr}, "start": {text(start)}, "end": {text(end)}, "step": {text(stepSeconds)}}.Encode()
+		return "/api/v1/query_range?" + url.Values{"query": {expr}, "start": {text(start)}, "end": {text(lastStep)}, "step": {text(stepSeconds)}}.Encode()
 	}
 	values := func(label, filter string) string {
 		form := url.Values{"match[]": {c.Name + filter}, "start": {text(start)}, "end": {text(end)}}
@@ -35,15 +45,11 @@ func (c Config) Queries(end, stepSeconds int64) []Query {
 	rate := func(by, filter, window string) string {
 		return fmt.Sprintf("sum by (%s) (rate(%s%s[%s]))", by, c.Name, filter, window)
 	}
-	graphWindow := "5m"
-	if stepSeconds > 300 {
-		graphWindow = text(stepSeconds) + "s" // as in Grafana, so that the graph skips no time
-	}
 	p99Of := func(by, filter, window string) string {
 		return "histogram_quantile(0.99, " + rate(by, filter, window) + ")"
 	}
 	p99 := func(by, filter string) string { return p99Of(by, filter, graphWindow) }
-	service := min(1, c.Services()-1)
+
 	if c.Classic {
 		team := fmt.Sprintf(`cluster="main",namespace=%q`, namespaceOf(service))
 		job := fmt.Sprintf("%s,job=%q", team, Service(service))
@@ -58,7 +64,7 @@ func (c Config) Queries(end, stepSeconds int64) []Query {
 			{Name: "p99_by_job", Path: graph(quantile("le, job", `cluster="main",method="GET",status!~"5.."`))},
 			{Name: "p99_by_route", Path: graph(quantile("le, route", job+`,status=~"2.."`))},
 			{Name: "p99_by_pod", Path: graph(quantile("le, pod", team)), IsByPod: true},
-			{Name: "one_pod", Path: graph(quantile("le", fmt.Sprintf("%s,pod=%q", team, c.Pod(service, 0, end))))},
+			{Name: "one_pod", Path: graph(quantile("le", fmt.Sprintf("%s,pod=%q", team, onePod)))},
 			{Name: "request_rate", Path: graph(sum("method, status", "_count", team))},
 			{Name: "error_ratio", Path: graph(errorRatio(graphWindow))},
 			{Name: "apdex", Path: graph("(" + within("0.1") + " + " + within("0.5") + ") / 2 / " + sum("job", "_count", ""))},
@@ -80,7 +86,7 @@ func (c Config) Queries(end, stepSeconds int64) []Query {
 		{Name: "by_route", Path: graph(p99("route", fmt.Sprintf("{service=%q}", Service(service))))},
 		{Name: "topk_pods", Path: instant("topk(10, " + p99Of("instance", "", "5m") + ")")},
 		{Name: "topk_graph", Path: graph("topk(10, " + p99("instance", "") + ")"), IsByPod: true},
-		{Name: "one_pod", Path: graph(p99("", fmt.Sprintf("{instance=%q}", c.Pod(service, 0, end))))},
+		{Name: "one_pod", Path: graph(p99("", fmt.Sprintf("{instance=%q}", onePod)))},
 		{Name: "filtered", Path: graph(p99("", `{status=~"200|304|404",route!="/api/v1/r9"}`))},
 		{Name: "heat_map", Path: graph(rate("", "", graphWindow))},
 		{Name: "request_rate", Path: graph("histogram_count(" + rate("", "", graphWindow) + ")")},
