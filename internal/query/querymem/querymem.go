@@ -78,8 +78,10 @@ type Budget struct {
 	stop     <-chan struct{}
 	arrivals atomic.Uint64
 
-	mu      sync.Mutex // guards the classes and all accounts
-	classes []*class
+	mu              sync.Mutex // guards the fields below and all accounts
+	classes         []*class
+	cache           Cache // see LendTo; may be nil
+	cacheLimitBytes int64
 }
 
 // New returns a budget of sizeBytes, where 0 means DefaultBytes and a negative size has no limit. Once
@@ -184,6 +186,7 @@ func (a *Account) hold(c *class, bytes int64) {
 		left.UsedBytes += next.heldBytes
 		close(next.admitted)
 	}
+	a.budget.resizeCache()
 }
 
 // Shrink returns all memory beyond the given size to the budget.
