@@ -52,6 +52,7 @@ type DB struct {
 	maintenanceRowsPerTx int           // rows per maintenance transaction; tests lower it
 	queryBatching        queryBatching // batch sizes of queries; tests lower them
 	queryLimits          queryLimits
+	dayMergePolicy       dayMergePolicy
 
 	totalsPolicy         totalsPolicy
 	totalsBuilderTxCount atomic.Int64 // number of transactions that the totals builder has started

@@ -155,7 +155,7 @@ func newDBWithoutFile(path string, o Options, open boltfile.OpenFunc) *DB {
 		onFlush: o.OnFlush, onFatal: o.OnFatal, isDiskLow: o.DiskLow, isDiskFull: o.DiskFull,
 		maintenanceRowsPerTx: defaultRowsPerTx, totalsPolicy: defaultTotalsPolicy,
 		archivePolicy: defaultArchivePolicy, holdsLayout: o.HoldUpgrade, archiveMemoryBytes: o.ArchiveMemoryBytes,
-		queryBatching: defaultQueryBatching, queryLimits: defaultQueryLimits,
+		queryBatching: defaultQueryBatching, queryLimits: defaultQueryLimits, dayMergePolicy: defaultDayMergePolicy,
 		writeLock: make(chan struct{}, 1), flushRequests: make(chan struct{}, 1),
 		stopSignal: stopSignal{stopped: make(chan struct{})}, stopFlushLoop: make(chan struct{}),
 	}

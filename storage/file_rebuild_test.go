@@ -128,7 +128,7 @@ func TestRebuild_ListsEveryDifference(t *testing.T) {
 		m.begin(ClusterFormat8)
 		defer func() { _ = m.db.Kill() }()
 		actions := m.actions()
-		for _, name := range []string{"live", "query", "ask", "list", "crash", "install"} {
+		for _, name := range []string{"", "live", "query", "ask", "list", "crash", "install"} {
 			delete(actions, name)
 		}
 		rt.Repeat(actions)

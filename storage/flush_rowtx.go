@@ -80,6 +80,12 @@ func (tx *rowTx) update(file *boltfile.File, write func() error) error {
 		// Rollback does nothing after a commit. After a panic it releases the write lock for Close.
 		defer func() { _ = bolt.Rollback() }()
 		tx.use(bolt)
+
+		// Every change to the rows of a file that queries can read is made here.
+		if len(tx.tiers) > 0 {
+			tx.writer.WatchFleet(tx.tiers[len(tx.tiers)-1].Width, &file.Merges)
+		}
+
 		if err := write(); err != nil {
 			return err
 		}

@@ -53,10 +53,7 @@ func (m *tierMachine) append(e *Entry, stepMs int64) {
 }
 
 func (m *tierMachine) ingest() {
-	e := &Entry{Kind: KindBatches}
 	var facts []modelDelta
-	m.seq++
-	b := Batch{Producer: producerID(1), Seq: m.seq, SeenMs: m.clockMs, Hash: m.seq}
 	age := rapid.SampledFrom([]int64{20, 20, 200, 2000, 20_000, 200_000}).Draw(m.t, "age")
 	for range rapid.IntRange(1, 8).Draw(m.t, "deltas") {
 		f := modelDelta{
@@ -67,6 +64,15 @@ func (m *tierMachine) ingest() {
 		f.metric = strings.ReplaceAll(f.metric, "$node", f.node)
 		f.isClassic = slices.Contains(m.classicNodes, f.node)
 		facts = append(facts, f)
+	}
+	m.ingestFacts(facts)
+}
+
+func (m *tierMachine) ingestFacts(facts []modelDelta) {
+	e := &Entry{Kind: KindBatches}
+	m.seq++
+	b := Batch{Producer: producerID(1), Seq: m.seq, SeenMs: m.clockMs, Hash: m.seq}
+	for _, f := range facts {
 		b.Deltas = append(b.Deltas, deltaOf(f.metric, f.node, f.start, f.sketch()))
 	}
 	b.Sums = sumsOf(m.seq, b.Deltas)
@@ -213,7 +219,7 @@ func (m *tierMachine) query() {
 		{evaluate.Batching{NodeRows: 5, MergedRows: 3, BytesPerWorker: 40}, 6, 2, 7},
 	}).Draw(m.t, "pace")
 	m.outliers(q)
-	got, err := m.db.Query(context.Background(), q)
+	got, err := m.db.Query(withAccount(ctx), q)
 	want, wantErr := m.expectedResult(q)
 	var tooMany *window.InputError
 	if errors.As(err, &tooMany) {
@@ -332,13 +338,14 @@ func (m *tierMachine) actions() map[string]func(*rapid.T) {
 		"query":   func(*rapid.T) { m.query() },
 		"ask":     func(*rapid.T) { m.query() },
 		"list":    func(*rapid.T) { m.checkListings() },
-		"":        func(*rapid.T) {},
+		"":        func(*rapid.T) { m.maybeCompareCachedDays() },
 	}
 }
 
 func (m *tierMachine) run() {
 	m.begin(rapid.SampledFrom([]ClusterFormat{ClusterFormat9, ClusterFormat9, ClusterFormat9, ClusterFormat8, ClusterFormat7, ClusterFormat2, 0}).Draw(m.t, "format"))
 	defer func() { _ = m.db.Kill() }()
+	m.addHistory()
 	m.t.Repeat(m.actions())
 	m.checkRows()
 	m.checkLists()

@@ -95,6 +95,7 @@ func (db *DB) runQuery(ctx context.Context, req queryRequest, run func(*queryRun
 			return err
 		}
 		r := &queryRun{plan: plan, scanner: p.scanner, probe: p.probe, nodeFilter: p.nodeFilter}
+		r.days = p.newDayReader(plan, db.dayMergePolicy)
 		r.coverage = evaluate.NewCoverage(&plan.query, plan.selectedTime)
 		r.evaluator = evaluate.New(r.scanner, evaluate.Options{
 			Query: plan.query, Precision: p.cluster.Precision, CountsOnly: req.countsOnly, Batching: db.queryBatching.merging,
@@ -112,7 +113,8 @@ func (db *DB) runQuery(ctx context.Context, req queryRequest, run func(*queryRun
 // queryRun connects the three parts of a query: it scans the rows of a plan into an evaluator.
 type queryRun struct {
 	plan           *queryPlan
-	scanner, probe *scanner // as in planner
+	scanner, probe *scanner   // as in planner
+	days           *dayReader // may be nil
 	nodeFilter     *nodeFilter
 	evaluator      *evaluate.Evaluator
 	coverage       evaluate.Coverage
@@ -159,6 +161,7 @@ func (r *queryRun) seriesNodes(nodes []uint32) []string {
 func (r *queryRun) evaluateBatch(g metricGroup, nodes []uint32, done func() error) error {
 	first := len(r.evaluator.Results)
 	scan, evaluation := r.scanner.newSketchScan(g.metrics, r.plan.rowKind, nodes), r.evaluator.Start(g.labels, r.seriesNodes(nodes))
+	scan.days = r.days
 	if err := runPasses(scan, evaluation, r.plan.passes...); err != nil {
 		return err
 	}

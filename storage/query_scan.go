@@ -112,6 +112,20 @@ func (s *scanner) countRow() error {
 	return nil
 }
 
+// countRows has the effect of n calls of countRow.
+func (s *scanner) countRows(n int) error {
+	// The last calls make every periodic check.
+	calls := min(n, contextCheckInterval)
+	s.rowsRead += n - calls
+
+	for range calls {
+		if err := s.countRow(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // reachedRowLimit reports whether err is the error of countRow for the limit.
 func (s *scanner) reachedRowLimit(err error) bool {
 	return s.rowsRead > s.limits.maxRows && errors.As(err, new(*window.InputError))
@@ -224,6 +238,7 @@ type sketchScan struct {
 	*scanner
 	sources    []source
 	nodeReader *nodeRowReader // nil for fleet rows
+	days       *dayReader     // if not nil, one call of ReadUntil must read the whole cover
 	// A cursor is active from its first row to its last, so a short-lived metric costs nothing at other times.
 	active, waiting []*bucketCursor
 	// unloaded holds the indexes of the archived sources that have no cursor yet, by their first value.
@@ -361,11 +376,20 @@ func (s *sketchScan) ReadUntil(end int64, yield func(int, evaluate.Row) error) e
 			s.active = append(s.active, c)
 		}
 	}
-	return cmp.Or(s.loadUntilNextStartIsKnown(), s.Aborted())
+	return cmp.Or(s.days.yieldSum(yield), s.loadUntilNextStartIsKnown(), s.Aborted())
 }
 
 func (s *sketchScan) readCursorUntil(c *bucketCursor, end int64, yield func(int, evaluate.Row) error) error {
+	triedUntil := window.MinTime // the cache is asked once for each run of days
 	for c.hasBucket && c.Start < end {
+		if span, ok := s.days.spanAt(c); ok && span.To > triedUntil {
+			triedUntil = span.To
+			if err := s.days.read(s, c, span, yield); err != nil {
+				return err
+			}
+			continue
+		}
+
 		if err := s.readBucket(&c.bucketRows, true, yield); err != nil {
 			return err
 		}
@@ -743,6 +767,18 @@ func (c *bucketCursor) next() error {
 		}
 	}
 	return nil
+}
+
+// skipTo advances to the first bucket from a time on, which must be a later bucket boundary of the current run.
+func (c *bucketCursor) skipTo(at int64) error {
+	c.remainingHeadBuckets = c.remainingHeadBuckets[countBucketsBefore(c.remainingHeadBuckets, at):]
+	if c.hasNextRow && c.nextRow.Start < at {
+		c.unreadStoredSpan.From = at
+		if err := c.readNextRow(); err != nil {
+			return err
+		}
+	}
+	return c.next()
 }
 
 // setBucket makes b the current bucket, and adds the head's buckets in it.

@@ -64,6 +64,7 @@ func TestTotals_NeverChangeResults(t *testing.T) {
 		}
 		m.begin(rapid.SampledFrom([]ClusterFormat{ClusterFormat7, ClusterFormat8}).Draw(rt, "format"))
 		defer func() { _ = m.db.Kill() }()
+		m.addHistory()
 		for m.db.catalogue.family("m") == nil || m.db.catalogue.family("m").list.labels == nil {
 			m.ingest()
 		}

@@ -6,7 +6,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 )
 
-// RegisterQueryMemory exports the memory and the queue of each class of queries.
+// RegisterQueryMemory exports the memory and the queue of each class of queries, and the memory of their cache.
 func (m *Metrics) RegisterQueryMemory(budget *querymem.Budget) {
 	m.registry.MustRegister(prometheus.CollectorFunc(func(to chan<- prometheus.Metric) {
 		const gauge, counter = prometheus.GaugeValue, prometheus.CounterValue
@@ -22,4 +22,8 @@ func (m *Metrics) RegisterQueryMemory(budget *querymem.Budget) {
 			add(counter, "dmt_query_queue_seconds_total", s.Waited.Seconds(), "Time that queries have waited for memory.")
 		}
 	}))
+
+	m.registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "dmt_query_cache_bytes", Help: "Part of --query-memory that holds merged days for queries of all time.",
+	}, func() float64 { return float64(budget.CacheBytes()) }))
 }

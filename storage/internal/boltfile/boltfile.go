@@ -20,6 +20,7 @@ import (
 	berrors "go.etcd.io/bbolt/errors"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+	"github.com/distributed-median-tracker/dmt/storage/internal/mergecache"
 )
 
 const (
@@ -52,6 +53,8 @@ type File struct {
 	// result.
 	Closed   chan struct{}
 	CloseErr error
+	// Merges belongs to the file, because transaction IDs mean nothing in a compacted or received one.
+	Merges mergecache.Cache
 
 	pageSize      int64        // bbolt's Info has it too, but faults while the file is being mapped again
 	reservedBytes int64        // initial size of the mapping

@@ -52,6 +52,7 @@ type ExpiryCounts struct{ Read, Dropped int }
 // the blocks in which the metrics may have rows, and rewrites each at most once. It fails only on a read error.
 func (w *Writer) Expire(width window.Width, table string, e *Expiry, limit int) (counts ExpiryCounts, done bool, err error) {
 	t := w.Blocks(table)
+	hasFleetRows := table != NodeTable(width)
 	keyWidth, secondsPerPosition := width, int64(0)
 	if table == FleetTable(width) {
 		keyWidth, secondsPerPosition = ChunkBuckets*width, int64(width)
@@ -69,7 +70,12 @@ func (w *Writer) Expire(width window.Width, table string, e *Expiry, limit int) 
 		counts.Read += len(b.records)
 
 		dropped, err := t.deleteFromBlock(b, func(k Key) bool {
-			return e.Metrics.has(k.Metric) && k.Start+int64(k.Node)*secondsPerPosition < e.Span.To
+			start := k.Start + int64(k.Node)*secondsPerPosition
+			hasExpired := e.Metrics.has(k.Metric) && start < e.Span.To
+			if hasExpired && hasFleetRows {
+				w.reportFleetRow(width, k.Metric, start)
+			}
+			return hasExpired
 		})
 		if err != nil {
 			return counts, false, err

@@ -177,6 +177,7 @@ func (f *Fleet) Put(metric uint32, start int64, row FleetRow) {
 	if t, k := f.tableAndKeyOf(metric, start); !t.noteReadError(k, f.err) {
 		f.encodeBuf = row.Append(f.encodeBuf[:0])
 		t.Put(k, f.encodeBuf)
+		t.writer.reportFleetRow(window.Width(f.bucketSeconds), metric, start)
 		if t == &f.recentRowsTable {
 			f.OldestRecent = min(f.OldestRecent, start)
 		}
@@ -187,6 +188,7 @@ func (f *Fleet) Put(metric uint32, start int64, row FleetRow) {
 func (f *Fleet) Delete(metric uint32, start int64) {
 	if t, k := f.tableAndKeyOf(metric, start); !t.noteReadError(k, f.err) {
 		t.Delete(k)
+		t.writer.reportFleetRow(window.Width(f.bucketSeconds), metric, start)
 	}
 }
 
@@ -196,6 +198,9 @@ func (f *Fleet) Delete(metric uint32, start int64) {
 func (f *Fleet) Drop(before int64, limit int) (rows int, done bool) {
 	packed, packedDone := f.packedRowsTable.Drop(math.MinInt64, f.packedRowsTable.secondsPerKeyStart.Floor(before), limit)
 	rows, done = f.recentRowsTable.Drop(math.MinInt64, before, limit-packed)
+	if packed+rows > 0 {
+		f.recentRowsTable.writer.reportFleetRowsBefore(window.Width(f.bucketSeconds), before)
+	}
 	return packed + rows, packedDone && done
 }
 

@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // fillPercentOf returns how full a page of a table is left when it splits.
@@ -36,6 +38,9 @@ type Writer struct {
 	Damaged func(table, key string, err error) error
 	// UseDictionaries allows dictionary compression, which releases before cluster format 7 cannot read.
 	UseDictionaries bool
+
+	watchedWidth window.Width // see WatchFleet; 0 without a watcher
+	watcher      FleetWatcher
 
 	boltBuckets map[string]*bbolt.Bucket
 	slab        Slab // holds encoded blocks, which bbolt references until the transaction ends
