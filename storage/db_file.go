@@ -115,7 +115,7 @@ func (db *DB) Check(ctx context.Context, progress func(records uint64)) (Report,
 	if err := db.Flush(ctx); err != nil && !db.Health().Halted {
 		return Report{}, err
 	}
-	return db.verify(ctx, progress, nil)
+	return db.verify(&verifier{ctx: ctx, stopSignal: &db.stopSignal, onProgress: progress}, (*verifier).check)
 }
 
 // Stream writes the state file to w from one read transaction, without making a copy on disk. The

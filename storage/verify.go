@@ -197,7 +197,7 @@ func (v *verifier) checkAborted() error {
 // marks.
 const metaRecordCount = 5
 
-// check fills in the report. It returns an error only if the file cannot be checked.
+// check runs the full check, and fills in the report. It returns an error only if the file cannot be checked.
 func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
 	// Check the pages first, because bbolt may crash on a corrupt one.
 	if err := boltfile.CheckPages(tx, file, v.reportProgress); err != nil {
@@ -206,6 +206,11 @@ func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
 		}
 		return v.abortErr
 	}
+	return v.checkRecords(tx)
+}
+
+// checkRecords is check for a file whose pages are valid.
+func (v *verifier) checkRecords(tx *bbolt.Tx) error {
 	v.tx, v.rowReader = tx, &rows.Reader{Tx: tx}
 	err := fileops.Guard(func() error { return v.readAndCheckCatalogue(tx) })
 	if err != nil && !errors.As(err, new(*DamagedError)) && !errors.Is(err, fileops.ErrPages) {
@@ -651,29 +656,54 @@ func (v *verifier) checkMetric(n uint32, row *rows.MetricRow, wantSeries uint32)
 	return v.checkCounters(row.Counters, found)
 }
 
+// knownTables returns the tables that a file with this state may have, and whether it must have each.
+func (l *loadedFile) knownTables() (isRequired map[string]bool) {
+	isRequired = make(map[string]bool)
+	required := []string{rows.TableMeta, rows.TableMetrics, rows.TableNodes, rows.TableSeries, rows.TableProducers}
+	for _, t := range l.cluster.Tiers {
+		required = append(required, rows.TierTables(t.Width)...)
+	}
+
+	if l.state.archive.exists() {
+		required = append(required, archive.Tables()...)
+		isRequired[rows.TableMarks] = false // it may keep only lists of edges
+	}
+	if l.state.numTotalSets > 0 {
+		required = append(required, rows.TableTotalSets)
+		isRequired[rows.TableTotals] = l.state.numTotals > 0
+	}
+	if l.state.markCount > 0 {
+		required = append(required, rows.TableMarks)
+	}
+	if l.state.gapRowCount > 0 {
+		required = append(required, rows.TableGaps)
+	}
+	if l.state.livenessRowCount > 0 {
+		required = append(required, rows.TableLiveness)
+	}
+
+	for _, table := range required {
+		isRequired[table] = true
+	}
+	return isRequired
+}
+
+func unknownTableError(table string) error {
+	return newDamagedError("all", "records", fmt.Errorf("table %q is not known", table))
+}
+
 // checkTableNamesAndCounts looks for unknown tables and wrong record counts.
 func (v *verifier) checkTableNamesAndCounts() error {
 	want := map[string]uint32{rows.TableMetrics: v.state.metricCount - v.state.archive.metricCount, rows.TableNodes: v.state.nodeCount, rows.TableProducers: uint32(v.storedProducers.RowCount()) + 1}
-	known := map[string]bool{rows.TableMeta: true, rows.TableSeries: true}
-	for _, t := range v.cluster.Tiers {
-		for _, name := range rows.TierTables(t.Width) {
-			known[name] = true
-		}
-	}
-	if v.state.numTotalSets > 0 {
-		want[rows.TableTotalSets], want[rows.TableTotals] = v.state.numTotalSets, v.state.numTotals
-	}
-	known[rows.TableGaps] = v.state.gapRowCount > 0
-	known[rows.TableLiveness] = v.state.livenessRowCount > 0
-	known[rows.TableMarks] = v.state.markCount > 0 || v.state.archive.exists() // it may keep only lists of edges
-	for _, name := range archive.Tables() {
-		known[name] = v.state.archive.exists()
-	}
+	want[rows.TableTotalSets], want[rows.TableTotals] = v.state.numTotalSets, v.state.numTotals
+
+	known := v.knownTables()
 	return v.tx.ForEach(func(name []byte, t *bbolt.Bucket) error {
-		n, counted := want[string(name)]
-		if !counted && !known[string(name)] {
-			return fmt.Errorf("table %q is not known", name)
+		if _, isKnown := known[string(name)]; !isKnown {
+			return unknownTableError(string(name))
 		}
+
+		n, counted := want[string(name)]
 		if counted && uint32(t.Stats().KeyN) != n {
 			return newDamagedError(string(name), "all", fmt.Errorf("table has %d records, want %d", t.Stats().KeyN, n))
 		}

@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -62,8 +61,8 @@ type healthMonitor struct {
 	log      *slog.Logger
 	onChange func()
 
-	verifySoon chan struct{} // ends the wait for the next verification, within its share of the CPU
-	verifyNow  chan struct{} // makes a verification start or continue at full speed
+	verifySoon chan struct{} // reports a copy of the file, which ends the pause before the next verification
+	verifyNow  chan struct{} // requests a full check without any rest
 
 	mu      sync.Mutex // guards file, and serialises changes of current
 	file    *boltfile.File
@@ -84,7 +83,6 @@ func newHealthMonitor(path string, log *slog.Logger, onChange func()) (*healthMo
 	}
 	damage := fmt.Errorf("found before the last start: %s", strings.TrimSpace(string(text)))
 	m.current.Store(&Health{Damage: damage, FoundAt: info.ModTime(), Unconfirmed: true})
-	signal(m.verifyNow)
 	return m, nil
 }
 
@@ -184,26 +182,17 @@ func (m *healthMonitor) observe(file *boltfile.File, err error) error {
 	return err
 }
 
-// verify checks the state file, and records the result in the health of the DB. If pace is not nil,
-// it is called between two steps, and the check ends at its first finding.
-func (db *DB) verify(ctx context.Context, progress func(uint64), pace func(*boltfile.File) error) (Report, error) {
+// verify runs a check of the state file with v, and records the result in the health of the DB. A check
+// without findings ends the known damage, so it must be the full check if there is any.
+func (db *DB) verify(v *verifier, check func(*verifier, *bbolt.Tx, *os.File) error) (Report, error) {
 	before := db.Health()
 	file, err := db.acquireFile()
 	if err != nil {
 		return Report{}, err
 	}
 	defer file.Release()
-	v := verifier{ctx: ctx, stopSignal: &db.stopSignal, onProgress: progress}
-	if pace != nil {
-		v.betweenSteps = func() error {
-			if v.firstInconsistency == nil {
-				return pace(file)
-			}
-			v.addCorruptRecord(v.firstInconsistency)
-			return errFound
-		}
-	}
-	err = file.Read(func(tx *bbolt.Tx) error { return v.check(tx, file.Disk) })
+
+	err = file.Read(func(tx *bbolt.Tx) error { return check(v, tx, file.Disk) })
 	db.releaseMapped(file)
 	if isDamage(err) {
 		v.addCorruptRecord(newDamagedError("all", "pages", err))
@@ -223,91 +212,4 @@ func (db *DB) verify(ctx context.Context, progress func(uint64), pace func(*bolt
 		}
 	})
 	return v.Report, nil
-}
-
-const (
-	// verifyRestFactor is the ratio of rest to work in a background verification, which thus takes
-	// 2 % of a core. A larger factor finds damage later.
-	verifyRestFactor = 49
-
-	// verifyBurst is how long a background verification works before its first rest, so that a small
-	// file is verified at once. The rest follows afterwards.
-	verifyBurst = 250 * time.Millisecond
-
-	// verifySlice is the work between two rests. Shorter slices cost more wake-ups.
-	verifySlice = 5 * time.Millisecond
-
-	// defaultVerifyPause separates two background verifications, in addition to their rests.
-	defaultVerifyPause = time.Minute
-)
-
-// verifyLoop verifies the file after Open and then regularly, until Close.
-func (db *DB) verifyLoop(pause time.Duration) {
-	p := verifyPacer{hurry: db.health.verifyNow, closing: db.stopFlushLoop, isDiskLow: db.isDiskLow}
-	for !db.isClosing() {
-		p.worked, p.stepStart = 0, time.Now()
-		if !db.Health().Halted {
-			if _, err := db.verify(context.Background(), nil, p.pace); err != nil && !db.isClosing() {
-				db.log.Warn("cannot verify the state file", "path", db.path, "error", err)
-			}
-		}
-		p.endStep()
-		p.isHurrying = false
-		p.rest(p.restOwed, nil)
-		p.restOwed = 0
-		p.rest(pause, db.health.verifySoon)
-	}
-}
-
-// verifyPacer holds the background verification to its share of a core. It counts elapsed time as
-// work, so a slow disk or a busy machine gets longer rests.
-type verifyPacer struct {
-	hurry, closing <-chan struct{}
-	isDiskLow      func() bool
-
-	isHurrying       bool
-	stepStart        time.Time
-	worked, restOwed time.Duration
-}
-
-func (p *verifyPacer) endStep() (rest time.Duration) {
-	// A longer step means that the process was paused.
-	work := min(time.Since(p.stepStart), 5*time.Second)
-	p.worked += work
-	p.restOwed += work * verifyRestFactor
-	return work * verifyRestFactor
-}
-
-// pace rests after each slice of work. If the open read transaction becomes a burden for the writer,
-// or keeps it from reusing pages on a nearly full disk, the rests are postponed until the verification has ended.
-func (p *verifyPacer) pace(file *boltfile.File) error {
-	if time.Since(p.stepStart) >= verifySlice {
-		rest := p.endStep()
-		for ; rest > 0 && p.worked > verifyBurst && !file.IsHinderedByReaders() && !p.isDiskLow(); rest -= time.Second {
-			p.restOwed -= p.rest(min(rest, time.Second), nil)
-		}
-		p.stepStart = time.Now()
-	}
-	select {
-	case <-p.closing:
-		return ErrClosed
-	default:
-		return nil
-	}
-}
-
-// rest waits for at most d, and returns how long it has waited. wake may be nil.
-func (p *verifyPacer) rest(d time.Duration, wake <-chan struct{}) time.Duration {
-	if p.isHurrying {
-		return 0
-	}
-	began := time.Now()
-	select {
-	case <-time.After(d):
-	case <-wake:
-	case <-p.hurry:
-		p.isHurrying = true
-	case <-p.closing:
-	}
-	return time.Since(began)
 }

@@ -11,8 +11,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"go.etcd.io/bbolt"
-
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -151,43 +149,6 @@ func TestHealth_IgnoresReadersOfAReplacedFile(t *testing.T) {
 	if _, _, err := pin.Hash(ctx, nil); !isDamage(err) || db.Health().Damage != nil {
 		t.Errorf("Hash of the old file = %v, Damage = %v; want damage only in the old file", err, db.Health().Damage)
 	}
-}
-
-func TestVerifyPacer_RestsUnlessPagesArePinned(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		db := mustOpen(t, streamTo(t, newDBOfManyNodes(t)), manualFlush(t))
-		if db.file.IsHinderedByReaders() {
-			t.Skip("this system reserves no address space, so verifications never rest")
-		}
-		f := func(wantElapsed time.Duration) {
-			t.Helper()
-			began := time.Now()
-			p := verifyPacer{stepStart: began, isDiskLow: db.isDiskLow}
-			for range 100 {
-				time.Sleep(10 * time.Millisecond)
-				if err := p.pace(db.file); err != nil {
-					t.Fatal(err)
-				}
-			}
-			if got := time.Since(began); got != wantElapsed || got+p.restOwed != 50*time.Second {
-				t.Errorf("1 s of work took %v, with %v of rest to follow; want %v, and 50 s in all", got, p.restOwed, wantElapsed)
-			}
-		}
-		f(50*time.Second - verifyRestFactor*verifyBurst)
-
-		db.isDiskLow = func() bool { return true }
-		f(time.Second)
-		db.isDiskLow = func() bool { return false }
-
-		if err := db.file.View(func(*bbolt.Tx) error {
-			mustApply(t, db, entryOfManyNodes(5))
-			mustFlush(t, db)
-			f(time.Second)
-			return nil
-		}); err != nil {
-			t.Fatal(err)
-		}
-	})
 }
 
 func TestHealth_VerificationsAreAPauseApart(t *testing.T) {

@@ -57,7 +57,6 @@ type File struct {
 	Merges mergecache.Cache
 
 	pageSize      int64        // bbolt's Info has it too, but faults while the file is being mapped again
-	reservedBytes int64        // initial size of the mapping
 	committedTxID atomic.Int64 // lower bound on the ID of the last committed transaction
 
 	mu                   sync.Mutex // guards the fields below
@@ -87,7 +86,6 @@ func openMapped(path string, open OpenFunc) (*File, error) {
 		}
 		err = f.openBolt(path, open, bbolt.Options{PageSize: PageSize, FreelistType: bbolt.FreelistMapType, InitialMmapSize: int(size)})
 		if !isMmapDenied(err) {
-			f.reservedBytes = size
 			break
 		}
 	}
@@ -216,20 +214,6 @@ func (f *File) Readers() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.readerCount
-}
-
-// maxPinnedDivisor limits the freed pages that a slow reader should keep from being reused, as a
-// fraction of the file. A smaller divisor lets the file grow more.
-const maxPinnedDivisor = 16
-
-// IsHinderedByReaders reports whether a slow reader should finish quickly: it pins much disk space, or
-// the writer may soon have to remap the file, which waits for all readers. It starts no transaction.
-func (f *File) IsHinderedByReaders() bool {
-	f.mu.Lock()
-	retired := f.closeAfterLastReader
-	f.mu.Unlock()
-	info, err := f.Disk.Stat()
-	return retired || err != nil || info.Size() > f.reservedBytes/2 || int64(f.Stats().PendingPageN)*PageSize > info.Size()/maxPinnedDivisor
 }
 
 // Release drops a reference taken by Acquire.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"hash/fnv"
 	"io"
+	"slices"
 
 	"go.etcd.io/bbolt"
 
@@ -59,6 +60,9 @@ type pageChecker struct {
 	pageCount      uint64
 	usedPageBitmap []uint64
 	checkAborted   func() error // if not nil, called for every page; an error ends the check
+
+	visitTable func(name string) ValueVisitor // may be nil
+	treeBuf    []byte                         // the page that checkTree is reading
 }
 
 // newPageChecker returns a checker for the pages of a transaction. It also returns the page IDs of
@@ -91,11 +95,22 @@ func hasValidMetaChecksum(meta []byte) bool {
 // or both used and free. The file may have a writer: bbolt keeps the transaction's stored free list
 // like any of its other pages.
 func CheckPages(tx *bbolt.Tx, r io.ReaderAt, stop func() error) error {
+	return ScanPages(tx, r, stop, nil)
+}
+
+// ValueVisitor receives the values of a table in key order. Its arguments are valid only during the call.
+type ValueVisitor func(key, value []byte)
+
+// ScanPages is CheckPages, and also passes the values of each table to the visitor that visitTable returns for it.
+// visitTable may be nil.
+func ScanPages(tx *bbolt.Tx, r io.ReaderAt, stop func() error, visitTable func(name string) ValueVisitor) error {
 	c, root, freelist, err := newPageChecker(tx, r, stop)
 	if err != nil {
 		return err
 	}
-	if err := c.checkTree(root, 0, nil, nil, true); err != nil {
+
+	c.visitTable = visitTable
+	if err := c.checkTree(childPage{id: root}, 0, true); err != nil {
 		return err
 	}
 	if freelist == noFreelist {
@@ -120,7 +135,7 @@ func checkTableList(tx *bbolt.Tx, r io.ReaderAt) error {
 	if err != nil {
 		return err
 	}
-	return c.checkTree(root, 0, nil, nil, false)
+	return c.checkTree(childPage{id: root}, 0, false)
 }
 
 // ErrAllocation marks page errors that could make bbolt reuse pages that still hold data.
@@ -145,8 +160,8 @@ func (c *pageChecker) markUsed(id, n uint64) error {
 	return nil
 }
 
-// readPage returns a page together with its overflow pages.
-func (c *pageChecker) readPage(id uint64) ([]byte, error) {
+// readPage returns a page together with its overflow pages. It reuses buf, which may be nil.
+func (c *pageChecker) readPage(id uint64, buf []byte) ([]byte, error) {
 	if c.checkAborted != nil {
 		if err := c.checkAborted(); err != nil {
 			return nil, err
@@ -155,7 +170,7 @@ func (c *pageChecker) readPage(id uint64) ([]byte, error) {
 	if id < firstDataPage || id >= c.pageCount {
 		return nil, pageError(id, "is out of range: the file has %d pages", c.pageCount)
 	}
-	p := make([]byte, c.pageSizeBytes)
+	p := slices.Grow(buf[:0], int(c.pageSizeBytes))[:c.pageSizeBytes]
 	if _, err := c.file.ReadAt(p, int64(id*c.pageSizeBytes)); err != nil {
 		return nil, pageError(id, "%v", err)
 	}
@@ -183,25 +198,32 @@ func (c *pageChecker) readPage(id uint64) ([]byte, error) {
 type childPage struct {
 	id                 uint64
 	lowerKey, upperKey []byte
+	visit              ValueVisitor // may be nil
 }
 
-// checkTree checks a page and its descendants, whose keys must lie in [low, high). If deep is
-// false, it skips the nested tables that have pages of their own.
-func (c *pageChecker) checkTree(id uint64, depth int, low, high []byte, deep bool) error {
+// checkTree checks a page and its descendants. If deep is false, it skips the nested tables that
+// have pages of their own.
+func (c *pageChecker) checkTree(page childPage, depth int, deep bool) error {
+	id := page.id
 	if depth > maxTreeDepth {
 		return pageError(id, "tree depth %d exceeds the limit", depth)
 	}
-	p, err := c.readPage(id)
+	p, err := c.readPage(id, c.treeBuf)
 	if err != nil {
 		return err
 	}
+	c.treeBuf = p
+
 	var below []childPage
 	flags := nativeEndian.Uint16(p[8:])
 	switch flags {
 	case flagBranch:
-		below, err = c.checkBranch(id, p, low, high)
+		below, err = c.checkBranch(id, p, page.lowerKey, page.upperKey)
+		for i := range below {
+			below[i].visit = page.visit
+		}
 	case flagLeaf:
-		below, err = c.checkLeaf(id, p, low, high, true)
+		below, err = c.checkLeaf(page, p, true)
 	default:
 		return pageError(id, "has flags %#x", flags)
 	}
@@ -209,7 +231,7 @@ func (c *pageChecker) checkTree(id uint64, depth int, low, high []byte, deep boo
 		return err
 	}
 	for _, b := range below {
-		if err := c.checkTree(b.id, depth+1, b.lowerKey, b.upperKey, deep); err != nil {
+		if err := c.checkTree(b, depth+1, deep); err != nil {
 			return err
 		}
 	}
@@ -282,7 +304,8 @@ func (c *pageChecker) checkBranch(id uint64, p, low, high []byte) (below []child
 
 // checkLeaf checks a leaf page, and returns the root pages of the tables that it lists. The
 // argument tables allows nested tables. It is false for the page of an inline table.
-func (c *pageChecker) checkLeaf(id uint64, p, low, high []byte, tables bool) (roots []childPage, err error) {
+func (c *pageChecker) checkLeaf(page childPage, p []byte, tables bool) (roots []childPage, err error) {
+	id := page.id
 	n, err := elementCount(id, p)
 	if err != nil {
 		return nil, err
@@ -297,19 +320,27 @@ func (c *pageChecker) checkLeaf(id uint64, p, low, high []byte, tables bool) (ro
 			return nil, err
 		}
 		key, value := both[:keySize], both[keySize:]
-		if err := checkKeyOrder(id, i == 0, before, key, low, high); err != nil {
+		if err := checkKeyOrder(id, i == 0, before, key, page.lowerKey, page.upperKey); err != nil {
 			return nil, err
 		}
 		before = key
 		switch {
 		case flags == 0:
+			if page.visit != nil {
+				page.visit(key, value)
+			}
 		case flags == elementFlagTable && tables:
-			root, err := c.checkTable(id, value)
+			var visit ValueVisitor
+			if c.visitTable != nil {
+				visit = c.visitTable(string(key))
+			}
+
+			root, err := c.checkTable(id, value, visit)
 			if err != nil {
 				return nil, err
 			}
 			if root != 0 {
-				roots = append(roots, childPage{id: root})
+				roots = append(roots, childPage{id: root, visit: visit})
 			}
 		default:
 			return nil, pageError(id, "an element has flags %#x", flags)
@@ -319,7 +350,7 @@ func (c *pageChecker) checkLeaf(id uint64, p, low, high []byte, tables bool) (ro
 }
 
 // checkTable checks an inline table, or returns the root page of a larger one.
-func (c *pageChecker) checkTable(id uint64, value []byte) (root uint64, err error) {
+func (c *pageChecker) checkTable(id uint64, value []byte, visit ValueVisitor) (root uint64, err error) {
 	if len(value) < tableHeaderSize {
 		return 0, pageError(id, "table header has only %d bytes", len(value))
 	}
@@ -330,13 +361,13 @@ func (c *pageChecker) checkTable(id uint64, value []byte) (root uint64, err erro
 	if len(inline) < pageHeaderSize || nativeEndian.Uint16(inline[8:]) != flagLeaf {
 		return 0, pageError(id, "an inline table is not a leaf page")
 	}
-	_, err = c.checkLeaf(id, inline, nil, nil, false)
+	_, err = c.checkLeaf(childPage{id: id, visit: visit}, inline, false)
 	return 0, err
 }
 
 // checkFreelist checks the free list, and marks its pages as accounted for.
 func (c *pageChecker) checkFreelist(id uint64) error {
-	p, err := c.readPage(id)
+	p, err := c.readPage(id, nil)
 	if err != nil {
 		return err
 	}

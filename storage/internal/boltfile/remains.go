@@ -37,7 +37,7 @@ func FindRemains(file io.ReaderAt, sizeBytes int64) (list []*Remains) {
 	if len(list) < 2 || list[0].root == list[1].root { // both meta pages of a backup describe the same transaction
 		return list[:min(1, len(list))]
 	}
-	hasTableList := func(r *Remains) bool { return r.newChecker().checkTree(r.root, 0, nil, nil, false) == nil }
+	hasTableList := func(r *Remains) bool { return r.newChecker().checkTree(childPage{id: r.root}, 0, false) == nil }
 	list[1].IsPrevious = true
 	if !hasTableList(list[0]) && hasTableList(list[1]) {
 		slices.Reverse(list)

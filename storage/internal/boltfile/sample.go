@@ -168,7 +168,7 @@ func (s *Sampler) readLeaf(table string, id uint64) (elements []Element, _ error
 	if err != nil {
 		return nil, err
 	}
-	if _, err := s.pages.checkLeaf(id, p, nil, nil, false); err != nil {
+	if _, err := s.pages.checkLeaf(childPage{id: id}, p, false); err != nil {
 		return nil, err
 	}
 
@@ -201,7 +201,7 @@ func (s *Sampler) readPageWithFlags(id uint64, want uint16) ([]byte, error) {
 
 // readPage is like pageChecker.readPage, but may read a page again.
 func (s *Sampler) readPage(id uint64) ([]byte, error) {
-	p, err := s.pages.readPage(id)
+	p, err := s.pages.readPage(id, nil)
 	for i := range uint64(len(p)) / s.pages.pageSizeBytes {
 		s.pages.usedPageBitmap[(id+i)/64] = 0
 	}

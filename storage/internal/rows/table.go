@@ -331,7 +331,7 @@ func (t *Table) Check(visit func(Record) error, damaged func(key []byte, err err
 		previous = eb.key
 		known = err == nil
 		if err == nil && !follows {
-			err = errors.New("the previous block is missing")
+			err = errPreviousBlockMissing
 		}
 		digest += digestTerm(value)
 		if err != nil {
@@ -346,7 +346,7 @@ func (t *Table) Check(visit func(Record) error, damaged func(key []byte, err err
 		return nil
 	})
 	if err == nil && known && previous != lastKey {
-		return damaged(nil, errors.New("the last block is missing"))
+		return damaged(nil, errLastBlockMissing)
 	}
 	if err == nil && isIntact && digest.compare(t.bucket) != nil {
 		return damaged(nil, errDigest)

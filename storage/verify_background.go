@@ -1,0 +1,135 @@
+package storage
+
+import (
+	"context"
+	"os"
+	"time"
+
+	"go.etcd.io/bbolt"
+)
+
+const (
+	// verifyRestFactor is the ratio of rest to work in the background verification, which thus takes
+	// 2 % of a core. A larger factor finds damage later.
+	verifyRestFactor = 49
+
+	// maxVerifyStep is the most work that one step of a verification counts for. A longer step means that the
+	// process was paused, which must not delay the next round.
+	maxVerifyStep = 5 * time.Second
+
+	// defaultVerifyPause separates two background verifications, in addition to their rests.
+	defaultVerifyPause = time.Minute
+
+	// fullCheckPausePerMiB separates the full checks that are only a precaution, and holds them to about 0.3 % of a
+	// core. With a longer pause, damage that a scrub misses is found later.
+	fullCheckPausePerMiB = time.Minute
+)
+
+// backgroundVerifier scrubs the state file in rounds, and adds the full check where a scrub is not enough.
+type backgroundVerifier struct {
+	db        *DB
+	startedAt time.Time
+
+	lastFullCheck   time.Time // zero before the first
+	isFullCheckOwed bool
+	wasStreamed     bool // since the start
+}
+
+// verifyLoop verifies the file after Open and then regularly, until Close.
+func (db *DB) verifyLoop(pause time.Duration) {
+	b := backgroundVerifier{db: db, startedAt: time.Now()}
+	for !db.isClosing() {
+		var work time.Duration
+		if !db.Health().Halted {
+			work = b.runRound()
+		}
+		b.rest(work*verifyRestFactor, pause)
+	}
+}
+
+// runRound verifies the file up to the first finding, and returns how long it has worked. It does not rest
+// meanwhile, because its read transaction keeps the writer from reusing pages and from remapping the file.
+func (b *backgroundVerifier) runRound() (work time.Duration) {
+	db := b.db
+	v := &verifier{ctx: context.Background(), stopSignal: &db.stopSignal}
+
+	// Elapsed time counts as work, so a slow disk or a busy machine gets longer rests.
+	stepStart := time.Now()
+	endStep := func() {
+		work += min(time.Since(stepStart), maxVerifyStep)
+		stepStart = time.Now()
+	}
+	v.betweenSteps = func() error {
+		endStep()
+		if v.firstInconsistency != nil {
+			v.addCorruptRecord(v.firstInconsistency)
+			return errFound
+		}
+		if db.isClosing() {
+			return ErrClosed
+		}
+		return nil
+	}
+
+	if _, err := db.verify(v, b.check); err != nil && !db.isClosing() {
+		db.log.Warn("cannot verify the state file", "path", db.path, "error", err)
+	}
+	endStep()
+	return work
+}
+
+// check is verifier.check for one round.
+func (b *backgroundVerifier) check(v *verifier, tx *bbolt.Tx, file *os.File) error {
+	lacksDigest, err := v.scrub(tx, file)
+	if err != nil || len(v.Damaged) > 0 || !b.needsFullCheck(lacksDigest, tx.Size()) {
+		return err
+	}
+	if err := v.checkRecords(tx); err != nil {
+		return err
+	}
+
+	b.lastFullCheck = time.Now()
+
+	// A new digest includes any outdated values of its table, so the first round with it cannot rely on it.
+	b.isFullCheckOwed = lacksDigest
+	return nil
+}
+
+// needsFullCheck reports whether a round must continue after a scrub without findings.
+func (b *backgroundVerifier) needsFullCheck(lacksDigest bool, sizeBytes int64) bool {
+	// A round without findings ends known damage, which a scrub may be unable to see.
+	if b.db.Health().Damage != nil || lacksDigest || b.isFullCheckOwed {
+		return true
+	}
+
+	// A scrub can miss a lost write in any file, so the full check still runs now and then.
+	pause := time.Duration(sizeBytes>>20) * fullCheckPausePerMiB
+	if time.Since(b.lastFullCheck) < pause {
+		return false
+	}
+
+	// A member that has just started is busy enough. But the receiver of a copy runs the full check, and would
+	// reject every copy until this member finds the damage too.
+	return b.wasStreamed || time.Since(b.startedAt) >= pause
+}
+
+// rest waits for the owed rest, and then for the pause. A copy of the file ends only the pause. A suspicion of
+// damage ends both.
+func (b *backgroundVerifier) rest(owed, pause time.Duration) {
+	wait := func(d time.Duration, streamed <-chan struct{}) (hasElapsed bool) {
+		select {
+		case <-time.After(d):
+			return true
+		case <-streamed:
+			b.wasStreamed = true
+		case <-b.db.health.verifyNow:
+			b.isFullCheckOwed = true
+		case <-b.db.stopFlushLoop:
+		}
+		return false
+	}
+
+	if wait(owed, nil) {
+		wait(pause, b.db.health.verifySoon)
+	}
+}
