@@ -33,11 +33,10 @@ type senderCycle struct {
 }
 
 // findSenderCycle infers the cycle for a graph of q that covers span, and would otherwise have the given step.
-// After an error it returns the zero value, because the graph is useful without it.
-func (ui *UI) findSenderCycle(ctx context.Context, q window.Query, span window.Span, step window.Width, tiers window.Tiers) senderCycle {
+func (ui *UI) findSenderCycle(ctx context.Context, q window.Query, span window.Span, step window.Width, tiers window.Tiers) (senderCycle, error) {
 	sel, err := api.SelectorFromProto(string(q.Metric))
 	if err != nil || step >= maxFittedStep {
-		return senderCycle{}
+		return senderCycle{}, err
 	}
 
 	// The scrapes of the last bucket may still be on their way, and would break the pattern.
@@ -64,9 +63,9 @@ func (ui *UI) findSenderCycle(ctx context.Context, q window.Query, span window.S
 	seconds, err := promql.FindCommonCycle(ctx, ui.Reader, tiers, senders, max(alwaysFittedSeconds, span.Seconds()/minCycles))
 	length := window.Width(seconds)
 	if err != nil || length == tiers.Base() {
-		return senderCycle{}
+		return senderCycle{}, err
 	}
-	return senderCycle{length, span.Outward(length)}
+	return senderCycle{length, span.Outward(length)}, nil
 }
 
 // fitStep rounds a step up to whole cycles. One of several minutes remains whole minutes, because the older

@@ -26,6 +26,8 @@ type metricGraphs struct {
 	utcDaysUntil int64
 	// cycle is that of the senders. It is zero if the user has chosen the step.
 	cycle senderCycle
+	// cycleErr tells why the cycle is unknown. The graph is useful without it.
+	cycleErr error
 }
 
 // queryGraphs runs the queries for the median chart and, if withHeatmap is true, the heat map. By
@@ -55,7 +57,7 @@ func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeatmap bool
 		}
 		if q.Step == 0 {
 			step := plot.Step(survey.Span, tiers.Base(), plot.MaxPoints)
-			g.cycle = ui.findSenderCycle(ctx, q, survey.Span, step, tiers)
+			g.cycle, g.cycleErr = ui.findSenderCycle(ctx, q, survey.Span, step, tiers)
 			windowEnd = survey.Span.To
 			q = g.cycle.widenWindow(q)
 			q.Step = g.cycle.fitStep(step).Duration()

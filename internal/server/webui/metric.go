@@ -56,6 +56,7 @@ type metricView struct {
 	statistic        statistic
 	Statistics       []pageLink
 	Lines            *linesView // nil if Picture is the median chart
+	CycleProblem     string     // why the steps are not fitted to the senders
 
 	Count, NodeCount, From, To, Min, Max string
 	// Bounds is true if the exact minimum or maximum is unknown. The fields Min and Max then show
@@ -254,6 +255,9 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 		v.PanAndZoom = panAndZoomLinks(form, g.series.Span, marked, now.Unix())
 	}
 	v.Unit = g.series.Unit
+	if g.cycleErr != nil {
+		v.CycleProblem = messageOf(g.cycleErr)
+	}
 
 	explained := form
 	isChosen := v.Graph != "" || v.statistic != medianStatistic

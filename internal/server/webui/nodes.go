@@ -47,7 +47,8 @@ type missingNodesView struct {
 	Values   string // estimate of how many values the missing nodes would have sent; empty if unknown
 	Bounds   string // range in which the median would lie if the missing nodes had reported; may be empty
 
-	HasServices bool // a listed node has a service
+	HasServices     bool   // a listed node has a service
+	ServicesProblem string // why the services are unknown
 }
 
 type missingNodeRow struct{ Node, Service, LastSeen string }
@@ -63,7 +64,10 @@ func (ui *UI) listMissingNodes(ctx context.Context, a window.Answer, zone *time.
 	v.Expected = formatNodeCount(c.Expected, c.NodesUpperBound)
 
 	listed := c.MissingNodes[:min(maxMissingRows, len(c.MissingNodes))]
-	services := ui.findServices(ctx, a.Metric, c.Before, lists.Map(listed, func(n window.MissingNode) string { return n.Node }))
+	services, err := ui.findServices(ctx, a.Metric, c.Before, lists.Map(listed, func(n window.MissingNode) string { return n.Node }))
+	if err != nil {
+		v.ServicesProblem = messageOf(err) // the table is useful without them
+	}
 	v.HasServices = len(services) > 0
 	for _, n := range listed {
 		v.Nodes = append(v.Nodes, missingNodeRow{n.Node, services[n.Node], formatPageTime(n.LastSeen, zone)})
@@ -94,8 +98,9 @@ type nodesView struct {
 	Nodes   []nodeRow // the listed nodes, in the sort order that the user has chosen
 	Omitted int       // number of nodes that are not listed
 
-	Quantile    string // name of the graphed quantile; empty for the median and the rate
-	HasServices bool   // a listed node has a service
+	Quantile        string // name of the graphed quantile; empty for the median and the rate
+	HasServices     bool   // a listed node has a service
+	ServicesProblem string // why the services are unknown
 
 	expiredBefore int64 // as in window.Answer
 }
@@ -155,7 +160,10 @@ func (ui *UI) compareNodes(ctx context.Context, form url.Values, q *dmtv1.QueryR
 	})
 	nodes = nodes[:len(nodes)-v.Omitted]
 
-	services := ui.findServices(ctx, o.Metric, o.Span, lists.Map(nodes, func(n comparedNode) string { return n.Node }))
+	services, err := ui.findServices(ctx, o.Metric, o.Span, lists.Map(nodes, func(n comparedNode) string { return n.Node }))
+	if err != nil {
+		v.ServicesProblem = messageOf(err) // the table is useful without them
+	}
 	v.HasServices = len(services) > 0
 	if v.HasServices {
 		v.Columns = slices.Insert(v.Columns, 1, columnHeader{pageLink: pageLink{Text: "Service"}})
@@ -231,10 +239,10 @@ func newNodeRow(n window.Outlier, form url.Values) nodeRow {
 }
 
 // findServices returns, for each of a few nodes, the services that have values of a selector in span. It omits
-// the nodes without a service. After an error it returns none, because the tables are useful without them.
-func (ui *UI) findServices(ctx context.Context, selector window.Metric, span window.Span, nodes []string) map[string]string {
+// the nodes without a service.
+func (ui *UI) findServices(ctx context.Context, selector window.Metric, span window.Span, nodes []string) (map[string]string, error) {
 	if len(nodes) == 0 {
-		return nil
+		return nil, nil
 	}
 	a, err := ui.Reader.Query(ctx, window.Query{
 		Metric: selector, Span: span, Read: window.Stale,
@@ -242,7 +250,7 @@ func (ui *UI) findServices(ctx context.Context, selector window.Metric, span win
 		ByNode: true, GroupBy: []string{window.ResourcePrefix + jobLabel, jobLabel},
 	}, ui.Reader.Now())
 	if err != nil {
-		return nil
+		return nil, err
 	}
 
 	names := make(map[string][]string)
@@ -262,7 +270,7 @@ func (ui *UI) findServices(ctx context.Context, selector window.Metric, span win
 		}
 		services[node] = strings.Join(list, ", ")
 	}
-	return services
+	return services, nil
 }
 
 // formatShift formats a node's effect on the median, and its interval.

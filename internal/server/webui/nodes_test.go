@@ -1,14 +1,21 @@
 package webui
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"html"
 	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // nodeTable returns the texts of the cells in the table of nodes, beginning with its header.
@@ -93,5 +100,41 @@ func TestNodes_ShowTheirService(t *testing.T) {
 		f("lat{*}", "Node ↓: Service", "host: j0, j1, j2, 2 more", "otlp: shop/cart", "plain: ", "scraped*: <blink>")
 		f(`lat{job="j3"}`, "Node ↓: Service", "host: j3")
 		f("lat", "Node ↓: Values", "plain: 1")
+	})
+}
+
+// detaillessSource fails the reads of the nodes' services and of the senders' cycle.
+type detaillessSource struct{ query.Source }
+
+func (s detaillessSource) Open(context.Context, query.Request) query.Source { return s }
+
+func (s detaillessSource) Query(ctx context.Context, q window.Query, now time.Time) (window.Answer, error) {
+	if slices.Contains(q.GroupBy, jobLabel) {
+		return window.Answer{}, errors.New("no services")
+	}
+	return s.Source.Query(ctx, q, now)
+}
+
+func (detaillessSource) QueryNumbers(context.Context, storage.WindowsQuery, evaluate.Numbers) (storage.WindowsPart, error) {
+	return storage.WindowsPart{}, errors.New("no cycle")
+}
+
+func TestMetric_NotesDetailsThatCannotBeRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var ui *UI
+		node, get := serveUI(t, func(served *UI) { ui = served })
+		nodetest.Add(t, node, "lat", "missing", 1)
+		time.Sleep(7 * time.Minute)
+		nodetest.Add(t, node, "lat", "present", 1)
+
+		const parameters = "?metric=lat&last=5m"
+		wantPage(t, get, "/metric"+parameters, "!could not be read")
+
+		ui.Sources = detaillessSource{ui.Sources.(query.Source)}
+		page := wantPage(t, get, "/metric"+parameters, `id="picture"`, `id="nodes"`, "could not be read: no cycle")
+		if n := strings.Count(page, "could not be read: no services"); n != 2 {
+			t.Errorf("the page has %d notes on services, want one for each table of nodes", n)
+		}
+		wantPage(t, get, "/plot.svg"+parameters, "steps not fitted")
 	})
 }

@@ -281,6 +281,9 @@ func (ui *UI) plotPage(ctx context.Context, form url.Values) (*renderedPage, err
 	if len(nodes.Warnings) > 0 {
 		g.series.Metric = "node read as a pattern: " + g.series.Metric
 	}
+	if g.cycleErr != nil {
+		g.series.Metric = "steps not fitted to the senders: " + g.series.Metric
+	}
 	if g.expiredBefore != 0 {
 		g.series.Metric = "expired before " + formatPageTime(g.expiredBefore, zone) + ": " + g.series.Metric
 	}
