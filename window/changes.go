@@ -125,7 +125,7 @@ type Changes struct {
 	// Idle is the number of Names that have no values in Span, such as histograms that are scraped but not used.
 	Idle int
 	// GroupBy has the labels that divided the names. UnjudgedGroups is the number of groups that have values in too
-	// few steps, although their name is among the Examined.
+	// few steps or were skipped for lack of time, although their name is among the Examined.
 	GroupBy        []string
 	UnjudgedGroups int
 

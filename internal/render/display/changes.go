@@ -84,7 +84,11 @@ func ChangesSummary(c window.Changes) string {
 		unjudged = append(unjudged, fmt.Sprintf("%d of the groups by %s", c.UnjudgedGroups, strings.Join(c.GroupBy, " and ")))
 	}
 	if len(unjudged) > 0 {
-		text += " Too few values to judge: " + strings.Join(unjudged, ", and ") + "."
+		heading := " Too few values to judge: "
+		if c.UnjudgedGroups > 0 && len(c.Warnings) > 0 {
+			heading = " Not judged: " // a warning may give another reason, such as a lack of time
+		}
+		text += heading + strings.Join(unjudged, ", and ") + "."
 	}
 
 	if c.Idle > 0 {

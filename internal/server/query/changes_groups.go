@@ -125,9 +125,14 @@ func (e examiner) examine(ctx context.Context, selector window.Selector, x *exam
 // judgeGroups adds the results of the groups of a name to its whole series, and counts the unjudged ones in x.
 func (e examiner) judgeGroups(ctx context.Context, groups []stepSeries, whole *stepSeries, x *examination) (err error) {
 	for _, group := range shortenLabels(groups, x.usedLabels) {
-		if !e.hasValues(group) || e.budget.isSpent() {
+		if !e.hasValues(group) {
 			continue
 		}
+		if e.budget.isSpent() {
+			x.unjudgedGroups++
+			continue
+		}
+
 		if group.selector, err = narrowSelector(whole.selector, group.labels...); err != nil {
 			return err
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/explain"
 	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -167,6 +168,9 @@ func TestChanges_FallsBackToWholeNamesBeforeItsDeadline(t *testing.T) {
 		got, err := Changes(ctx, slowStepsSource{reader}, window.ChangesQuery{Span: window.Last(6 * time.Hour)}, reader.Now())
 		if err != nil || len(got.Changes) != 5 || !slices.Contains(got.Warnings, budgetWarning) {
 			t.Errorf("Changes = %d changes with the warnings %q, %v; want one for each name, and %q", len(got.Changes), got.Warnings, err, budgetWarning)
+		}
+		if text := display.ChangesSummary(got); got.UnjudgedGroups == 0 || !strings.Contains(text, "Not judged: ") {
+			t.Errorf("Changes has %d unjudged groups and the summary %q, want the skipped groups in both", got.UnjudgedGroups, text)
 		}
 	})
 }

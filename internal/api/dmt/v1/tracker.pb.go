@@ -12931,7 +12931,7 @@ type ChangesResponse struct {
 	Idle *uint32 `protobuf:"varint,9,opt,name=idle,proto3,oneof" json:"idle,omitempty"`
 	// The labels that divided the names. Members of 0.5.0 omit it, and ignore group_by and exclude.
 	GroupBy *structpb.ListValue `protobuf:"bytes,10,opt,name=group_by,json=groupBy,proto3" json:"group_by,omitempty"`
-	// The number of groups with values in too few steps, although their name was examined. Absent if zero.
+	// The number of groups of examined names that had values in too few steps, or were skipped for lack of time. Absent if zero.
 	UnjudgedGroups *uint32 `protobuf:"varint,11,opt,name=unjudged_groups,json=unjudgedGroups,proto3,oneof" json:"unjudged_groups,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
