@@ -18,7 +18,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
-	"github.com/distributed-median-tracker/dmt/internal/hint"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
@@ -45,7 +44,8 @@ within it. It lists the changes that began within the window, by default the las
 and that exceed the variation in the four windows before. An argument is a pattern of
 names, which may end with the conditions of a selector.
 
-Lasting rises come first, and among durations, those that add more time rank higher. Each
+Lasting rises and falls to a tenth or less come first, unless they change each value by
+less than 1 ms on average. Among durations, those that add more time rank higher. Each
 change has its time, the median and p99 before and after, the label or node that moved
 most, and the "dmt explain" command for those windows.
 
@@ -122,7 +122,9 @@ func noNamesError(q window.ChangesQuery, c window.Changes) error {
 	switch {
 	case len(patterns)+len(q.Exclude) == 0:
 		text = fmt.Sprintf("no metric has values in %v", c.Span)
-	case slices.ContainsFunc(patterns, mentionsNode):
+	case hasConditionOn(patterns, func(label string) bool { return label == "__name__" }):
+		text += `; __name__ is not a label: put the name or its pattern before the braces, as in 'http_*{job="cart"}'`
+	case hasConditionOn(patterns, translate.IsNodeLabel):
 		text += "; " + display.NodeIsNoLabel
 	case len(patterns) == 1 && len(q.Exclude) == 0 && !strings.ContainsAny(strings.TrimSuffix(patterns[0], "{*}"), "*?[{"):
 		part := strings.TrimSuffix(patterns[0], "{*}")
@@ -134,11 +136,12 @@ func noNamesError(q window.ChangesQuery, c window.Changes) error {
 	return cli.NoDataError(text)
 }
 
-// mentionsNode reports whether a pattern ends with a condition on "instance" or "node".
-func mentionsNode(pattern string) bool {
-	_, conditions, _ := strings.Cut(pattern, "{")
-	selector, err := window.ParseSelector("name{" + conditions)
-	return err == nil && hint.MentionsNode(selector)
+// hasConditionOn reports whether a valid pattern ends with a condition on one of some labels.
+func hasConditionOn(patterns []string, isLabel func(string) bool) bool {
+	return slices.ContainsFunc(patterns, func(pattern string) bool {
+		conditions, err := translate.PatternConditions(pattern)
+		return err == nil && slices.ContainsFunc(conditions, func(c window.Condition) bool { return isLabel(c.Label()) })
+	})
 }
 
 func (a *changesArgs) explainCommand(c window.MetricChange) string {

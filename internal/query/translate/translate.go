@@ -82,6 +82,21 @@ func (q Query) Selector() string {
 	return b.String()
 }
 
+// PatternConditions returns the conditions with which a pattern of names ends, as in http_*{job="cart"}. Unlike
+// those of a selector, they always match metrics with further labels too.
+func PatternConditions(pattern string) ([]window.Condition, error) {
+	_, text, hasConditions := strings.Cut(pattern, "{")
+	if !hasConditions {
+		return nil, nil
+	}
+
+	selector, err := window.ParseSelector("name{" + text)
+	if metric, isSingle := selector.Metric(); isSingle && len(metric.Labels()) > 0 {
+		selector, err = window.ParseSelector(strings.TrimSuffix(string(metric), "}") + ",*}")
+	}
+	return selector.Conditions(), err
+}
+
 // FromSelector returns the query with the name and the conditions of sel, without interpreting them.
 func FromSelector(sel window.Selector) Query {
 	q := Query{Name: sel.Name()}

@@ -111,13 +111,13 @@ func listSelectors(ctx context.Context, source Source, q window.ChangesQuery) ([
 		patternsByConditions[conditions] = append(patternsByConditions[conditions], text)
 	}
 	if len(q.Names) == 0 {
-		patternsByConditions[""] = nil
+		patternsByConditions[""] = []string{"*"}
 	}
 
 	var selectors []window.Selector
-	for text, patterns := range patternsByConditions {
+	for _, patterns := range patternsByConditions {
 		matcher, matcherErr := window.ChangesQuery{Names: patterns, Exclude: q.Exclude}.Matcher()
-		conditions, conditionsErr := parseOpenConditions(text)
+		conditions, conditionsErr := translate.PatternConditions(patterns[0])
 		if err := cmp.Or(matcherErr, conditionsErr); err != nil {
 			return nil, err
 		}
@@ -144,16 +144,6 @@ func listSelectors(ctx context.Context, source Source, q window.ChangesQuery) ([
 		return cmp.Or(strings.Compare(a.Name(), b.Name()), strings.Compare(a.String(), b.String()))
 	})
 	return slices.CompactFunc(selectors, func(a, b window.Selector) bool { return a.String() == b.String() }), nil
-}
-
-// parseOpenConditions parses the text after the opening brace of a selector. The labels of a single metric become
-// conditions too, so that they match metrics with further labels, as a name alone does.
-func parseOpenConditions(text string) ([]window.Condition, error) {
-	selector, err := window.ParseSelector("name{" + cmp.Or(text, "}"))
-	if metric, isSingle := selector.Metric(); isSingle {
-		selector, err = newSelector("name", nil, metric.Labels()...)
-	}
-	return selector.Conditions(), err
 }
 
 // newSelector selects the metrics of a name that meet some conditions, and have some labels.
