@@ -57,7 +57,8 @@ type Options struct {
 	// maximum is 8.
 	MaxInFlight int
 
-	// Timeout bounds one attempt at a request. The default is 5 s.
+	// Timeout bounds one attempt at a request. The default is 5 s. An attempt of Client.Changes may take up to
+	// eight times as long, if its context leaves that time.
 	Timeout time.Duration
 
 	// MaxPendingBytes bounds the memory of unacknowledged sketches. The default is 64 MiB.

@@ -18,7 +18,8 @@ func (e examiner) confirm(ctx context.Context, s stepSeries, shift changes.Shift
 		return changeRow{}, false, err
 	}
 
-	// Groups and the parts of a window are many, and often have few values.
+	// Groups and the parts of a window are many, and often have few values. The threshold follows from the merged
+	// values, so counting up to it takes a second read.
 	if threshold, ok := shift.Threshold(before, after); ok && (s.peers > 1 || !e.focus.Empty()) {
 		periods.Query.Counts = []window.Range{window.AtMost(threshold.Real())}
 		before, after, err = e.readPeriods(ctx, periods, nil)
