@@ -20,9 +20,12 @@ const (
 	// defaultVerifyPause separates two background verifications, in addition to their rests.
 	defaultVerifyPause = time.Minute
 
-	// fullCheckPausePerMiB separates the full checks that are only a precaution, and holds them to about 0.3 % of a
-	// core. With a longer pause, damage that a scrub misses is found later.
+	// fullCheckPausePerMiB separates the full checks that are only a precaution. With a longer pause, damage
+	// that a scrub misses is found later. A shorter one costs CPU time and long read transactions.
 	fullCheckPausePerMiB = time.Minute
+
+	// minFullCheckPause is that pause for a small file, whose well compressed rows can still be many.
+	minFullCheckPause = 10 * time.Minute
 )
 
 // backgroundVerifier scrubs the state file in rounds, and adds the full check where a scrub is not enough.
@@ -103,7 +106,7 @@ func (b *backgroundVerifier) needsFullCheck(lacksDigest bool, sizeBytes int64) b
 	}
 
 	// A scrub can miss a lost write in any file, so the full check still runs now and then.
-	pause := time.Duration(sizeBytes>>20) * fullCheckPausePerMiB
+	pause := max(time.Duration(sizeBytes>>20)*fullCheckPausePerMiB, minFullCheckPause)
 	if time.Since(b.lastFullCheck) < pause {
 		return false
 	}

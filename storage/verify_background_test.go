@@ -13,16 +13,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// newPaddedDB returns a store whose file has a MiB, so that its regular full checks are a pause apart.
-func newPaddedDB(t *testing.T, format ClusterFormat) variantsDB {
-	db := newFleetDB(t, manualFlush(t), format, 0)
-	db.SetConfiguration(2, 1, make([]byte, 1<<20))
-	return db
-}
-
 // inconsistentFile returns a file that lacks a node row, although its checksums and digests are right.
 func inconsistentFile(t *testing.T, format ClusterFormat) string {
-	db := newPaddedDB(t, format)
+	db := newFleetDB(t, manualFlush(t), format, 0)
 	db.add(newDelta("m", "a", 0, 1), newDelta("m", "b", 0, 2))
 	mustFlush(t, db.DB)
 
@@ -36,28 +29,26 @@ func TestBackgroundVerifier_RunsTheFullCheckOnlyForAReason(t *testing.T) {
 		t.Helper()
 		synctest.Test(t, func(t *testing.T) {
 			path := inconsistentFile(t, format)
-			o := monitored(t)
-			o.VerifyPause = fullCheckPausePerMiB / 4
-			db := mustOpen(t, path, o)
+			db := mustOpen(t, path, monitored(t))
 			synctest.Wait()
 			act(db)
 
 			for _, when := range []string{"running", "restarted"} {
-				time.Sleep(2*o.VerifyPause + time.Second)
+				time.Sleep(3 * defaultVerifyPause)
 				h := db.Health()
-				isVerified := time.Since(h.VerifiedAt) <= o.VerifyPause
+				isVerified := time.Since(h.VerifiedAt) <= defaultVerifyPause
 				if (h.Damage != nil) != wantDamage || isVerified == wantDamage || h.Unconfirmed {
 					t.Errorf("%s, %s: Health = %+v, want damage: %v", reason, when, h, wantDamage)
 				}
 
 				db.Kill()
-				db = mustOpen(t, path, o)
+				db = mustOpen(t, path, monitored(t))
 			}
 		})
 	}
 
 	f("no reason", latestClusterFormat, false, func(*DB) {})
-	f("time", latestClusterFormat, true, func(*DB) { time.Sleep(fullCheckPausePerMiB) })
+	f("time", latestClusterFormat, true, func(*DB) { time.Sleep(minFullCheckPause) })
 	f("no digests", ClusterFormat6, true, func(*DB) {})
 	f("a copy", latestClusterFormat, true, func(db *DB) { imageOf(t, db) })
 	f("a reader's panic", latestClusterFormat, true, func(db *DB) { db.health.observe(db.file, fileops.ErrPages) })
@@ -69,8 +60,8 @@ func TestBackgroundVerifier_RunsTheFullCheckOnlyForAReason(t *testing.T) {
 }
 
 func TestBackgroundVerifier_DistrustsNewDigestsOnce(t *testing.T) {
-	db := newPaddedDB(t, ClusterFormat6)
-	b := backgroundVerifier{db: db.DB, startedAt: time.Now().Add(time.Hour)} // no regular full check is due
+	db := newFleetDB(t, manualFlush(t), ClusterFormat6, 0)
+	b := backgroundVerifier{db: db.DB, startedAt: time.Now()}
 	b.runRound()
 
 	db.apply(Entry{Kind: KindFormat, Format: ClusterFormat7})
@@ -140,7 +131,7 @@ func TestBackgroundVerifier_FindsAnOutdatedPageOfTheTableList(t *testing.T) {
 		}
 
 		damaged := mustOpen(t, path, monitored(t))
-		synctest.Wait()
+		time.Sleep(minFullCheckPause + defaultVerifyPause)
 		if h := damaged.Health(); h.Damage == nil || h.Halted {
 			t.Errorf("Health = %+v, want damage that the verification has found", h)
 		}
