@@ -15,8 +15,10 @@ import (
 // scrub checks the pages, checksums and digests of a file in one pass, and decodes only the meta table. It adds its
 // first finding to the report, and returns an error only if the file cannot be checked.
 //
-// It misses two kinds of lost writes, which the full check finds by comparing the tables: those in a table without a
-// digest, which lacksDigest reports, and those that undo a small table together with the digest stored beside it.
+// It misses three kinds of lost writes, which the full check finds by comparing the tables:
+//   - those in a table without a digest, which lacksDigest reports;
+//   - those that undo a small table together with the digest stored beside it;
+//   - those that keep the digest. A CRC is linear, so equal changes to very regular records can cancel in its sum.
 func (v *verifier) scrub(tx *bbolt.Tx, file *os.File) (lacksDigest bool, err error) {
 	// A corrupt value does not end the scan, because a later page may show that writes must halt.
 	var corrupt *DamagedError

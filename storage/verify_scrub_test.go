@@ -2,6 +2,7 @@ package storage
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -49,7 +50,7 @@ type scrubComparison struct {
 	outcomes map[string]int
 }
 
-// compare fails if only the full check finds damage, apart from the two documented kinds of lost writes.
+// compare fails if only the full check finds damage, apart from the documented kinds of lost writes.
 func (c *scrubComparison) compare(kind string, at int, data []byte) {
 	c.t.Helper()
 	image := slices.Clone(c.images[len(c.images)-1])
@@ -72,14 +73,37 @@ func (c *scrubComparison) compare(kind string, at int, data []byte) {
 	case got != nil && want != nil:
 		outcome = "found in values"
 	case got == nil && want == nil:
-	case got == nil && lacksDigest && len(data) > 1:
+	case got == nil && lacksDigest:
 		outcome = "left to the full check without digests"
 	case got == nil && isTableList && len(data) > 1:
 		outcome = "left to the full check in the list of tables"
+	case got == nil && len(data) > 1 && c.hasDigestCollision():
+		outcome = "left to the full check with an equal digest"
 	default:
 		c.t.Errorf("%s at %d: scrub = %v, but VerifyFile = %v", kind, at, got, want)
 	}
 	c.outcomes[kind+" "+outcome]++
+}
+
+// hasDigestCollision reports whether the damaged copy has other checksums than the intact file, with the same sum.
+func (c *scrubComparison) hasDigestCollision() bool {
+	intact := c.path + ".intact"
+	if err := os.WriteFile(intact, c.images[len(c.images)-1], 0o600); err != nil {
+		c.t.Fatal(err)
+	}
+
+	checksumsOf := func(path string) (list []uint32, sum uint64) {
+		for _, value := range storedValues(c.t, path) {
+			checksum := binary.LittleEndian.Uint32(value[len(value)-4:])
+			list = append(list, checksum)
+			sum += uint64(checksum)
+		}
+		slices.Sort(list)
+		return list, sum
+	}
+	got, gotSum := checksumsOf(c.path)
+	want, wantSum := checksumsOf(intact)
+	return gotSum == wantSum && !slices.Equal(got, want)
 }
 
 // flipBits prefers the start of a page, which has no checksum.
