@@ -390,3 +390,22 @@ func TestFinishedDays_KnownDamageIsNotHidden(t *testing.T) {
 	f.wantHits("with unknown damage", 0)
 	f.wantHits("after a failed merge", 0)
 }
+
+func TestQuery_AllTimeIncludesArchivedEnds(t *testing.T) {
+	t.Parallel()
+	f := newRuleFixture(t)
+	offsets := map[string]int64{"earlier": -10, "within": 10, "later": 30}
+	for name, offset := range offsets {
+		f.ingest(newDelta(name+`{pod="past"}`, "a", f.today+offset, 1))
+	}
+	mustFlush(t, f.DB)
+	mustArchive(t, f.DB, func() bool { return true })
+	if got := f.Stats().ArchivedMetrics; got != 3 {
+		t.Fatalf("%d archived metrics, want 3", got)
+	}
+
+	for name := range offsets {
+		f.ingest(newDelta(name, "a", f.today, 1), newDelta(name, "a", f.today+20, 1))
+		f.wantCount(name, 3)
+	}
+}

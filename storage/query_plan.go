@@ -342,7 +342,8 @@ func (p *planner) findSpanOfValues(kind rowKind) (span window.Span, _ error) {
 		})
 	})
 
-	err := p.selection.selected.eachIn(retained, filter.listedSet, func(sets labelSets, positions *rows.NodeSet) error {
+	selected := p.selection.selected
+	visit := selected.restrictVisitor(retained, filter.listedSet, func(sets labelSets, positions *rows.NodeSet) error {
 		chunk, ok := sets.(*archivedSets)
 		if !ok || kind != fleetRows {
 			return addMetrics(sets, positions)
@@ -354,6 +355,15 @@ func (p *planner) findSpanOfValues(kind rowKind) (span window.Span, _ error) {
 		}
 		return nil
 	})
+	if err := selected.visitResident(overlapping(retained), visit); err != nil {
+		return span, err
+	}
+
+	// The resident metrics and the first chunk usually enclose the label sets of all roll-outs between them.
+	mayWiden := func(e archive.Extent) bool {
+		return kind != fleetRows || span.Empty() || e.Span.From < span.From || e.Span.To-1+int64(base) > span.To
+	}
+	err := selected.eachChunk(overlapping(retained), mayWiden, visit)
 	return span, err
 }
 
