@@ -127,6 +127,11 @@ func (r *totalSetRecords) abandon(g *totalSet) {
 	r.stored[g.number].blockedByCorruption = true
 }
 
+// isBuilt reports whether the file has all rows of a set.
+func (r *totalSetRecords) isBuilt(g *totalSet) bool {
+	return int(g.number) < len(r.stored) && !r.stored[g.number].Retired && r.stored[g.number].Unbuilt.Empty()
+}
+
 // countUnbuilt returns the number of sets in use that have missing or stale rows.
 func (r *totalSetRecords) countUnbuilt() (n int) {
 	for _, g := range r.stored {

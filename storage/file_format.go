@@ -66,7 +66,7 @@ const (
 	ClusterFormat8 ClusterFormat = 8
 
 	// ClusterFormat9 adds deletes, quarantines and releases in steps. The archive may hold metrics with
-	// low-resolution spans.
+	// low-resolution spans, and names may have coarse totals.
 	ClusterFormat9 ClusterFormat = 9
 
 	latestClusterFormat = ClusterFormat9

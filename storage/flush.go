@@ -338,5 +338,6 @@ func (db *DB) runTotalsBuilderTx() (more bool, err error) {
 	if err := b.run(db.file); err != nil {
 		return false, db.fail(err)
 	}
+	db.requestTotalsPlans(b.familiesToPlan)
 	return true, nil
 }

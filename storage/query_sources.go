@@ -118,15 +118,11 @@ func (s *scanner) chooseSources(req sourceRequest, add addSource) error {
 			return err
 		}
 
-		labels := make([]window.Label, len(req.groupBy))
-		for i, name := range req.groupBy {
-			labels[i] = window.Label{Name: name, Value: valueOrEmpty(t.labels, name)}
-		}
 		src := newSource(snapshot, valueOrEmpty(t.labels, window.UnitLabel))
 		if t.variesInUnit {
 			src.unit = unitOrNone
 		}
-		if err := add(src, labels); err != nil {
+		if err := add(src, t.groupLabels(req.groupBy)); err != nil {
 			return err
 		}
 	}

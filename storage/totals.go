@@ -18,7 +18,7 @@ import (
 // query, not its result.
 //
 // Totals are created in sets; see totalSet. A set has one total for all metrics of a name, one for
-// each value of a label, or one for each combination of the labels that do not identify the target.
+// each value of a label, or one for each combination of several labels.
 //
 // Totals are not replicated. Each member chooses and numbers its own totals, and content hashes
 // omit them. The invariants are:
@@ -39,6 +39,15 @@ type totalSetKey struct {
 
 // labelNames returns the labels whose values the set keeps apart.
 func (k totalSetKey) labelNames() []string { return strings.Fields(k.label) }
+
+// hasLabelsOf reports whether the set has every label of another set.
+func (k totalSetKey) hasLabelsOf(other totalSetKey) bool {
+	names := k.labelNames()
+	return !slices.ContainsFunc(other.labelNames(), func(name string) bool { return !slices.Contains(names, name) })
+}
+
+// isCoarse reports whether the set holds the coarse totals; see totals_plan_coarse.go.
+func (k totalSetKey) isCoarse() bool { return !k.acrossTargets && strings.Contains(k.label, " ") }
 
 // totalSet is a set of totals that partitions the metrics of one name by the values of some labels.
 type totalSet struct {

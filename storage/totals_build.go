@@ -34,6 +34,9 @@ type totalsBuilder struct {
 	totalSetQueue     []uint32 // numbers of the sets of totals that are waiting for their turn to be built
 	// the set of totals being built; nil once the transaction has finished building
 	currentTotalSet *totalSet
+
+	// familiesToPlan have got all rows of their coarse totals, which may now replace other sets.
+	familiesToPlan []*metricFamily
 }
 
 // nextTotalSet returns the next set of totals to build, in round-robin order, or nil if all are
@@ -63,10 +66,14 @@ func (b *totalsBuilder) run(file *boltfile.File) error {
 }
 
 func (b *totalsBuilder) build() error {
+	b.writer.RefillPages = true
 	b.residentSnapshots = make(map[*metric]*metricSnapshot)
 	for b.currentTotalSet = b.nextTotalSet(); b.currentTotalSet != nil; b.currentTotalSet = b.nextTotalSet() {
 		if err := b.rebuildNewestStaleSpan(); err != nil {
 			return err
+		}
+		if g := b.currentTotalSet; g.isCoarse() && b.totalSets.edit(g).Unbuilt.Empty() {
+			b.familiesToPlan = append(b.familiesToPlan, g.family)
 		}
 		if b.rowsRead >= b.rowsPerTx {
 			break

@@ -15,6 +15,7 @@ import (
 // eagerTotals gives the few label sets of a test every kind of total.
 var eagerTotals = totalsPolicy{
 	byLabel: totalsThreshold{createRatio: 2, dropRatio: 1}, acrossTargets: totalsThreshold{createRatio: 1.1, dropRatio: 1.05},
+	coarse: totalsThreshold{createRatio: 1.1, dropRatio: 1.05}, besideCoarse: totalsThreshold{createRatio: 3, dropRatio: 2},
 	minLabelSetsPerNode: 2, maxLabelsPerName: 2, lingerSeconds: 20_000, maxTotalsPerLiveTotal: 2, spareTotals: 12,
 }
 
@@ -62,7 +63,7 @@ func TestTotals_NeverChangeResults(t *testing.T) {
 		if rapid.Bool().Draw(rt, "pod label") {
 			m.genMetric = rapid.Map(m.genMetric, strings.NewReplacer("}", `,pod="$node"}`).Replace)
 		}
-		m.begin(rapid.SampledFrom([]ClusterFormat{ClusterFormat7, ClusterFormat8}).Draw(rt, "format"))
+		m.begin(rapid.SampledFrom([]ClusterFormat{ClusterFormat9, ClusterFormat9, ClusterFormat8, ClusterFormat7}).Draw(rt, "format"))
 		defer func() { _ = m.db.Kill() }()
 		m.addHistory()
 		for m.db.catalogue.family("m") == nil || m.db.catalogue.family("m").list.labels == nil {

@@ -30,6 +30,12 @@ type totalsPolicy struct {
 	// are small and most buckets have none, so a total saves less.
 	minSavedPerTarget int
 
+	// coarse compares the coarse totals with the rows that their queries would read instead. coarseSize compares
+	// them with the label sets, and so bounds their share of the disk.
+	coarse, coarseSize totalsThreshold
+	// besideCoarse compares a set by label with the coarse totals that keep that label.
+	besideCoarse totalsThreshold
+
 	// With manyLabelSets in its history, a name gets its single total even if few are live together.
 	manyLabelSets int
 	// minLabelSetsPerNode is the average that the single total needs to get node rows, and twice the average
@@ -48,6 +54,9 @@ var defaultTotalsPolicy = totalsPolicy{
 	wholeName:     totalsThreshold{createRatio: 8, dropRatio: 3},
 	byLabel:       totalsThreshold{createRatio: 8, dropRatio: 4, minSaved: 32},
 	acrossTargets: totalsThreshold{createRatio: 2.5, dropRatio: 1.75, minSaved: 128},
+	coarse:        totalsThreshold{createRatio: 2.5, dropRatio: 1.75, minSaved: 64},
+	coarseSize:    totalsThreshold{createRatio: 12, dropRatio: 8},
+	besideCoarse:  totalsThreshold{createRatio: 3, dropRatio: 2, minSaved: 32},
 
 	minSavedPerTarget: 256, manyLabelSets: 128, minLabelSetsPerNode: 16, maxLabelsPerName: 6, lingerSeconds: 300,
 	maxTotalsPerLiveTotal: 8, spareTotals: 1024,
@@ -80,7 +89,9 @@ func (db *DB) planTotals() (changed []*totalSet, _ error) {
 		cluster, _ := db.Cluster()
 		v := newFileView(&rows.Reader{Tx: tx}, db.flusher.catalogue, cluster, db.flusher.state)
 		for _, f := range families {
-			p := &totalsPlanner{totalsPolicy: db.totalsPolicy, family: f, catalogue: v.catalogue, modify: db.modifyTotals}
+			p := &totalsPlanner{
+				totalsPolicy: db.totalsPolicy, family: f, catalogue: v.catalogue, records: &db.flusher.totalSets, modify: db.modifyTotals,
+			}
 			err := p.plan(v)
 			changed = append(changed, p.changedTotalSets...)
 
@@ -114,6 +125,19 @@ func (db *DB) takeFamiliesToPlan() (families []*metricFamily) {
 	return families
 }
 
+// requestTotalsPlans makes the next flush plan the totals of some names.
+func (db *DB) requestTotalsPlans(families []*metricFamily) {
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	c := db.catalogue
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	for _, f := range families {
+		c.requestTotalsPlan(f)
+	}
+}
+
 // modifyTotals calls change, which switches a set of totals on or off, while Apply is locked out.
 func (db *DB) modifyTotals(change func() *totalSet) {
 	db.mu.Lock()
@@ -132,6 +156,7 @@ func (db *DB) modifyTotals(change func() *totalSet) {
 type totalsPlanner struct {
 	totalsPolicy
 	catalogue *catalogue
+	records   *totalSetRecords
 	family    *metricFamily
 	metrics   *familyReader
 	modify    func(change func() *totalSet)
@@ -169,6 +194,9 @@ func (p *totalsPlanner) plan(v *view) (err error) {
 
 		if v.cluster.Format >= ClusterFormat7 {
 			p.planTotalsAcrossTargets()
+		}
+		if v.cluster.Format >= ClusterFormat9 {
+			p.planCoarseTotals()
 		}
 		p.planLabelTotals()
 	}
@@ -344,7 +372,7 @@ func (c *momentCounter) chooseTypical() window.Span {
 
 // maxTotals returns how many totals a set may have.
 func (p *totalsPlanner) maxTotals(key totalSetKey) int {
-	return p.maxTotalsPerLiveTotal*p.split(p.sample, key.labelNames()...).Count + p.spareTotals
+	return p.maxTotalsPerLiveTotal*p.countRows(key) + p.spareTotals
 }
 
 // dropOversizedSets switches off the sets that have collected too many totals.
@@ -420,6 +448,16 @@ func (p *totalsPlanner) split(partition index.Partition, labels ...string) index
 		partition = partition.Split(p.listsByLabel[label])
 	}
 	return partition
+}
+
+// splitByNode divides the sample by the newest node of each label set.
+func (p *totalsPlanner) splitByNode() index.Partition {
+	return p.sample.Split(slices.Collect(maps.Values(p.listsByNode)))
+}
+
+// countRows returns how many totals of a set include a label set of the sample.
+func (p *totalsPlanner) countRows(key totalSetKey) int {
+	return p.split(p.sample, key.labelNames()...).Count
 }
 
 // countValues returns how many values a label has in the sample. Its absence counts as one value.
@@ -515,7 +553,7 @@ func (p *totalsPlanner) planTotalsAcrossTargets() {
 		return
 	}
 	var ofTarget []string
-	nodes := p.sample.Split(slices.Collect(maps.Values(p.listsByNode)))
+	nodes := p.splitByNode()
 	for label := range p.listsByLabel {
 		switch {
 		case slices.Contains(kept, label):
@@ -579,7 +617,7 @@ func (p *totalsPlanner) rankTargetLabels(labels []string, totals index.Partition
 func (p *totalsPlanner) planLabelTotals() {
 	rowsWithout := make(map[string]int) // for the labels that the totals across targets serve
 	if g := p.findActiveSet(func(g *totalSet) bool { return g.acrossTargets }); g != nil {
-		count := p.split(p.sample, g.labelNames()...).Count
+		count := p.countRows(g.totalSetKey)
 		for _, label := range g.labelNames() {
 			rowsWithout[label] = count
 		}
@@ -590,12 +628,13 @@ func (p *totalsPlanner) planLabelTotals() {
 		if p.nodeCount > 1 && (nodesPerLabelSet < 1.25 || nodesPerLabelSet < 1.5 && !exists) {
 			threshold.minSaved = p.minSavedPerTarget
 		}
-		return threshold.isMet(cmp.Or(rowsWithout[label], len(p.sample.Classes)), p.countValues(label), exists)
+		without := cmp.Or(rowsWithout[label], len(p.sample.Classes))
+		return threshold.isMet(without, p.countValues(label), exists) && !p.isServedByCoarseTotals(label, exists)
 	}
 	room := p.maxLabelsPerName
 	for _, g := range p.family.totalSets {
 		switch {
-		case g.isSwitchedOff() || g.acrossTargets || g.label == "":
+		case g.isSwitchedOff() || g.acrossTargets || g.isCoarse() || g.label == "":
 		case savesEnough(g.label, true):
 			room--
 		default:
@@ -607,7 +646,7 @@ func (p *totalsPlanner) planLabelTotals() {
 	}
 	for _, label := range slices.SortedFunc(maps.Keys(p.listsByLabel), byValues) {
 		serves := func(g *totalSet) bool { // totals by pod are too many to serve the job
-			return !g.acrossTargets && p.separates(g, label) && rowsWithout[g.label] == rowsWithout[label]
+			return !g.acrossTargets && !g.isCoarse() && p.separates(g, label) && rowsWithout[g.label] == rowsWithout[label]
 		}
 		isWanted := room > 0 && p.countValues(label) > 1 && savesEnough(label, false) && p.findActiveSet(serves) == nil
 		if isWanted && p.switchTotals(totalSetKey{label: label}, true) {

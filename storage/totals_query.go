@@ -21,6 +21,11 @@ type plannedTotal struct {
 	variesInUnit bool // only some of its metrics state a unit
 }
 
+// groupLabels returns the total's values of some labels.
+func (t plannedTotal) groupLabels(names []string) []window.Label {
+	return lists.Map(names, func(name string) window.Label { return window.Label{Name: name, Value: valueOrEmpty(t.labels, name)} })
+}
+
 func (p totalsPlan) mayExceedMaxGroups(groupBy []string) bool {
 	if len(p) <= window.MaxGroups {
 		return false
@@ -42,8 +47,17 @@ func (s *scanner) totalsForRequest(req sourceRequest) (totalsPlan, bool, error) 
 	}
 
 	chooser := &totalsChooser{scanner: s, sourceRequest: req, metrics: metrics, isMetByAll: make(map[int]bool)}
+	sets := slices.Clone(s.catalogue.totalSetsOf(metrics.family))
+	slices.SortStableFunc(sets, func(a, b *totalSet) int { return cmp.Compare(len(a.label), len(b.label)) })
+
 	var plans []totalsPlan
-	for _, g := range s.catalogue.totalSetsOf(metrics.family) {
+	var planned []totalSetKey
+	for _, g := range sets {
+		// A set with further labels cannot need fewer totals, and has more to examine.
+		if slices.ContainsFunc(planned, g.hasLabelsOf) {
+			continue
+		}
+
 		p, ok, err := chooser.planSet(g)
 		if err != nil {
 			return nil, false, err
@@ -52,6 +66,7 @@ func (s *scanner) totalsForRequest(req sourceRequest) (totalsPlan, bool, error) 
 		// Only the individual metrics can show whether a query exceeds its limit on result groups.
 		if ok && !p.mayExceedMaxGroups(req.groupBy) {
 			plans = append(plans, p)
+			planned = append(planned, g.totalSetKey)
 		}
 	}
 
@@ -138,15 +153,17 @@ func (c *totalsChooser) planSet(g *totalSet) (_ totalsPlan, ok bool, _ error) {
 	if err != nil {
 		return nil, false, err
 	}
-	p, ok := c.selectTotals(g, usable, filters, distinct)
+	p, ok := c.catalogue.selectTotals(g, usable, filters, distinct, func(t *total) bool { return t.valueSpan.Overlaps(c.span) })
 	return p, ok, nil
 }
 
-// selectTotals returns the totals whose first metric passes the filters. It returns false if a total that
-// may pass them mixes several values of a label in distinct.
-func (c *totalsChooser) selectTotals(g *totalSet, usable *usableTotals, filters []labelFilter, distinct []string) (totalsPlan, bool) {
-	c.catalogue.mu.RLock()
-	defer c.catalogue.mu.RUnlock()
+// selectTotals returns the wanted totals whose first metric passes the filters. It returns false if one that
+// may pass them mixes several values of a label in distinct. The catalogue is locked during the calls of isWanted.
+func (c *catalogue) selectTotals(
+	g *totalSet, usable *usableTotals, filters []labelFilter, distinct []string, isWanted func(*total) bool,
+) (totalsPlan, bool) {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
 	if g.active != usable.activeTotals {
 		return nil, false
 	}
@@ -165,14 +182,14 @@ totals:
 				continue totals
 			}
 		}
-		if !t.valueSpan.Overlaps(c.span) {
+		if !isWanted(t) {
 			continue
 		}
 
 		if slices.ContainsFunc(mayVary, t.varies) {
 			return nil, false
 		}
-		p = append(p, plannedTotal{&t.metric, t.labels, mayVaryInUnit && t.varies(window.UnitLabel)})
+		p = appendDoubling(p, plannedTotal{&t.metric, t.labels, mayVaryInUnit && t.varies(window.UnitLabel)})
 	}
 	return p, true
 }

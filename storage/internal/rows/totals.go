@@ -27,8 +27,8 @@ type TotalSet struct {
 	Name string
 	// Label holds the names of the labels, separated by spaces. If it is empty, the name has a single total.
 	Label string
-	// AcrossTargets is true if the labels are all but those that identify the target. Only such a set
-	// has several labels. It needs cluster format 7.
+	// AcrossTargets is true if the labels are all but those that identify the target. It needs cluster
+	// format 7. Any other set with several labels needs format 9.
 	AcrossTargets bool
 	// ByNode is true if the totals have node rows as well as fleet rows.
 	ByNode bool

@@ -1,0 +1,183 @@
+package storage
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// routeFleet describes jobs of three pods, which each have four codes of some routes.
+type routeFleet struct {
+	jobs, routes int
+	// labels is added to each label set. It may refer to $pod, $route and $method, and ends with a comma.
+	labels string
+}
+
+const podAndMethod = `pod="$pod",method="$method",`
+
+// send adds a value to each series, and flushes.
+func (f routeFleet) send(db variantsDB, start int64) {
+	var deltas []Delta
+	for pod := range 3 * f.jobs {
+		node := fmt.Sprint("p", pod)
+		for route := range f.routes {
+			labels := strings.NewReplacer("$pod", node, "$route", fmt.Sprint(route), "$method", fmt.Sprint(route%2)).Replace(f.labels)
+			for code := range 4 {
+				m, err := window.ParseMetric(fmt.Sprintf(`lat{%scode="%d",job="j%d",route="/%d"}`, labels, code, pod/3, route))
+				if err != nil {
+					db.t.Fatal(err)
+				}
+				deltas = append(deltas, newDelta(string(m), node, start, int64(pod+route*code)))
+			}
+		}
+	}
+
+	db.add(deltas...)
+	mustFlush(db.t, db.DB)
+}
+
+// activeSets lists the labels of the sets that are switched on and pass a test.
+func activeSets(db *DB, passes func(*totalSet) bool) string {
+	var labels []string
+	for _, g := range db.catalogue.totalSets {
+		if !g.isSwitchedOff() && passes(g) {
+			labels = append(labels, g.label)
+		}
+	}
+	slices.Sort(labels)
+	return strings.Join(labels, "; ")
+}
+
+func isByOneLabel(g *totalSet) bool { return len(g.labelNames()) == 1 }
+
+func TestCoarseTotals_OmitTheWidestLabel(t *testing.T) {
+	for name, c := range map[string]struct {
+		fleet routeFleet
+		want  string
+	}{
+		"pods":                   {routeFleet{2, 12, podAndMethod}, "code job method"},
+		"more jobs than routes":  {routeFleet{12, 8, podAndMethod}, "code job method"},
+		"no pod label":           {routeFleet{2, 24, `method="$method",`}, "code job method"},
+		"two names for a route":  {routeFleet{2, 12, podAndMethod + `handler="h$route",`}, "code job method"},
+		"too much of the disk":   {routeFleet{4, 12, `method="$method",`}, ""},
+		"too few rows are saved": {routeFleet{1, 16, podAndMethod}, ""},
+		"one label is enough":    {routeFleet{1, 24, `pod="$pod",`}, ""},
+	} {
+		db := newFleetDB(t, manualFlush(t), ClusterFormat9, 0)
+		c.fleet.send(db, 0)
+		if got := activeSets(db.DB, (*totalSet).isCoarse); got != c.want {
+			t.Errorf("%s: coarse totals by %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+func TestCoarseTotals_ServeFiltersAndKeepTheSetsThatSaveMuch(t *testing.T) {
+	db := newFleetDB(t, manualFlush(t), ClusterFormat9, 0)
+	routeFleet{8, 10, podAndMethod}.send(db, 0)
+	mustBuild(t, db.DB)
+	mustFlush(t, db.DB)
+
+	for _, c := range []struct {
+		metric window.Metric
+		by     string
+		want   int
+	}{
+		{`lat{code!="0",method="0"}`, "job", 8 * 3},
+		{`lat{code!="0",job="j1"}`, "route", 10 * 3},
+		{"lat{*}", "job", 8},
+		{"lat{*}", "code", 4},
+	} {
+		q := window.Query{Metric: c.metric, GroupBy: []string{c.by}, Span: spanOf(0, 10)}
+		if got := rowsRead(ctx, t, db.DB, q); got != c.want {
+			t.Errorf("%s by %s reads %d rows, want %d", c.metric, c.by, got, c.want)
+		}
+	}
+}
+
+func TestCoarseTotals_ReplaceOtherSetsOnlyOnceBuiltInFormat9(t *testing.T) {
+	for _, restarts := range []bool{false, true} {
+		db := newFleetDB(t, manualFlush(t), ClusterFormat8, 0)
+		routeFleet{1, 70, podAndMethod}.send(db, 0)
+		mustBuild(t, db.DB)
+
+		expect := func(when, wantSets string, wantByCode, wantFiltered int) {
+			t.Helper()
+			if restarts {
+				if err := db.Close(); err != nil {
+					t.Fatal(err)
+				}
+				db.DB = mustOpen(t, db.path, manualFlush(t))
+			}
+			mustFlush(t, db.DB)
+
+			q := window.Query{Metric: "lat{*}", GroupBy: []string{"code"}, Span: spanOf(0, 10)}
+			byCode := rowsRead(ctx, t, db.DB, q)
+			q.Metric = `lat{method="0",*}`
+			filtered := rowsRead(ctx, t, db.DB, q)
+			if sets := activeSets(db.DB, isByOneLabel); sets != wantSets || byCode != wantByCode || filtered != wantFiltered {
+				t.Errorf("%s, restarts %t: sets %q, %d and %d rows read; want %q, %d and %d",
+					when, restarts, sets, byCode, filtered, wantSets, wantByCode, wantFiltered)
+			}
+			if r, err := db.Check(ctx, nil); err != nil || len(r.Damaged) > 0 {
+				t.Errorf("%s: Check: %v, %v", when, r.Damaged, err)
+			}
+		}
+
+		expect("format 8", "code; method; pod", 4, 4*35)
+		db.apply(Entry{Kind: KindFormat, Format: ClusterFormat9})
+		expect("planned", "code; method; pod", 4, 4*35)
+		expect("not built", "code; method; pod", 4, 4*35)
+		mustBuild(t, db.DB)
+		expect("built", "pod", 8, 4)
+
+		// Stale coarse totals do not bring the other sets back.
+		db.apply(Entry{Kind: KindDelete, Deletion: &Deletion{Metric: `lat{pod="p0",route="/0",*}`, Span: allTime}})
+		expect("stale", "pod", 4*209, 4*104)
+		mustBuild(t, db.DB)
+		expect("built again", "pod", 8, 4)
+	}
+}
+
+func TestCoarseTotals_FollowTheFleet(t *testing.T) {
+	db := newFleetDB(t, manualFlush(t), ClusterFormat9, 0)
+	for i, c := range []struct {
+		name  string
+		fleet routeFleet
+		want  string
+	}{
+		{"fewer routes than codes", routeFleet{8, 3, `pod="$pod",`}, "job route"},
+		{"a few more routes", routeFleet{8, 5, `pod="$pod",`}, "job route"},
+		{"many routes", routeFleet{8, 12, `pod="$pod",`}, "code job"},
+		{"a new label", routeFleet{8, 12, podAndMethod}, "code job method"},
+		{"a small fleet", routeFleet{1, 2, podAndMethod + `size="small",`}, ""},
+	} {
+		start := int64(i) * 30 * day
+		c.fleet.send(db, start)
+		c.fleet.send(db, start+10*day)
+		db.requestTotalsPlans([]*metricFamily{db.catalogue.family("lat")})
+		mustFlush(t, db.DB)
+
+		if got := activeSets(db.DB, (*totalSet).isCoarse); got != c.want {
+			t.Errorf("%s: coarse totals by %q, want %q", c.name, got, c.want)
+		}
+	}
+}
+
+func TestCoarseTotals_LeaveThePagesOfOldRowsFull(t *testing.T) {
+	db := newFleetDB(t, manualFlush(t), ClusterFormat8, 0)
+	for bucket := range int64(60) {
+		routeFleet{2, 24, podAndMethod}.send(db, 10*bucket)
+	}
+	mustBuild(t, db.DB)
+	before := usedPages(t, db.DB)
+
+	db.apply(Entry{Kind: KindFormat, Format: ClusterFormat9})
+	mustFlush(t, db.DB)
+	mustBuild(t, db.DB)
+	if after := usedPages(t, db.DB); after > before+before/8 {
+		t.Errorf("%d pages are used with coarse totals, and %d without, want at most an eighth more", after, before)
+	}
+}
