@@ -84,6 +84,13 @@ type metric struct {
 
 	unit string // unit of the values; see window.Metric.Unit
 
+	// nodesWithValues holds the nodes that ever had a value of the metric, except some in the range
+	// unlistedNodes, which only the file knows. If nodeSetIncomplete is set, any node may be missing,
+	// because rows were moved into the metric or a delete reset the set.
+	nodesWithValues   index.RunSet
+	unlistedNodes     archive.Range
+	nodeSetIncomplete bool
+
 	// valueSpan bounds the time in which the metric has values. It contains the start of every base
 	// bucket with values. It also contains every span whose time resolution a delete has reduced.
 	//
@@ -103,13 +110,6 @@ type metric struct {
 	// lastChangeLogIndex is the index of the last entry that changed the metric's values since it
 	// became resident; see ChangedAt.
 	lastChangeLogIndex uint64
-
-	// nodesWithValues holds the nodes that ever had a value of the metric, except some in the range
-	// unlistedNodes, which only the file knows. If nodeSetIncomplete is set, any node may be missing,
-	// because rows were moved into the metric or a delete reset the set.
-	nodesWithValues   index.RunSet
-	unlistedNodes     archive.Range
-	nodeSetIncomplete bool
 
 	// hasCorruptSeries is true if nodesWithValues lacks nodes whose counters could not be read.
 	hasCorruptSeries bool

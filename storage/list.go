@@ -8,7 +8,9 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/query/liveneed"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -623,7 +625,11 @@ func (db *DB) FirstValue(ctx context.Context, f Filter) (int64, error) {
 // live there, without values.
 func (db *DB) LiveGroups(ctx context.Context, f Filter, groupBy []string, byNode bool) ([]LiveGroup, error) {
 	g := liveSeriesGrouper{groupBy: groupBy, byNode: byNode, maxGroups: db.queryLimits.maxLiveSeriesGroups, labelSetIndexByValues: make(map[string]uint32), groupIndexByLabelsAndNode: make(map[uint64]int)}
-	if err := db.eachFamily(ctx, f, nil, g.addFamily); err != nil {
+	if f.PendingSince == 0 { // otherwise a series may be live beyond its recorded bounds
+		g.need = liveneed.From(ctx)
+	}
+
+	if err := db.withListingEvaluator(ctx, f, g.addSelected); err != nil {
 		return nil, err
 	}
 	return g.groups, nil
@@ -666,12 +672,9 @@ func (db *DB) LiveUntil(ctx context.Context, f Filter, since int64) (map[string]
 func (db *DB) eachRecentFamily(ctx context.Context, f Filter, fn func(*familyLister, []*metric) error) error {
 	needsArchive := func(*archive.Family) bool { return false }
 	return db.eachFamily(ctx, f, needsArchive, func(l *familyLister) error {
-		written := l.catalogue.keepRecentlyWritten(l.sets.(*residentSets).list, l.selected)
-		metrics, err := metricsAt(l.sets, written)
-		if err != nil {
-			return err
-		}
-		return fn(l, metrics)
+		resident := l.sets.(*residentSets)
+		written := l.catalogue.keepRecentlyWritten(resident.list, l.selected)
+		return fn(l, lists.Map(written.AppendTo(nil), func(position uint32) *metric { return resident.metrics[position] }))
 	})
 }
 

@@ -51,10 +51,9 @@ func (l *familyLister) appendIDsWithValues(ids []string, limit int) ([]string, e
 		return nil, err
 	}
 
-	p := l.selected.Floor(int64(l.sets.count()))
-	for ; p >= 0 && len(ids) < limit && l.candidateNodes.Count > 0; p = l.selected.Floor(p - 1) {
-		if !l.mayHaveCandidateValues(uint32(p)) {
-			continue
+	for p := int64(l.sets.count()); len(ids) < limit && l.candidateNodes.Count > 0; {
+		if p = l.findLastWithCandidateValues(p); p < 0 {
+			break
 		}
 		m, err := l.sets.metricAt(uint32(p))
 		if err != nil {
@@ -74,13 +73,20 @@ func (l *familyLister) appendIDsWithValues(ids []string, limit int) ([]string, e
 	return ids, nil
 }
 
-// mayHaveCandidateValues reports whether a metric may have values of a candidate node in the filter's span.
-func (l *familyLister) mayHaveCandidateValues(position uint32) bool {
+// findLastWithCandidateValues returns the last selected metric before a position that may have values of a
+// candidate node in the filter's span, or -1.
+func (l *familyLister) findLastWithCandidateValues(before int64) int64 {
+	times := l.timeFilter(fleetRows)
 	l.catalogue.mu.RLock()
 	defer l.catalogue.mu.RUnlock()
 
-	values, _ := l.sets.boundsAt(position)
-	return l.timeFilter(fleetRows).acceptsSpan(values) && l.sets.mayHaveAnyNode(position, l.candidateNodes)
+	for p := l.selected.Floor(before - 1); p >= 0; p = l.selected.Floor(p - 1) {
+		values, _ := l.sets.boundsAt(uint32(p))
+		if times.acceptsSpan(values) && l.sets.mayHaveAnyNode(uint32(p), l.candidateNodes) {
+			return p
+		}
+	}
+	return -1
 }
 
 // listingEvaluator evaluates a filter on one snapshot.

@@ -6,6 +6,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/query/liveneed"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -172,6 +173,7 @@ type liveSeriesGrouper struct {
 	groupBy   []string
 	byNode    bool
 	maxGroups int
+	need      liveneed.Func // nil if all groups are needed at all times
 
 	labelSets             [][]window.Label  // distinct combinations of values of the groupBy labels
 	labelSetIndexByValues map[string]uint32 // maps labelValuesKey(labels) to an index in labelSets
@@ -179,6 +181,16 @@ type liveSeriesGrouper struct {
 	// set
 	groups                    []LiveGroup
 	groupIndexByLabelsAndNode map[uint64]int // used if byNode is set; the key is label set index << 32 | node number
+}
+
+// addSelected adds the series that a filter selects.
+func (g *liveSeriesGrouper) addSelected(l *listingEvaluator) (err error) {
+	if g.need != nil {
+		if l.filter.Span, err = g.findNeededSpan(l); err != nil || l.filter.Span.Empty() {
+			return err
+		}
+	}
+	return l.eachFamily(nil, g.addFamily)
 }
 
 func (g *liveSeriesGrouper) addFamily(l *familyLister) error {
@@ -189,9 +201,12 @@ func (g *liveSeriesGrouper) addFamily(l *familyLister) error {
 	}
 	p := &liveSetsGrouper{liveSeriesGrouper: g, lister: l, positions: positions, classes: classes, labelSetByClass: make([]uint32, classes.Count)}
 
-	unread := p.allIndexes()
+	unread := p.neededIndexes()
+	if len(unread) == 0 {
+		return nil
+	}
 	if chunk, ok := l.sets.(*archivedSets); ok && !g.byNode {
-		if unread, err = p.addFromChunk(chunk); err != nil {
+		if unread, err = p.addFromChunk(chunk, unread); err != nil {
 			return err
 		}
 	}
@@ -205,7 +220,7 @@ func (g *liveSeriesGrouper) addFamily(l *familyLister) error {
 		return err
 	}
 	if within := l.spanBeforeFormat2(); !within.Empty() {
-		return p.addFromRows(p.allIndexes(), l.eachSeriesBeforeFormat2, window.Span{})
+		return p.addFromRows(p.neededIndexes(), l.eachSeriesBeforeFormat2, window.Span{})
 	}
 	return nil
 }
@@ -219,14 +234,6 @@ type liveSetsGrouper struct {
 	classes   labelGroups
 	// labelSetByClass caches the index in labelSets of each class, plus 1, so that 0 means not looked up yet.
 	labelSetByClass []uint32
-}
-
-func (p *liveSetsGrouper) allIndexes() []int {
-	indexes := make([]int, len(p.positions))
-	for i := range indexes {
-		indexes[i] = i
-	}
-	return indexes
 }
 
 func (p *liveSetsGrouper) addSeries(index int, node uint32, spans []window.Span) error {
@@ -245,11 +252,11 @@ func (p *liveSetsGrouper) isCovered(index int, span window.Span) bool {
 	})
 }
 
-// addFromChunk adds the metrics of which the chunk says when they were live, and returns the others.
-func (p *liveSetsGrouper) addFromChunk(chunk *archivedSets) (others []int, _ error) {
+// addFromChunk adds those of some metrics of which the chunk says when they were live, and returns the others.
+func (p *liveSetsGrouper) addFromChunk(chunk *archivedSets, indexes []int) (others []int, _ error) {
 	l := p.lister
 	if l.snapshotState.quarantineRules.concernName(l.name) || l.filter.Node != nil {
-		return p.allIndexes(), nil
+		return indexes, nil
 	}
 
 	live, err := chunk.LiveSpans()
@@ -266,7 +273,8 @@ func (p *liveSetsGrouper) addFromChunk(chunk *archivedSets) (others []int, _ err
 	lastByClass := make([]liveTime, p.classes.Count)
 	var spans []window.Span
 
-	for i, position := range p.positions {
+	for _, i := range indexes {
+		position := p.positions[i]
 		bounds := chunk.Entries[position].Live
 		last := &lastByClass[p.classes.Classes[i]]
 		current := liveTime{bounds.From, live.Indexes[position]}

@@ -94,7 +94,7 @@ func compareLiveGroups(ctx context.Context, db *DB, random *rand.Rand, series ma
 	if want := bruteLiveGroups(ctx, series, f, groupBy, byNode); err != nil || !reflect.DeepEqual(sortLiveGroups(got), want) {
 		return fmt.Errorf("LiveGroups(%+v, %q, %v) = %v, %w\nwant %v", f, groupBy, byNode, got, err, want)
 	}
-	return nil
+	return compareNeededLiveGroups(ctx, db, random, f, groupBy, byNode)
 }
 
 func TestLiveGroups_LeavesOutQuarantinedTime(t *testing.T) {

@@ -79,15 +79,25 @@ func (db *DB) QueryWindows(ctx context.Context, q WindowsQuery, onPart func(Wind
 	var stored []StoredWindow
 	a, err := db.runQuery(ctx, req, func(r *queryRun) error {
 		stored = r.plan.storedWindows
-		resultsPerPart := db.queryBatching.maxEstimatesPerPart / max(1, req.query.Estimates())
-		err := r.evaluate(resultsPerPart/len(stored), func() error {
-			if n := len(r.evaluator.Results); n == 0 || n < resultsPerPart && !req.query.ByNode {
+		sendPart := func(minResults int) error {
+			if len(r.evaluator.Results) < max(1, minResults) {
 				return nil
 			}
 			part := WindowsPart{r.answer(), stored}
 			r.evaluator.Results = r.evaluator.Results[:0]
 			return callUnguarded(onPart, part)
-		})
+		}
+
+		var err error
+		resultsPerPart := db.queryBatching.maxEstimatesPerPart / max(1, req.query.Estimates())
+		switch counts := newCountsRun(r); {
+		case counts != nil:
+			err = counts.evaluate(func() error { return sendPart(1) })
+		case req.query.ByNode:
+			err = r.evaluate(resultsPerPart/len(stored), func() error { return sendPart(1) })
+		default:
+			err = r.evaluate(resultsPerPart/len(stored), func() error { return sendPart(resultsPerPart) })
+		}
 		if err != nil || q.OnGap == nil {
 			return err
 		}

@@ -65,6 +65,27 @@ func sameNumbers(t fataler, db *DB, q WindowsQuery) {
 	}
 }
 
+// sameCounts compares a query without estimates with q, for its windows and for disjoint ones.
+func sameCounts(t fataler, db *DB, q WindowsQuery) {
+	var disjoint []window.Span
+	span := q.Query.Span.Outward(window.TenSeconds)
+	for _, shift := range []int64{-3, -1, 0, 1} {
+		disjoint = append(disjoint, spanOf(span.From+shift*span.Seconds(), span.To+shift*span.Seconds()))
+	}
+
+	for _, q.Windows = range [][]window.Span{q.Windows, disjoint} {
+		want := lists.Map(queryWindows(t, db, q).Results, func(r window.Result) window.Result {
+			return window.Result{Labels: r.Labels, Node: r.Node, Span: r.Span, Count: r.Count, Nodes: r.Nodes, Units: r.Units}
+		})
+
+		counts := q
+		counts.Query = window.Query{GroupBy: q.Query.GroupBy, ByNode: q.Query.ByNode, Nodes: q.Query.Nodes, Exclude: q.Query.Exclude}
+		if got := queryWindows(t, db, counts).Results; len(got)+len(want) > 0 && !reflect.DeepEqual(got, want) {
+			t.Fatalf("QueryWindows(%+v) counts %+v, want %+v", counts, got, want)
+		}
+	}
+}
+
 // sameWindows compares QueryWindows with a Query of each window, for the selection of a query
 // that succeeds. Other tests compare Query with the raw values.
 func sameWindows(t fataler, db *DB, q window.Query) {
@@ -86,6 +107,7 @@ func sameWindows(t fataler, db *DB, q window.Query) {
 		x.Windows = append(x.Windows, window.Span{From: q.Span.From + shift, To: q.Span.To + shift})
 	}
 	sameNumbers(t, db, x)
+	sameCounts(t, db, x)
 	got := queryWindows(t, db, x)
 	for i, w := range x.Windows {
 		stored, want := got.Windows[i], query(q, w)

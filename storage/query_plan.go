@@ -369,6 +369,7 @@ func (p *planner) findSpanOfValues(kind rowKind) (span window.Span, _ error) {
 
 // resolveWindows maps the listed windows to buckets.
 func (p *planner) resolveWindows(plan *queryPlan) (stored []StoredWindow) {
+	stored = slices.Grow(stored, len(p.windows))
 	for _, w := range p.windows {
 		s := StoredWindow{Expired: plan.expiredBefore != 0 && w.From < plan.expiredBefore}
 		if outer := plan.grid.alignOutward(w); !outer.Empty() {

@@ -3,8 +3,8 @@ package evaluate
 import (
 	"iter"
 	"slices"
-	"sort"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -158,15 +158,12 @@ func divideWindows(windows []window.Span) (subwindows []window.Span, ranges [][2
 		from = to
 	}
 	ranges = make([][2]int, len(windows))
+	first, end := 0, 0
 	for i, w := range windows {
-		ranges[i] = [2]int{findSpan(subwindows, w.From), findSpan(subwindows, w.To)}
+		first, end = spanset.Find(subwindows, w.From, first), spanset.Find(subwindows, w.To, end)
+		ranges[i] = [2]int{first, end}
 	}
 	return subwindows, ranges
-}
-
-// findSpan returns the index of the first of the ascending spans that ends after a time.
-func findSpan(spans []window.Span, t int64) int {
-	return sort.Search(len(spans), func(i int) bool { return spans[i].To > t })
 }
 
 func (p *windowPass) Spans() []window.Span { return p.subwindows }

@@ -3,6 +3,7 @@ package evaluate
 import (
 	"errors"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -138,13 +139,7 @@ func (t *Table) checkAdded(v *sketch.Vectors, bytesBefore int, ok bool) error {
 }
 
 func (s *Sweep) slotOf(start int64) int {
-	// Rows mostly ascend, so try the next few spans first.
-	for n := 0; n < 4 && s.Spans[s.latest].To <= start; n++ {
-		s.latest++
-	}
-	if span := &s.Spans[s.latest]; start < span.From || start >= span.To {
-		s.latest = findSpan(s.Spans, start)
-	}
+	s.latest = spanset.Find(s.Spans, start, s.latest)
 	return s.slots[s.latest]
 }
 

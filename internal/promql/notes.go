@@ -142,13 +142,7 @@ func (v *evaluation) findLag(s *resolvedSelector, from, end int64) (Lag, error) 
 	// A rare label set says little about its sender, so look at all label sets of the target.
 	sender, base := *s, int64(v.Tiers.Base())
 	sender.labelConditions = coverage.OnTarget(s.labelConditions)
-	// Series that stopped long ago matter only if no sender is up to date.
-	upToDate := end - livenessGapSeconds
-	recent := window.Span{From: min(from, upToDate-maxLagSeconds), To: window.MaxTime}
-	untilByNode, err := v.Source.LiveUntil(v.ctx, sender.storageFilter(recent), window.MaxTime)
-	if err == nil && !slices.ContainsFunc(slices.Collect(maps.Values(untilByNode)), func(until int64) bool { return until >= upToDate }) {
-		untilByNode, err = v.Source.LiveUntil(v.ctx, sender.storageFilter(window.Span{}), window.MaxTime)
-	}
+	untilByNode, err := v.readLiveUntil(&sender, from, end)
 	if err != nil || len(untilByNode) == 0 {
 		return Lag{}, err
 	}
@@ -185,6 +179,36 @@ func (v *evaluation) findLag(s *resolvedSelector, from, end int64) (Lag, error) 
 		}
 	}
 	return Lag{}, nil
+}
+
+// readLiveUntil returns the time up to which each node of s is live, for the lag of a window. The caller may modify
+// the result.
+func (v *evaluation) readLiveUntil(s *resolvedSelector, from, end int64) (map[string]int64, error) {
+	// The selectors of a ratio mostly have the same targets.
+	key := fmt.Sprint(s.seriesKey(), from, end)
+	if key == v.lastLiveUntil.key {
+		return maps.Clone(v.lastLiveUntil.byNode), nil
+	}
+
+	// Series that stopped long ago matter only if no sender is up to date.
+	upToDate := end - livenessGapSeconds
+	recent := window.Span{From: min(from, upToDate-maxLagSeconds), To: window.MaxTime}
+	byNode, err := v.Source.LiveUntil(v.ctx, s.storageFilter(recent), window.MaxTime)
+	if err == nil && !slices.ContainsFunc(slices.Collect(maps.Values(byNode)), func(until int64) bool { return until >= upToDate }) {
+		byNode, err = v.Source.LiveUntil(v.ctx, s.storageFilter(window.Span{}), window.MaxTime)
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	v.lastLiveUntil = liveUntilResult{key, byNode}
+	return maps.Clone(byNode), nil
+}
+
+// liveUntilResult is a result of readLiveUntil, with a key for its arguments.
+type liveUntilResult struct {
+	key    string
+	byNode map[string]int64
 }
 
 // startIfRemote returns a function that gives the result of read. With a remote source, read starts at

@@ -206,6 +206,7 @@ type evaluation struct {
 
 	schedulesByKey map[string]reportingSchedule                   // by selector and time
 	arrivalsByKey  map[string]func() (federation.Arrivals, error) // by resolvedSelector.seriesKey
+	lastLiveUntil  liveUntilResult
 	// the pairs of selector and window that noteMissingNodes has already checked
 	isCheckedForMissingNodes map[string]bool
 	numPoints                int // points held so far, limited by maxPoints
@@ -229,7 +230,7 @@ func (e Evaluator) Eval(ctx context.Context, expression string, at Instants) (*R
 		Evaluator: e, ctx: ctx, memory: querymem.From(ctx),
 		resolvedBySelector: make(map[*parser.VectorSelector]*resolvedSelector), aliasByLabel: make(map[string]string),
 		isCheckedForMissingNodes: make(map[string]bool),
-		schedulesByKey:           make(map[string]reportingSchedule), arrivalsByKey: make(map[string]func() (federation.Arrivals, error)),
+		arrivalsByKey:            make(map[string]func() (federation.Arrivals, error)),
 	}
 	defer v.background.Wait()
 	defer cancel()

@@ -281,6 +281,22 @@ func TestEval_IdleSeriesAreZero(t *testing.T) {
 	s.want(`absent_over_time(pay_count{code="500"}[1m])`, instant(600), "")
 }
 
+func TestEval_IdleGroupsAreZeroBesideFullOnes(t *testing.T) {
+	s := newStore(t, window.ForeverTiers())
+	for minute := range int64(4) {
+		for job, counts := range map[string][]int{"full": {1, 1, 1, 1}, "idle": {0, 0, 0, 0}, "pauses": {0, 1, 0, 1}} {
+			// Each minute has another pod, so no label set is live throughout.
+			metric := fmt.Sprintf(`pay{job=%q,pod="%d"}`, job, minute)
+			s.add(metric, "a", begin+60*minute, repeat(1, counts[minute])...)
+			s.add(metric, "b", begin+60*minute)
+		}
+	}
+
+	at := graph(60, 240, 60)
+	s.want(`sum by (job) (increase(pay_count[1m]))`, at, `{job="full"} 1 1 1 1; {job="idle"} 0 0 0 0; {job="pauses"} 0 1 0 1`)
+	s.want(`sum by (node) (increase(pay_count{job="full"}[1m]))`, at, `{node="a"} 1 1 1 1; {node="b"} 0 0 0 0`)
+}
+
 func TestEval_SteadyTrafficGivesSteadyRateOrNote(t *testing.T) {
 	for _, every := range []int64{5, 10, 15, 20, 30, 45, 60, 120} {
 		s := newStore(t, window.ForeverTiers())

@@ -2,6 +2,7 @@ package promql
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/query/liveneed"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -51,7 +53,9 @@ type scannedSeries struct {
 	labels  labels.Labels
 	numbers evaluate.Series
 	gaps    []gapValues
-	live    spanset.Set
+	live    spanset.Set // complete only in the windows without values
+
+	emptySpan *window.Span // caches scan.encloseEmptyWindows
 }
 
 // timeBounds encloses the windows with values and the live spans of s.
@@ -148,7 +152,9 @@ func (s *scan) fetch() error {
 			return countValues(1)
 		}
 	}
-	fetchLiveGroups := s.planLiveGroups()
+	fetchLiveGroups := s.planLiveGroups(func(group []window.Label) window.Span {
+		return s.encloseEmptyWindows(byLabels[string(s.labelPlan.labelsOf(group, window.AllNodes).Bytes(nil))])
+	})
 	a, err := s.Source.QueryNumbers(s.ctx, q, n)
 	if err := ignoreUnknownMetric(err); err != nil {
 		s.numPoints, s.numValues = s.numPoints-s.numValues*s.pointsChargedPerValue, 0 // the upstream may answer instead
@@ -190,17 +196,58 @@ func (s *scan) setWindows(stored []storage.StoredWindow, spans []window.Span) {
 	}
 }
 
+// encloseEmptyWindows returns a span with all requested windows in which a series has no values. The series is nil
+// if it has none at all.
+func (s *scan) encloseEmptyWindows(series *scannedSeries) window.Span {
+	if series == nil {
+		return s.requestedSpan()
+	}
+	if series.emptySpan != nil {
+		return *series.emptySpan
+	}
+
+	hasValues := make([]bool, len(series.numbers.Spans)+1)
+	for _, i := range series.numbers.Windows {
+		hasValues[i+1] = true
+	}
+
+	var empty window.Span
+	for step, at := range s.spanIndexes {
+		if int(at.outer) >= len(hasValues) || !hasValues[at.outer] { // a series with only gaps has no spans
+			empty = spanset.Enclosing(empty, s.requested[step])
+		}
+	}
+	series.emptySpan = &empty
+	return empty
+}
+
+func (s *scan) requestedSpan() window.Span {
+	return window.Span{From: s.requested[0].From, To: s.requested[len(s.requested)-1].To}
+}
+
 // planLiveGroups returns a function that reads the times at which each label set was live, with or without
-// values. It reads nothing if the scan has no use for them.
-func (s *scan) planLiveGroups() func() ([]storage.LiveGroup, error) {
+// values. It reads nothing if the scan has no use for them. Only that function calls need.
+func (s *scan) planLiveGroups(need liveneed.Func) func() ([]storage.LiveGroup, error) {
 	if !s.needsLiveSet {
 		return func() ([]storage.LiveGroup, error) { return nil, nil }
 	}
-	span := window.Span{From: s.requested[0].From, To: s.requested[len(s.requested)-1].To}
+	span := s.requestedSpan()
 	filter := s.first.storageFilter(span)
 	if since := s.Now.Unix() - livenessGapSeconds; s.first.rangeDuration == 0 && span.To > since {
 		filter.PendingSince, filter.Span.From = since, min(span.From, since)
 	}
 	ctx, groupBy, byNode := s.ctx, s.query.GroupBy, s.query.ByNode
+	if !byNode { // the labels of a group do not tell whether it has a node without values
+		ctx = s.withLiveNeed(need)
+	}
 	return startIfRemote(s.evaluation, func() ([]storage.LiveGroup, error) { return s.Source.LiveGroups(ctx, filter, groupBy, byNode) })
+}
+
+// withLiveNeed returns the context for a call of LiveGroups. A remote source reads all groups, because it starts
+// before the need is known. That saves a round trip.
+func (v *evaluation) withLiveNeed(need liveneed.Func) context.Context {
+	if v.Remote != nil {
+		return v.ctx
+	}
+	return liveneed.With(v.ctx, need)
 }

@@ -67,37 +67,67 @@ func senderOf(labels []window.Label, node string) senderKey {
 // pointHistories has, for each sender and consecutive base buckets, the number of nodes with a point.
 type pointHistories map[senderKey][]int
 
+// hasPointInLast reports whether any sender has a point in the given number of newest buckets.
+func (h pointHistories) hasPointInLast(buckets int) bool {
+	for _, counts := range h {
+		if countNonZero(counts[max(0, len(counts)-buckets):]) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
 // inferSchedule infers how often the senders of s report, from their last values in a span.
 func (v *evaluation) inferSchedule(s *resolvedSelector, span window.Span) (reportingSchedule, error) {
-	key := fmt.Sprint(s.seriesKey(), span)
+	return v.cachedSchedule(fmt.Sprint(s.seriesKey(), span), func() (reportingSchedule, error) {
+		histories, err := v.readHistories(s, span.To)
+		if err != nil {
+			return reportingSchedule{}, err
+		}
+		schedule, err := v.combineCycles(s, histories, span.To)
+		if err != nil || schedule.cycleSeconds > 0 || histories.hasPointInLast(livenessGapSeconds/int(v.Tiers.Base())) {
+			return schedule, err
+		}
+
+		// The senders may have stopped earlier in the graph.
+		end, err := v.lastLiveTime(s, span)
+		if err != nil || end <= span.From || end >= span.To-livenessGapSeconds {
+			return schedule, err
+		}
+		return v.inferScheduleAt(s, end)
+	})
+}
+
+// inferScheduleAt infers how often the senders of s report before a time.
+func (v *evaluation) inferScheduleAt(s *resolvedSelector, end int64) (reportingSchedule, error) {
+	return v.cachedSchedule(fmt.Sprint(s.seriesKey(), s.senderLabels(), end), func() (reportingSchedule, error) {
+		histories, err := v.readHistories(s, end)
+		if err != nil {
+			return reportingSchedule{}, err
+		}
+		return v.combineCycles(s, histories, end)
+	})
+}
+
+// cachedSchedule calls infer once for each key, because the selectors of an expression often have the same senders.
+func (v *evaluation) cachedSchedule(key string, infer func() (reportingSchedule, error)) (reportingSchedule, error) {
 	if schedule, ok := v.schedulesByKey[key]; ok {
 		return schedule, nil
 	}
-
-	schedule, err := v.inferScheduleAt(s, span.To)
-	if err == nil && schedule.cycleSeconds == 0 {
-		// The senders may have stopped earlier in the graph.
-		var end int64
-		end, err = v.lastLiveTime(s, span)
-		if err == nil && span.From < end && end < span.To-livenessGapSeconds {
-			schedule, err = v.inferScheduleAt(s, end)
-		}
-	}
+	schedule, err := infer()
 	if err != nil {
 		return reportingSchedule{}, err
 	}
 
+	if v.schedulesByKey == nil {
+		v.schedulesByKey = make(map[string]reportingSchedule)
+	}
 	v.schedulesByKey[key] = schedule
 	return schedule, nil
 }
 
-// inferScheduleAt combines the cycles of the senders of s before a time.
-func (v *evaluation) inferScheduleAt(s *resolvedSelector, end int64) (reportingSchedule, error) {
-	histories, err := v.readHistories(s, end)
-	if err != nil {
-		return reportingSchedule{}, err
-	}
-
+// combineCycles returns the schedule of the senders whose histories end at a time.
+func (v *evaluation) combineCycles(s *resolvedSelector, histories pointHistories, end int64) (reportingSchedule, error) {
 	var schedule reportingSchedule
 	var intervals []int64
 	base := int64(v.Tiers.Base())
@@ -186,7 +216,7 @@ func findCycle(nodeCounts []int, bucketSeconds int64) (buckets, points int) {
 	longest := min(int(maxCycleBuckets(bucketSeconds)), (len(nodeCounts)-1)/2)
 	for distance := 1; distance <= longest; distance++ {
 		mismatches := 0
-		for i := distance; i < len(nodeCounts); i++ {
+		for i := distance; i < len(nodeCounts) && mismatches < fewest; i++ { // any more would change nothing
 			difference := nodeCounts[i] - nodeCounts[i-distance]
 			mismatches += max(difference, -difference)
 		}
@@ -216,40 +246,65 @@ func findCycle(nodeCounts []int, bucketSeconds int64) (buckets, points int) {
 // Reading all nodes would cost more than most queries. The fleet rows of a job cover the others, and are kept
 // for longer, but show no cycle if its nodes are evenly staggered or come and go.
 func (v *evaluation) readHistories(s *resolvedSelector, end int64) (pointHistories, error) {
-	base := int64(v.Tiers.Base())
 	short, long := v.historySpan(end, 1), v.historySpan(end, historyCycles)
-
 	sample, err := v.sampleNodes(s, end)
 	if err != nil {
 		return nil, err
 	}
 	if len(sample) == 0 {
-		return v.readNodeCounts(s, nil, long)
+		return v.readJobHistories(s, long)
 	}
 
 	// Most senders are fast and regular, so try a short history first.
-	histories, err := v.readNodeCounts(s, sample, short)
-	if err != nil || isConclusive(histories, base) {
-		return histories, err
+	base := int64(v.Tiers.Base())
+	readNodes := startIfRemote(v, func() (pointHistories, error) { return v.readNodeHistories(s, sample, short) })
+	jobs, err := v.readJobHistories(s, short)
+	if err != nil {
+		return nil, err
 	}
+	if jobs.areConclusive(base) {
+		nodes, err := readNodes()
+		if err != nil || len(nodes) > 0 && nodes.areConclusive(base) {
+			maps.Copy(jobs, nodes)
+			return jobs, err
+		}
+	}
+	return v.readLongHistories(s, sample, long)
+}
 
-	f := s.storageFilter(long)
-	f.Labels = append(f.Labels, match.In(match.Node, sample...))
-	readLiveGroups := startIfRemote(v, func() ([]storage.LiveGroup, error) {
-		return v.Source.LiveGroups(v.ctx, f, s.senderLabels(), true)
+// readLongHistories returns the histories of some nodes, with their baselines, and those of whole jobs.
+func (v *evaluation) readLongHistories(s *resolvedSelector, nodes []string, span window.Span) (pointHistories, error) {
+	var histories pointHistories
+	f := s.storageFilter(span)
+	f.Labels = append(f.Labels, match.In(match.Node, nodes...))
+	ctx := v.withLiveNeed(func(job []window.Label) window.Span {
+		if slices.ContainsFunc(nodes, func(node string) bool { return histories[senderOf(job, node)] != nil }) {
+			return span
+		}
+		return window.Span{}
 	})
-	if histories, err = v.readNodeCounts(s, sample, long); err != nil {
+	readLiveGroups := startIfRemote(v, func() ([]storage.LiveGroup, error) { return v.Source.LiveGroups(ctx, f, s.senderLabels(), true) })
+	readJobs := startIfRemote(v, func() (pointHistories, error) { return v.readJobHistories(s, span) })
+
+	histories, err := v.readNodeHistories(s, nodes, span)
+	if err != nil {
+		return nil, err
+	}
+	groups, err := readLiveGroups()
+	if err != nil {
 		return nil, err
 	}
 
-	groups, err := readLiveGroups()
+	// A new series begins with a baseline, which is a point without values.
 	for _, g := range groups {
-		// A new series begins with a baseline, which is a point without values.
 		nodeCounts, live := histories[senderOf(g.Labels, g.Node)], g.Spans
-		if nodeCounts != nil && len(live) > 0 && live[0].From > long.From {
-			nodeCounts[(live[0].From-long.From)/base] = 1
+		if nodeCounts != nil && len(live) > 0 && live[0].From > span.From {
+			nodeCounts[(live[0].From-span.From)/int64(v.Tiers.Base())] = 1
 		}
 	}
+
+	jobs, err := readJobs()
+	maps.Copy(histories, jobs)
 	return histories, err
 }
 
@@ -275,73 +330,74 @@ func (v *evaluation) sampleNodes(s *resolvedSelector, end int64) ([]string, erro
 	return sample, nil
 }
 
-// isConclusive reports whether some short histories include a node, and all repeat exactly or have no empty
-// bucket. In so few buckets, chance can produce a nearly regular pattern.
-func isConclusive(histories pointHistories, bucketSeconds int64) bool {
-	hasNode := false
-	for sender, counts := range histories {
+// areConclusive reports whether short histories all repeat exactly or have no empty bucket. In so few buckets,
+// chance can produce a nearly regular pattern.
+func (h pointHistories) areConclusive(bucketSeconds int64) bool {
+	for _, counts := range h {
 		cycle, _ := findCycle(counts, bucketSeconds)
 		isExact := cycle > 0 && slices.Equal(counts[cycle:], counts[:len(counts)-cycle])
 		if !isExact && slices.Contains(counts, 0) {
 			return false
 		}
-		hasNode = hasNode || sender.node != window.AllNodes
 	}
-	return hasNode
+	return true
 }
 
-// readNodeCounts returns the histories in a span of the listed nodes, and of whole jobs. Buckets that have been
-// replaced by wider ones count as empty.
-func (v *evaluation) readNodeCounts(s *resolvedSelector, nodes []string, span window.Span) (pointHistories, error) {
-	base := int64(v.Tiers.Base())
-	ofJobs := s.storageQuery(window.Query{GroupBy: s.senderLabels()})
-	for t := span.From; t < span.To; t += base {
-		ofJobs.Windows = append(ofJobs.Windows, window.Span{From: t, To: t + base})
-	}
-	ofNodes := ofJobs
-	ofNodes.Query.Nodes, ofNodes.Query.NodeSyntax = nodes, window.LiteralNodes
-	ofNodes.Query.ByNode = true
-
-	record := func(histories pointHistories, sender senderKey, bucket window.Span, numNodes int) {
-		if bucket.Seconds() != base {
-			return
-		}
-		if histories[sender] == nil {
-			histories[sender] = make([]int, span.Seconds()/base)
-		}
-		histories[sender][(bucket.From-span.From)/base] = numNodes
-	}
-
-	readJobs := startIfRemote(v, func() (pointHistories, error) {
-		jobs := make(pointHistories)
-		err := v.Source.QueryWindows(v.ctx, ofJobs, func(part storage.WindowsPart) error {
-			for i := range part.Results {
-				r := &part.Results[i]
-				record(jobs, senderOf(r.Labels, window.AllNodes), r.Span, r.Nodes)
-			}
-			return nil
-		})
-		return jobs, ignoreUnknownMetric(err)
-	})
-	if len(nodes) == 0 {
-		return readJobs()
-	}
-
-	// QueryNumbers is several times faster than QueryWindows, but does not count nodes.
+// readJobHistories returns the histories of whole jobs in a span.
+func (v *evaluation) readJobHistories(s *resolvedSelector, span window.Span) (pointHistories, error) {
+	q := v.historyQuery(s, span)
 	histories := make(pointHistories)
-	_, err := v.Source.QueryNumbers(v.ctx, ofNodes, evaluate.Numbers{OnSeries: func(series evaluate.Series) error {
+	err := v.Source.QueryWindows(v.ctx, q, func(part storage.WindowsPart) error {
+		for i := range part.Results {
+			r := &part.Results[i]
+			histories.record(senderOf(r.Labels, window.AllNodes), q.Windows, r.Span, r.Nodes)
+		}
+		return nil
+	})
+	return histories, ignoreUnknownMetric(err)
+}
+
+// readNodeHistories returns the histories of the listed nodes in a span.
+func (v *evaluation) readNodeHistories(s *resolvedSelector, nodes []string, span window.Span) (pointHistories, error) {
+	q := v.historyQuery(s, span)
+	q.Query.Nodes, q.Query.NodeSyntax = nodes, window.LiteralNodes
+	q.Query.ByNode = true
+
+	// For single nodes, QueryNumbers is several times faster than QueryWindows.
+	histories := make(pointHistories)
+	_, err := v.Source.QueryNumbers(v.ctx, q, evaluate.Numbers{OnSeries: func(series evaluate.Series) error {
 		for _, i := range series.Windows {
-			record(histories, senderOf(series.Labels, series.Node), series.Spans[i], 1)
+			histories.record(senderOf(series.Labels, series.Node), q.Windows, series.Spans[i], 1)
 		}
 		return nil
 	}})
-	if ignoreUnknownMetric(err) != nil {
-		return nil, err
+	return histories, ignoreUnknownMetric(err)
+}
+
+// historyQuery returns a query by sender, with a window for each base bucket of a span.
+func (v *evaluation) historyQuery(s *resolvedSelector, span window.Span) storage.WindowsQuery {
+	base := int64(v.Tiers.Base())
+	q := s.storageQuery(window.Query{GroupBy: s.senderLabels()})
+	for t := span.From; t < span.To; t += base {
+		q.Windows = append(q.Windows, window.Span{From: t, To: t + base})
+	}
+	return q
+}
+
+// record sets a sender's number of nodes in one of the given base buckets. Buckets that have been replaced by a
+// wider one count as empty.
+func (h pointHistories) record(sender senderKey, buckets []window.Span, bucket window.Span, numNodes int) {
+	base := buckets[0].Seconds()
+	if bucket.Seconds() != base {
+		return
 	}
 
-	jobs, err := readJobs()
-	maps.Copy(histories, jobs)
-	return histories, err
+	counts := h[sender]
+	if counts == nil {
+		counts = make([]int, len(buckets))
+		h[sender] = counts
+	}
+	counts[(bucket.From-buckets[0].From)/base] = numNodes
 }
 
 // senderLabels returns the labels that distinguish the senders of s on one node.

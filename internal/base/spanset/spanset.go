@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"iter"
 	"slices"
+	"sort"
 
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -123,4 +124,18 @@ func Enclosing(a, b window.Span) window.Span {
 		return a
 	}
 	return window.Span{From: min(a.From, b.From), To: max(a.To, b.To)}
+}
+
+// Find returns the index of the first of some ascending, disjoint spans that ends after a time, or their number. It
+// is fastest if the result is at or shortly after a hint, such as the result for an earlier time.
+func Find(spans []window.Span, t int64, hint int) int {
+	const maxSteps = 4 // more would cost as much as the search
+	if hint == 0 || spans[hint-1].To <= t {
+		for at := hint; at < min(len(spans), hint+maxSteps); at++ {
+			if spans[at].To > t {
+				return at
+			}
+		}
+	}
+	return sort.Search(len(spans), func(i int) bool { return spans[i].To > t })
 }

@@ -45,3 +45,18 @@ func TestSet_AgreesWithBitMasks(t *testing.T) {
 		check("AddAll", AddAll(a, b), x|y)
 	}
 }
+
+func TestFind_GivesTheSameForAnyHint(t *testing.T) {
+	var spans []window.Span
+	for i := range int64(9) {
+		spans = append(spans, window.Span{From: 10*i + 5, To: 10*i + 10})
+	}
+
+	for at := range int64(100) {
+		for hint := range len(spans) + 1 {
+			if got, want := Find(spans, at, hint), int(at/10); got != want {
+				t.Errorf("Find(%d) with the hint %d = %d, want %d", at, hint, got, want)
+			}
+		}
+	}
+}
