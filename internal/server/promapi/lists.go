@@ -218,7 +218,7 @@ func (p *apiRequest) localBucketEdges() (list []string, _ error) {
 	}
 	const maxSeconds = 200 * 365 * 86400 // the longest range to query; a time.Duration overflows at 292 years
 	for _, selector := range p.form["match[]"] {
-		sel, _, err := p.parseSelector(selector)
+		sel, err := p.parseSelector(selector)
 		if err != nil {
 			return nil, err
 		}

@@ -29,6 +29,8 @@ type selectorWithFilter struct {
 	// the selector, which makes it match all metrics.
 	isUpSelector  bool
 	storageFilter storage.Filter // selects the stored metrics that the selector can refer to
+	// knownNames has the matches of the selector's name alone, at any time. It is nil unless they were looked up.
+	knownNames []matchedMetricName
 }
 
 // upMetricName is the metric from which most dashboards fill their variables.
@@ -46,7 +48,7 @@ func (p *apiRequest) selectorsWithFilters() ([]*selectorWithFilter, error) {
 	}
 	var list []*selectorWithFilter
 	for i, text := range texts {
-		sel, isUpSelector, err := p.parseSelector(text)
+		sel, err := p.parseSelector(text)
 		if err != nil {
 			return nil, err
 		}
@@ -55,8 +57,10 @@ func (p *apiRequest) selectorsWithFilters() ([]*selectorWithFilter, error) {
 			return nil, err
 		}
 		for _, b := range branches {
-			f := withConditions(storage.Filter{Names: sel.StoredNames(), Span: span}, b...)
-			list = append(list, &selectorWithFilter{sel, i, isUpSelector, f})
+			branch := sel
+			branch.selectorIndex = i
+			branch.storageFilter = withConditions(storage.Filter{Names: sel.StoredNames(), Span: span}, b...)
+			list = append(list, &branch)
 		}
 	}
 	return list, nil
@@ -64,24 +68,26 @@ func (p *apiRequest) selectorsWithFilters() ([]*selectorWithFilter, error) {
 
 // parseSelector parses a match[] selector, and resolves its old spellings. Without an upstream
 // Prometheus, it warns if the metric is unknown. The exception is "up", which then selects all metrics.
-func (p *apiRequest) parseSelector(text string) (sel promql.Selector, isUpSelector bool, err error) {
-	sel, err = promql.ParseSelector(text)
+// The result has no filter yet.
+func (p *apiRequest) parseSelector(text string) (selectorWithFilter, error) {
+	sel, err := promql.ParseSelector(text)
 	span, spanErr := p.requestedSpan()
 	if err = cmp.Or(err, spanErr); err == nil {
 		sel, err = sel.WithStoredNames(p.ctx, &spelling.Resolver{Source: p.reader, Span: span})
 	}
 	if err != nil || sel.Name() == "" || p.upstream != nil {
-		return sel, false, err
+		return selectorWithFilter{Selector: sel}, err
 	}
+
 	names, err := p.metricNamesMatchedBy(&selectorWithFilter{Selector: sel, storageFilter: storage.Filter{Names: sel.StoredNames()}})
 	switch {
 	case err != nil || len(names) > 0:
 	case sel.Name() == upMetricName:
-		return sel.WithoutName(), true, nil
+		return selectorWithFilter{Selector: sel.WithoutName(), isUpSelector: true}, nil
 	default:
 		p.WarnUnknown(sel.Name())
 	}
-	return sel, false, err
+	return selectorWithFilter{Selector: sel, knownNames: names}, err
 }
 
 // requestedSpan returns the span that the parameters start and end describe.
@@ -213,6 +219,14 @@ func (p *apiRequest) storageFiltersFor(s *selectorWithFilter) ([]storage.Filter,
 	if s.AnyName() {
 		return []storage.Filter{s.storageFilter}, nil
 	}
+
+	// If the name can mean only one metric, the conditions leave that one or nothing.
+	if len(s.knownNames) == 1 {
+		only := s.knownNames[0]
+		only.selectorWithFilter = s
+		return []storage.Filter{filtersForNames([]matchedMetricName{only})[0].storageFilter}, nil
+	}
+
 	names, err := p.metricNamesMatchedBy(s)
 	var filters []storage.Filter
 	for _, g := range filtersForNames(names) {
