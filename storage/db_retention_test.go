@@ -388,18 +388,18 @@ func TestRemoval_FreesPagesThatNamesShare(t *testing.T) {
 			f.ingest(deltas...)
 			f.settle()
 
-			before := usedPages(t, f.DB)
+			before := f.usedPages()
 			remove(f)
 			f.settle()
-			if after := usedPages(t, f.DB); after > before*4/5 {
+			if after := f.usedPages(); after > before*4/5 {
 				t.Errorf("%d of %d pages are still used after a third of the rows were removed, want at most four fifths", after, before)
 			}
 		})
 	}
 }
 
-func usedPages(t testing.TB, db *DB) (pages int) {
-	err := db.readCatalogue(ctx, func(v *view) error {
+func (f *ruleFixture) usedPages() (pages int) {
+	err := f.readCatalogue(ctx, func(v *view) error {
 		for _, tier := range v.cluster.Tiers {
 			for _, table := range rows.TierTables(tier.Width) {
 				s := v.tx.Bucket([]byte(table)).Stats()
@@ -409,7 +409,7 @@ func usedPages(t testing.TB, db *DB) (pages int) {
 		return nil
 	})
 	if err != nil {
-		t.Fatal(err)
+		f.t.Fatal(err)
 	}
 	return pages
 }

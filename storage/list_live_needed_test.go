@@ -57,7 +57,7 @@ func TestLiveGroups_ReadsOnlyTheNeededPartOfTheArchive(t *testing.T) {
 	filters := [][]LabelCondition{nil, {match.In("job", "j1")}, {match.In("route", "/5")}, {match.In("pod", podName(1, 3))}}
 	for _, db := range []*DB{f.db, openAged(t, streamTo(t, f.db), false)} {
 		for range 100 {
-			filter := Filter{Names: []string{"lat"}, Labels: filters[f.random.IntN(len(filters))]}
+			filter := Filter{Names: []string{"lat", "rpc"}[:1+f.random.IntN(2)], Labels: filters[f.random.IntN(len(filters))]}
 			groupBy := [][]string{nil, {"job"}, {"route"}, {"job", "route"}, {"pod"}}[f.random.IntN(5)]
 			if err := compareNeededLiveGroups(ctx, db, f.random, filter, groupBy, f.random.IntN(4) == 0); err != nil {
 				t.Fatal(err)
@@ -88,6 +88,7 @@ func TestLiveGroups_NeededTimeMayLackLivenessRows(t *testing.T) {
 	} {
 		db := newLiveDB(t, c.format, window.ForeverTiers())
 		db.values("m", "a", 100, 200)
+		db.restart()
 
 		random := rand.New(rand.NewPCG(1, 1))
 		for range 20 {

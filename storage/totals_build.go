@@ -66,7 +66,6 @@ func (b *totalsBuilder) run(file *boltfile.File) error {
 }
 
 func (b *totalsBuilder) build() error {
-	b.writer.RefillPages = true
 	b.residentSnapshots = make(map[*metric]*metricSnapshot)
 	for b.currentTotalSet = b.nextTotalSet(); b.currentTotalSet != nil; b.currentTotalSet = b.nextTotalSet() {
 		if err := b.rebuildNewestStaleSpan(); err != nil {

@@ -13,15 +13,12 @@ import (
 // across targets can, but they keep every route apart. The coarse totals have the same labels, except the
 // one with the most values on a node. They need ClusterFormat9.
 
+// serviceLabels are the usual names for the service of a target.
+var serviceLabels = []string{"job", "service", "service_name"}
+
 // planCoarseTotals switches the coarse totals on or off, or replaces them.
 func (p *totalsPlanner) planCoarseTotals() {
-	// Without the coarse totals, a query reads the totals across targets, or else the label sets.
-	fineLabels := slices.Sorted(maps.Keys(p.listsByLabel))
-	fineRows := len(p.sample.Classes)
-	if g := p.findActiveSet(func(g *totalSet) bool { return g.acrossTargets }); g != nil {
-		fineLabels = p.liveLabelsOf(g)
-		fineRows = p.countRows(g.totalSetKey)
-	}
+	fineLabels, fineRows := p.findFineLabels()
 	savesEnough := func(key totalSetKey, exists bool) bool {
 		count := p.countRows(key)
 		return p.coarse.isMet(fineRows, count, exists) && p.coarseSize.isMet(len(p.sample.Classes), count, exists)
@@ -54,6 +51,27 @@ func (p *totalsPlanner) planCoarseTotals() {
 	if p.switchTotals(key, true) && current != nil {
 		p.switchTotals(current.totalSetKey, false)
 	}
+}
+
+// findFineLabels returns the sorted labels from which those of the coarse totals are chosen. It also returns the
+// rows that a query of them reads without coarse totals.
+func (p *totalsPlanner) findFineLabels() (labels []string, rowCount int) {
+	g := p.findActiveSet(func(g *totalSet) bool { return g.acrossTargets })
+	if g == nil {
+		return slices.Sorted(maps.Keys(p.listsByLabel)), len(p.sample.Classes)
+	}
+
+	// Without a pod label, or with few replicas, the totals across targets merge services that have the same routes.
+	labels, rowCount = p.liveLabelsOf(g), p.countRows(g.totalSetKey)
+	for _, label := range serviceLabels {
+		if p.listsByLabel[label] != nil && !p.separates(g, label) {
+			labels = append(labels, label)
+			rowCount = len(p.sample.Classes)
+		}
+	}
+
+	slices.Sort(labels)
+	return labels, rowCount
 }
 
 // omitWidestLabel finds the label that has the most values on a node. It returns the other labels, without

@@ -2,6 +2,7 @@ package storage
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
@@ -20,6 +21,8 @@ const podAndMethod = `pod="$pod",method="$method",`
 
 // send adds a value to each series, and flushes.
 func (f routeFleet) send(db variantsDB, start int64) {
+	random := rand.New(rand.NewPCG(uint64(start), 1))
+	values := make([]int64, 2)
 	var deltas []Delta
 	for pod := range 3 * f.jobs {
 		node := fmt.Sprint("p", pod)
@@ -30,7 +33,10 @@ func (f routeFleet) send(db variantsDB, start int64) {
 				if err != nil {
 					db.t.Fatal(err)
 				}
-				deltas = append(deltas, newDelta(string(m), node, start, int64(pod+route*code)))
+				for i := range values {
+					values[i] = random.Int64N(1e6)
+				}
+				deltas = append(deltas, newDelta(string(m), node, start, values...))
 			}
 		}
 	}
@@ -58,13 +64,14 @@ func TestCoarseTotals_OmitTheWidestLabel(t *testing.T) {
 		fleet routeFleet
 		want  string
 	}{
-		"pods":                   {routeFleet{2, 12, podAndMethod}, "code job method"},
-		"more jobs than routes":  {routeFleet{12, 8, podAndMethod}, "code job method"},
-		"no pod label":           {routeFleet{2, 24, `method="$method",`}, "code job method"},
-		"two names for a route":  {routeFleet{2, 12, podAndMethod + `handler="h$route",`}, "code job method"},
-		"too much of the disk":   {routeFleet{4, 12, `method="$method",`}, ""},
-		"too few rows are saved": {routeFleet{1, 16, podAndMethod}, ""},
-		"one label is enough":    {routeFleet{1, 24, `pod="$pod",`}, ""},
+		"pods":                    {routeFleet{2, 12, podAndMethod}, "code job method"},
+		"more jobs than routes":   {routeFleet{12, 8, podAndMethod}, "code job method"},
+		"no pod label":            {routeFleet{2, 24, `method="$method",`}, "code job method"},
+		"jobs look like replicas": {routeFleet{4, 24, `method="$method",`}, "code job method"},
+		"two names for a route":   {routeFleet{2, 12, podAndMethod + `handler="h$route",`}, "code job method"},
+		"too much of the disk":    {routeFleet{4, 12, `method="$method",`}, ""},
+		"too few rows are saved":  {routeFleet{1, 16, podAndMethod}, ""},
+		"one label is enough":     {routeFleet{1, 24, `pod="$pod",`}, ""},
 	} {
 		db := newFleetDB(t, manualFlush(t), ClusterFormat9, 0)
 		c.fleet.send(db, 0)
@@ -166,18 +173,13 @@ func TestCoarseTotals_FollowTheFleet(t *testing.T) {
 	}
 }
 
-func TestCoarseTotals_LeaveThePagesOfOldRowsFull(t *testing.T) {
-	db := newFleetDB(t, manualFlush(t), ClusterFormat8, 0)
-	for bucket := range int64(60) {
-		routeFleet{2, 24, podAndMethod}.send(db, 10*bucket)
-	}
-	mustBuild(t, db.DB)
-	before := usedPages(t, db.DB)
-
-	db.apply(Entry{Kind: KindFormat, Format: ClusterFormat9})
-	mustFlush(t, db.DB)
-	mustBuild(t, db.DB)
-	if after := usedPages(t, db.DB); after > before+before/8 {
-		t.Errorf("%d pages are used with coarse totals, and %d without, want at most an eighth more", after, before)
+// Each of two such choices gains a label over the other, so they could alternate.
+func TestCoarseTotals_AreNotReplacedIfThatLosesALabel(t *testing.T) {
+	current := &totalSet{totalSetKey: totalSetKey{label: "code job"}, active: &activeTotals{varyingLabels: map[string]bool{"method": true}}}
+	p := &totalsPlanner{catalogue: new(catalogue), listsByLabel: map[string][][]uint32{"code": {}, "job": {}, "method": {}}}
+	for labels, want := range map[string]bool{"code job method": true, "job method": false, "code job zone": false} {
+		if got := p.replacesCoarseTotals(totalSetKey{label: labels}, "route", current); got != want {
+			t.Errorf("replacesCoarseTotals(%q) = %t, want %t", labels, got, want)
+		}
 	}
 }

@@ -125,7 +125,7 @@ func (t *Table) evictBlock(b *block) {
 	case t.noteReadError(key, err):
 	case len(b.records) == 0:
 		t.removeBlock(stored)
-	case (b.hasShrunk || t.writer.RefillPages) && HoldsSketches(t.name):
+	case b.hasShrunk && HoldsSketches(t.name):
 		t.refillPageOf(key)
 		fallthrough
 	default:

@@ -38,9 +38,6 @@ type Writer struct {
 	Damaged func(table, key string, err error) error
 	// UseDictionaries allows dictionary compression, which releases before cluster format 7 cannot read.
 	UseDictionaries bool
-	// RefillPages is for a transaction that inserts sketch rows all over the past. Each insertion would otherwise
-	// split a full page, and leave both parts half empty for good.
-	RefillPages bool
 
 	watchedWidth window.Width // see WatchFleet; 0 without a watcher
 	watcher      FleetWatcher
