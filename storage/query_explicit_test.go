@@ -73,7 +73,7 @@ func sameCounts(t fataler, db *DB, q WindowsQuery) {
 		disjoint = append(disjoint, spanOf(span.From+shift*span.Seconds(), span.To+shift*span.Seconds()))
 	}
 
-	for _, q.Windows = range [][]window.Span{q.Windows, disjoint, {disjoint[2], disjoint[1]}} {
+	for _, q.Windows = range [][]window.Span{q.Windows, disjoint, {disjoint[2], disjoint[1], disjoint[3]}} {
 		want := lists.Map(queryWindows(t, db, q).Results, func(r window.Result) window.Result {
 			return window.Result{Labels: r.Labels, Node: r.Node, Span: r.Span, Count: r.Count, Nodes: r.Nodes, Units: r.Units}
 		})
