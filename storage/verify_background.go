@@ -26,6 +26,10 @@ const (
 
 	// minFullCheckPause is that pause for a small file, whose well compressed rows can still be many.
 	minFullCheckPause = 10 * time.Minute
+
+	// maxFirstFullCheckPause limits that pause after a start. With a longer one, a large member that restarts
+	// regularly might never run the full check. With a shorter one, more restarts cost a full check.
+	maxFirstFullCheckPause = 24 * time.Hour
 )
 
 // backgroundVerifier scrubs the state file in rounds, and adds the full check where a scrub is not enough.
@@ -113,7 +117,7 @@ func (b *backgroundVerifier) needsFullCheck(lacksDigest bool, sizeBytes int64) b
 
 	// A member that has just started is busy enough. But the receiver of a copy runs the full check, and would
 	// reject every copy until this member finds the damage too.
-	return b.wasStreamed || time.Since(b.startedAt) >= pause
+	return b.wasStreamed || time.Since(b.startedAt) >= min(pause, maxFirstFullCheckPause)
 }
 
 // rest waits for the owed rest, and then for the pause. A copy of the file ends only the pause. A suspicion of

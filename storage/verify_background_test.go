@@ -171,3 +171,13 @@ func TestBackgroundVerifier_OnlyASuspicionEndsTheOwedRest(t *testing.T) {
 		f(health.verifyNow, 0)
 	})
 }
+
+func TestBackgroundVerifier_ChecksALargeFileADayAfterTheStart(t *testing.T) {
+	db := newDB(t)
+	for uptime, want := range map[time.Duration]bool{23 * time.Hour: false, 25 * time.Hour: true} {
+		b := backgroundVerifier{db: db, startedAt: time.Now().Add(-uptime)}
+		if got := b.needsFullCheck(false, 100<<30); got != want {
+			t.Errorf("needsFullCheck of 100 GiB after %v = %t, want %t", uptime, got, want)
+		}
+	}
+}
