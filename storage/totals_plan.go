@@ -56,7 +56,7 @@ var defaultTotalsPolicy = totalsPolicy{
 	acrossTargets: totalsThreshold{createRatio: 2.5, dropRatio: 1.75, minSaved: 128},
 	coarse:        totalsThreshold{createRatio: 2.5, dropRatio: 1.75, minSaved: 64},
 	coarseSize:    totalsThreshold{createRatio: 12, dropRatio: 8},
-	besideCoarse:  totalsThreshold{createRatio: 3, dropRatio: 2, minSaved: 32},
+	besideCoarse:  totalsThreshold{createRatio: 3, dropRatio: 2},
 
 	minSavedPerTarget: 256, manyLabelSets: 128, minLabelSetsPerNode: 16, maxLabelsPerName: 6, lingerSeconds: 300,
 	maxTotalsPerLiveTotal: 8, spareTotals: 1024,
@@ -520,6 +520,10 @@ func (p *totalsPlanner) separates(g *totalSet, label string) bool {
 	return g.separatesLabelValues(label)
 }
 
+func (p *totalsPlanner) separatesAll(g *totalSet, labels []string) bool {
+	return !slices.ContainsFunc(labels, func(label string) bool { return !p.separates(g, label) })
+}
+
 // planWholeNameTotal gives the metric name one total that includes all its metrics. That total also
 // gets node rows if each node has many of the metrics.
 func (p *totalsPlanner) planWholeNameTotal() {
@@ -552,17 +556,9 @@ func (p *totalsPlanner) planTotalsAcrossTargets() {
 	if len(p.listsByLabel) > window.MaxLabels { // the ranking takes quadratic time
 		return
 	}
-	var ofTarget []string
-	nodes := p.splitByNode()
-	for label := range p.listsByLabel {
-		switch {
-		case slices.Contains(kept, label):
-		case 2*p.split(nodes, label).Count < 3*nodes.Count: // a new pod may have the address of an old one
-			ofTarget = append(ofTarget, label)
-		default:
-			kept = append(kept, label)
-		}
-	}
+	withinNode, ofTarget := p.classifyLabels()
+	ofTarget = slices.DeleteFunc(ofTarget, func(label string) bool { return slices.Contains(kept, label) })
+	kept = appendMissing(kept, withinNode...)
 	totals := p.split(p.sample, kept...)
 	if !savesEnough(totals, false) {
 		return
@@ -578,12 +574,26 @@ func (p *totalsPlanner) planTotalsAcrossTargets() {
 	if totals.Count == 1 || !savesEnough(totals, false) || len(key.label) > window.MaxMetricBytes {
 		return
 	}
-	if current != nil && !slices.ContainsFunc(kept, func(label string) bool { return !p.separates(current, label) }) {
+	if current != nil && p.separatesAll(current, kept) {
 		return
 	}
 	if p.switchTotals(key, true) && current != nil {
 		p.switchTotals(current.totalSetKey, false)
 	}
+}
+
+// classifyLabels divides the labels of the sample into those that vary within a node, and those that describe the
+// target. Both lists are sorted.
+func (p *totalsPlanner) classifyLabels() (withinNode, ofTarget []string) {
+	nodes := p.splitByNode()
+	for _, label := range slices.Sorted(maps.Keys(p.listsByLabel)) {
+		if 2*p.split(nodes, label).Count < 3*nodes.Count { // a new pod may have the address of an old one
+			ofTarget = append(ofTarget, label)
+		} else {
+			withinNode = append(withinNode, label)
+		}
+	}
+	return withinNode, ofTarget
 }
 
 // rankTargetLabels sorts labels that are constant per node, so that those of the service come first.

@@ -2,7 +2,6 @@ package storage
 
 import (
 	"cmp"
-	"maps"
 	"slices"
 	"strings"
 
@@ -10,68 +9,106 @@ import (
 )
 
 // A graph by job with a filter on the status names two labels, so no set by label can serve it. The totals
-// across targets can, but they keep every route apart. The coarse totals have the same labels, except the
-// one with the most values on a node. They need ClusterFormat9.
+// across targets can, but they keep every route apart. The coarse totals merge the routes too: they omit the
+// label with the most values on a node. They need ClusterFormat9.
 
 // serviceLabels are the usual names for the service of a target.
 var serviceLabels = []string{"job", "service", "service_name"}
 
-// planCoarseTotals switches the coarse totals on or off, or replaces them.
+// planCoarseTotals switches the coarse totals on or off, or replaces them. A name has two such sets only while
+// one is being built to replace the other.
 func (p *totalsPlanner) planCoarseTotals() {
-	fineLabels, fineRows := p.findFineLabels()
-	savesEnough := func(key totalSetKey, exists bool) bool {
-		count := p.countRows(key)
-		return p.coarse.isMet(fineRows, count, exists) && p.coarseSize.isMet(len(p.sample.Classes), count, exists)
-	}
-
-	current := p.findActiveSet((*totalSet).isCoarse)
-	if current != nil && !savesEnough(current.totalSetKey, true) {
-		p.switchTotals(current.totalSetKey, false)
-		current = nil
-	}
-	if len(fineLabels) == 0 || len(fineLabels) > window.MaxLabels {
-		return
-	}
-
-	kept, widest := p.omitWidestLabel(fineLabels)
-	key := totalSetKey{label: strings.Join(kept, " ")}
-	if !key.isCoarse() || !savesEnough(key, false) || len(key.label) > window.MaxMetricBytes {
-		return
-	}
-
-	// If one label determines the others, a set by that label does the same.
-	count := p.countRows(key)
-	if slices.ContainsFunc(kept, func(label string) bool { return p.countValues(label) == count }) {
-		return
-	}
-
-	if current != nil && !p.replacesCoarseTotals(key, widest, current) {
-		return
-	}
-	if p.switchTotals(key, true) && current != nil {
-		p.switchTotals(current.totalSetKey, false)
-	}
-}
-
-// findFineLabels returns the sorted labels from which those of the coarse totals are chosen. It also returns the
-// rows that a query of them reads without coarse totals.
-func (p *totalsPlanner) findFineLabels() (labels []string, rowCount int) {
-	g := p.findActiveSet(func(g *totalSet) bool { return g.acrossTargets })
-	if g == nil {
-		return slices.Sorted(maps.Keys(p.listsByLabel)), len(p.sample.Classes)
-	}
-
-	// Without a pod label, or with few replicas, the totals across targets merge services that have the same routes.
-	labels, rowCount = p.liveLabelsOf(g), p.countRows(g.totalSetKey)
-	for _, label := range serviceLabels {
-		if p.listsByLabel[label] != nil && !p.separates(g, label) {
-			labels = append(labels, label)
-			rowCount = len(p.sample.Classes)
+	var active []*totalSet
+	for _, g := range p.family.totalSets {
+		switch {
+		case g.isSwitchedOff() || !g.isCoarse():
+		case p.areCoarseTotalsWorthwhile(g.totalSetKey, true):
+			active = append(active, g)
+		default:
+			p.switchTotals(g.totalSetKey, false)
 		}
 	}
 
-	slices.Sort(labels)
-	return labels, rowCount
+	key, widest, ok := p.chooseCoarseTotals()
+	if len(active) < 2 {
+		if ok && (len(active) == 0 || p.replacesCoarseTotals(key, widest, active[0])) {
+			p.switchTotals(key, true)
+		}
+		return
+	}
+
+	// The old set serves until its successor is built. That is the later set, unless a former one has returned.
+	old, successor := active[0], active[1]
+	if old.totalSetKey == key {
+		old, successor = successor, old
+	}
+	if p.records.isBuilt(successor) {
+		p.switchTotals(old.totalSetKey, false)
+	}
+}
+
+// areCoarseTotalsWorthwhile reports whether a set saves enough rows, and is small enough.
+func (p *totalsPlanner) areCoarseTotalsWorthwhile(key totalSetKey, exists bool) bool {
+	// Without the set, its queries read the totals across targets if they can, or else the label sets.
+	without := len(p.sample.Classes)
+	if g := p.findActiveSet(func(g *totalSet) bool { return g.acrossTargets }); g != nil && p.separatesAll(g, key.labelNames()) {
+		without = p.countRows(g.totalSetKey)
+	}
+
+	with := p.countRows(key)
+	return p.coarse.isMet(without, with, exists) && p.coarseSize.isMet(len(p.sample.Classes), with, exists)
+}
+
+// chooseCoarseTotals returns the best set for the sample, and the widest label, which it omits. It returns false
+// if that set should not be created.
+func (p *totalsPlanner) chooseCoarseTotals() (key totalSetKey, widest string, ok bool) {
+	if len(p.listsByLabel) > window.MaxLabels {
+		return key, "", false
+	}
+	withinNode, ofTarget := p.classifyLabels()
+	if len(withinNode) == 0 {
+		return key, "", false
+	}
+
+	kept, widest := p.omitWidestLabel(withinNode)
+	kept = append(kept, p.chooseTargetLabels(ofTarget, withinNode)...)
+	slices.Sort(kept)
+	key.label = strings.Join(kept, " ")
+
+	// If one label determines the others, a set by that label does the same.
+	count := p.countRows(key)
+	if !key.isCoarse() || slices.ContainsFunc(kept, func(label string) bool { return p.countValues(label) == count }) {
+		return key, widest, false
+	}
+	return key, widest, len(key.label) <= window.MaxMetricBytes && p.areCoarseTotalsWorthwhile(key, false)
+}
+
+// chooseTargetLabels returns those labels of the target that coarse totals keep: the service, and any label that
+// divides a service into groups of several replicas, such as its cluster.
+//
+// A label that the others determine is left out. The totals can still serve it if it is constant, as a namespace
+// is. If it changes with each roll-out, as a version does, it would add totals every time.
+func (p *totalsPlanner) chooseTargetLabels(ofTarget, withinNode []string) (kept []string) {
+	for _, label := range serviceLabels {
+		if slices.Contains(ofTarget, label) {
+			kept = append(kept, label)
+		}
+	}
+
+	targets := p.split(p.sample, kept...)
+	for _, label := range p.rankTargetLabels(ofTarget, p.split(p.sample, withinNode...)) {
+		finer := p.split(targets, label)
+		if finer.Count == targets.Count {
+			continue
+		}
+
+		replicas := float64(p.seriesCount) / float64(p.split(finer, withinNode...).Count)
+		if replicas >= p.acrossTargets.createRatio {
+			targets = finer
+			kept = append(kept, label)
+		}
+	}
+	return kept
 }
 
 // omitWidestLabel finds the label that has the most values on a node. It returns the other labels, without
@@ -96,19 +133,15 @@ func (p *totalsPlanner) omitWidestLabel(labels []string) (kept []string, widest 
 // replacesCoarseTotals reports whether a set without the widest label is clearly better than the current one.
 // Two similar choices must not alternate, because each is built for all history.
 func (p *totalsPlanner) replacesCoarseTotals(key totalSetKey, widest string, current *totalSet) bool {
-	before, after := p.liveLabelsOf(current), key.labelNames()
+	before, after := current.labelNames(), key.labelNames()
 	if slices.Contains(before, widest) { // as after a start at which few routes had been requested
 		return 3*p.countRows(key) <= 2*p.countRows(current.totalSetKey)
 	}
 
-	losesLabel := slices.ContainsFunc(before, func(label string) bool { return !slices.Contains(after, label) })
-	gainsLabel := slices.ContainsFunc(after, func(label string) bool { return !p.separates(current, label) })
-	return gainsLabel && !losesLabel
-}
-
-// liveLabelsOf returns the labels of a set that the sample has.
-func (p *totalsPlanner) liveLabelsOf(g *totalSet) []string {
-	return slices.DeleteFunc(g.labelNames(), func(label string) bool { return p.listsByLabel[label] == nil })
+	losesLabel := slices.ContainsFunc(before, func(label string) bool {
+		return p.listsByLabel[label] != nil && !slices.Contains(after, label)
+	})
+	return !losesLabel && !p.separatesAll(current, after)
 }
 
 // isServedByCoarseTotals reports whether the coarse totals make a set by a label unnecessary. An existing

@@ -13,7 +13,7 @@ import (
 // routeFleet describes jobs of three pods, which each have four codes of some routes.
 type routeFleet struct {
 	jobs, routes int
-	// labels is added to each label set. It may refer to $pod, $route and $method, and ends with a comma.
+	// labels is added to each label set. It may refer to $pod, $group, $route and $method, and ends with a comma.
 	labels string
 }
 
@@ -27,7 +27,7 @@ func (f routeFleet) send(db variantsDB, start int64) {
 	for pod := range 3 * f.jobs {
 		node := fmt.Sprint("p", pod)
 		for route := range f.routes {
-			labels := strings.NewReplacer("$pod", node, "$route", fmt.Sprint(route), "$method", fmt.Sprint(route%2)).Replace(f.labels)
+			labels := strings.NewReplacer("$pod", node, "$group", fmt.Sprint(pod/3), "$route", fmt.Sprint(route), "$method", fmt.Sprint(route%2)).Replace(f.labels)
 			for code := range 4 {
 				m, err := window.ParseMetric(fmt.Sprintf(`lat{%scode="%d",job="j%d",route="/%d"}`, labels, code, pod/3, route))
 				if err != nil {
@@ -68,6 +68,7 @@ func TestCoarseTotals_OmitTheWidestLabel(t *testing.T) {
 		"more jobs than routes":   {routeFleet{12, 8, podAndMethod}, "code job method"},
 		"no pod label":            {routeFleet{2, 24, `method="$method",`}, "code job method"},
 		"jobs look like replicas": {routeFleet{4, 24, `method="$method",`}, "code job method"},
+		"a version for each job":  {routeFleet{2, 12, podAndMethod + `version="$group",`}, "code job method"},
 		"two names for a route":   {routeFleet{2, 12, podAndMethod + `handler="h$route",`}, "code job method"},
 		"too much of the disk":    {routeFleet{4, 12, `method="$method",`}, ""},
 		"too few rows are saved":  {routeFleet{1, 16, podAndMethod}, ""},
@@ -138,18 +139,19 @@ func TestCoarseTotals_ReplaceOtherSetsOnlyOnceBuiltInFormat9(t *testing.T) {
 		expect("planned", "code; method; pod", 4, 4*35)
 		expect("not built", "code; method; pod", 4, 4*35)
 		mustBuild(t, db.DB)
-		expect("built", "pod", 8, 4)
+		expect("built", "method; pod", 8, 4)
 
 		// Stale coarse totals do not bring the other sets back.
 		db.apply(Entry{Kind: KindDelete, Deletion: &Deletion{Metric: `lat{pod="p0",route="/0",*}`, Span: allTime}})
-		expect("stale", "pod", 4*209, 4*104)
+		expect("stale", "method; pod", 4*209, 4*104)
 		mustBuild(t, db.DB)
-		expect("built again", "pod", 8, 4)
+		expect("built again", "method; pod", 8, 4)
 	}
 }
 
 func TestCoarseTotals_FollowTheFleet(t *testing.T) {
 	db := newFleetDB(t, manualFlush(t), ClusterFormat9, 0)
+	previous := ""
 	for i, c := range []struct {
 		name  string
 		fleet routeFleet
@@ -167,9 +169,17 @@ func TestCoarseTotals_FollowTheFleet(t *testing.T) {
 		db.requestTotalsPlans([]*metricFamily{db.catalogue.family("lat")})
 		mustFlush(t, db.DB)
 
+		got := activeSets(db.DB, (*totalSet).isCoarse)
+		if previous != "" && c.want != "" && !slices.Contains(strings.Split(got, "; "), previous) {
+			t.Errorf("%s: coarse totals by %q before the build, want those by %q too", c.name, got, previous)
+		}
+
+		mustBuild(t, db.DB)
+		mustFlush(t, db.DB)
 		if got := activeSets(db.DB, (*totalSet).isCoarse); got != c.want {
 			t.Errorf("%s: coarse totals by %q, want %q", c.name, got, c.want)
 		}
+		previous = c.want
 	}
 }
 
@@ -180,6 +190,38 @@ func TestCoarseTotals_AreNotReplacedIfThatLosesALabel(t *testing.T) {
 	for labels, want := range map[string]bool{"code job method": true, "job method": false, "code job zone": false} {
 		if got := p.replacesCoarseTotals(totalSetKey{label: labels}, "route", current); got != want {
 			t.Errorf("replacesCoarseTotals(%q) = %t, want %t", labels, got, want)
+		}
+	}
+}
+
+func TestCoarseTotals_KeepOnlyTargetLabelsThatReplicasShare(t *testing.T) {
+	for replicas, want := range map[int]string{2: "code job", 4: "code job", 6: "cluster code job"} {
+		db := newFleetDB(t, manualFlush(t), ClusterFormat9, 0)
+		db.totalsPolicy.coarse.minSaved = 0
+		db.totalsPolicy.coarseSize = totalsThreshold{}
+
+		labels := func(_, pod, _ int) string { return fmt.Sprintf(`cluster="%d",`, pod%2) }
+		db.add(podFleet{replicas: []int{replicas, replicas}, labels: labels}.deltas(0, 0)...)
+		mustFlush(t, db.DB)
+		if got := activeSets(db.DB, (*totalSet).isCoarse); got != want {
+			t.Errorf("%d replicas in two clusters: coarse totals by %q, want %q", replicas, got, want)
+		}
+	}
+}
+
+func TestCoarseTotals_CanReturnToAFormerSet(t *testing.T) {
+	db := newFleetDB(t, manualFlush(t), ClusterFormat9, 0)
+	db.totalsPolicy.coarse = totalsThreshold{}
+	db.totalsPolicy.coarseSize = totalsThreshold{}
+
+	for i, routes := range []int{2, 8, 2} {
+		routeFleet{2, routes, fmt.Sprintf(`pod="$pod-%d",`, i)}.send(db, int64(i)*30*day)
+		mustBuild(t, db.DB)
+		mustFlush(t, db.DB)
+
+		want := map[int]string{2: "job route", 8: "code job"}[routes]
+		if got := activeSets(db.DB, (*totalSet).isCoarse); got != want {
+			t.Errorf("month %d with %d routes: coarse totals by %q, want %q", i, routes, got, want)
 		}
 	}
 }
