@@ -188,6 +188,8 @@ func (r *numbersRun) addUp(g metricGroup) error {
 	kind := r.plan.rowKind
 	if g.hasOneNode {
 		kind = fleetRows
+	} else if r.plan.numbers.OnlyPresence {
+		kind = nodeRowKeys
 	}
 	scan, before := r.scanner.newSketchScan(g.metrics, kind, g.nodes), *r.scanner
 	err := r.table.Begin(g.labels, r.seriesNodes(g.nodes))
@@ -195,8 +197,12 @@ func (r *numbersRun) addUp(g metricGroup) error {
 	for i := 0; i < len(covers) && err == nil; i++ {
 		sweep := &r.table.Sweeps[i]
 		add := sweep.Add
-		err = scan.sweep(scan.sources, covers[i], kind == fleetRows, func(b *bucketRows) error {
-			if b.split != nil {
+		if kind == nodeRowKeys {
+			add = sweep.AddPresence
+		}
+
+		err = scan.sweep(scan.sources, covers[i], kind != nodeRows, func(b *bucketRows) error {
+			if b.split != nil && kind == fleetRows {
 				if err := sweep.AddSplit(b.Start, b.split); err != nil {
 					return err
 				}

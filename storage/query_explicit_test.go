@@ -86,6 +86,30 @@ func sameCounts(t fataler, db *DB, q WindowsQuery) {
 	}
 }
 
+// samePresence checks that Numbers.OnlyPresence finds the same nodes in the first buckets of a query.
+func samePresence(t fataler, db *DB, q WindowsQuery) {
+	q.Windows = nil
+	for i := range int64(12) {
+		start := window.TenSeconds.Floor(q.Query.Span.From) + 10*i
+		q.Windows = append(q.Windows, spanOf(start, start+10))
+	}
+	q.Query = window.Query{GroupBy: q.Query.GroupBy, ByNode: true, Nodes: q.Query.Nodes, Exclude: q.Query.Exclude}
+
+	list := func(onlyPresence bool) (found []string) {
+		_, err := db.QueryNumbers(ctx, q, evaluate.Numbers{OnlyPresence: onlyPresence, OnSeries: func(s evaluate.Series) error {
+			found = append(found, fmt.Sprint(s.Labels, s.Node, s.Windows))
+			return nil
+		}})
+		if err != nil {
+			t.Fatalf("QueryNumbers(%+v): %v", q, err)
+		}
+		return found
+	}
+	if got, want := list(true), list(false); !slices.Equal(got, want) {
+		t.Fatalf("QueryNumbers(%+v) finds %v, want %v", q, got, want)
+	}
+}
+
 // sameWindows compares QueryWindows with a Query of each window, for the selection of a query
 // that succeeds. Other tests compare Query with the raw values.
 func sameWindows(t fataler, db *DB, q window.Query) {
@@ -108,6 +132,7 @@ func sameWindows(t fataler, db *DB, q window.Query) {
 	}
 	sameNumbers(t, db, x)
 	sameCounts(t, db, x)
+	samePresence(t, db, x)
 	got := queryWindows(t, db, x)
 	for i, w := range x.Windows {
 		stored, want := got.Windows[i], query(q, w)

@@ -461,6 +461,7 @@ func (r *queryRequest) groupsByMetric() bool { return r.partial != nil && r.part
 // values of the GroupBy labels. Without GroupBy it returns one group, even if there are no metrics.
 func (p *planner) chooseGroups(span window.Span, kind rowKind) (groups []metricGroup, err error) {
 	req := sourceRequest{span: span, kind: kind, nodes: p.nodeFilter.listedSet, groupBy: p.query.GroupBy}
+	req.needsOnlyNodeSets = p.numbers != nil && p.numbers.OnlyPresence
 	if p.groupsByMetric() {
 		return p.groupByMetric(req)
 	}

@@ -489,7 +489,7 @@ func (r *nodeRowReader) read(b bucketRows, yield func(int, evaluate.Row) error) 
 	if err := r.countRow(); err != nil {
 		return err
 	}
-	if b.fleetRow.Sketch != nil {
+	if b.fleetRow.Sketch != nil || b.split != nil {
 		if err := r.readStoredRows(&b, yield); err != nil {
 			return err
 		}

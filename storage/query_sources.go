@@ -93,6 +93,8 @@ type sourceRequest struct {
 	kind    rowKind
 	nodes   *rows.NodeSet // if not nil, metrics that have none of these nodes are skipped
 	groupBy []string
+
+	needsOnlyNodeSets bool // totals without node rows can serve a request for node rows
 }
 
 // addSource receives a source with its values of the labels in groupBy. It may retain the labels.

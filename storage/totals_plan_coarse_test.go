@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -222,6 +224,24 @@ func TestCoarseTotals_CanReturnToAFormerSet(t *testing.T) {
 		want := map[int]string{2: "job route", 8: "code job"}[routes]
 		if got := activeSets(db.DB, (*totalSet).isCoarse); got != want {
 			t.Errorf("month %d with %d routes: coarse totals by %q, want %q", i, routes, got, want)
+		}
+	}
+}
+
+func TestTotals_ShowThePresenceOfNodesIfTheyAreFew(t *testing.T) {
+	db := newFleetDB(t, manualFlush(t), ClusterFormat9, 0)
+	routeFleet{9, 10, podAndMethod}.send(db, 0)
+	mustBuild(t, db.DB)
+
+	// The node is in 1 of 9 totals by job, and in 4 of 36 by job and code. It has 40 label sets.
+	for want, conditions := range map[int][]LabelCondition{1: nil, 20: {match.In("method", "0")}} {
+		q := WindowsQuery{Name: "lat", Labels: conditions, Windows: []window.Span{spanOf(0, 10), spanOf(10, 20)}}
+		q.Query = window.Query{GroupBy: []string{"job"}, ByNode: true, Nodes: []string{"p4"}, Span: spanOf(0, 20)}
+		samePresence(t, db.DB, q)
+
+		got, err := db.QueryNumbers(ctx, q, evaluate.Numbers{OnlyPresence: true, OnSeries: func(evaluate.Series) error { return nil }})
+		if err != nil || got.BucketsMerged != want {
+			t.Errorf("QueryNumbers with %v reads %d rows of the node, %v; want %d", conditions, got.BucketsMerged, err, want)
 		}
 	}
 }

@@ -73,8 +73,13 @@ func (s *scanner) totalsForRequest(req sourceRequest) (totalsPlan, bool, error) 
 	if len(plans) == 0 {
 		return nil, false, nil
 	}
-	return slices.MinFunc(plans, func(a, b totalsPlan) int { return cmp.Compare(len(a), len(b)) }), true, nil
+	best := slices.MinFunc(plans, func(a, b totalsPlan) int { return cmp.Compare(len(a), len(b)) })
+	return best, !req.needsOnlyNodeSets || len(best) <= maxTotalsForNodeSets, nil
 }
+
+// maxTotalsForNodeSets limits the totals that are read to find a few nodes in their rows. With more, the label sets
+// of those nodes are usually cheaper to read.
+const maxTotalsForNodeSets = 32
 
 // totalsChooser decides which totals of a set a request needs.
 type totalsChooser struct {
@@ -104,7 +109,7 @@ func (c *totalsChooser) snapshotIfUsable(g *totalSet) *usableTotals {
 	c.catalogue.mu.RLock()
 	defer c.catalogue.mu.RUnlock()
 	if g.isSwitchedOff() || g.number >= c.fileState.numTotalSets || oldestHead < g.firstHeadWithDeltas ||
-		c.kind != fleetRows && !g.hasNodeRows {
+		c.kind != fleetRows && !g.hasNodeRows && !c.needsOnlyNodeSets {
 		return nil
 	}
 

@@ -39,7 +39,7 @@ func (t Tiers) CoverKept(s Span, sealed, kept []int64) []Run {
 // stored buckets inside s are therefore disjoint. Any other tiling subdivides them, so it has more
 // buckets.
 func (t Tiers) appendCover(runs []Run, s Span, rolledUpTo, cutoffs []int64, i int) []Run {
-	if i < len(cutoffs) {
+	if i < len(cutoffs) && s.From < cutoffs[i] {
 		// Skip the time that has expired in this tier. A coarser tier has already covered it.
 		s.From = max(s.From, t[i].Width.Floor(cutoffs[i]))
 	}
@@ -50,7 +50,11 @@ func (t Tiers) appendCover(runs []Run, s Span, rolledUpTo, cutoffs []int64, i in
 	if i == 0 {
 		return append(runs, Run{w, s})
 	}
-	inner := Span{From: w.Ceil(s.From), To: w.Floor(min(s.To, rolledUpTo[i]))}
+
+	var inner Span
+	if s.To-s.From >= int64(w) { // most windows of a graph are shorter, and rounding needs slow divisions
+		inner = Span{From: w.Ceil(s.From), To: w.Floor(min(s.To, rolledUpTo[i]))}
+	}
 	if inner.From >= inner.To {
 		return t.appendCover(runs, s, rolledUpTo, cutoffs, i-1)
 	}

@@ -51,6 +51,9 @@ type Numbers struct {
 	// SumIfWide is for a query whose only statistic is the sum. The sum may then be NaN unless a quantile has a wide
 	// interval. That of fine bins costs more than all the rest of a query.
 	SumIfWide bool
+	// OnlyPresence is for a query by node that has disjoint windows and no estimates. The count of a window with
+	// values may then be any positive number, so that the node sets of totals can replace the rows of the nodes.
+	OnlyPresence bool
 
 	// OnSeries receives each series that has values, and may keep it. It must not block.
 	OnSeries func(Series) error

@@ -127,6 +127,14 @@ func (s *Sweep) AddSplit(start int64, split *sketch.Split) error {
 	return s.table.checkAdded(v, v.SizeBytes(), v.AddSplit(s.slotOf(start), split))
 }
 
+// AddPresence is Add for Numbers.OnlyPresence. The row needs no sketch.
+func (s *Sweep) AddPresence(node int, r Row) error {
+	v := &s.table.vectors[node]
+	return s.table.checkAdded(v, v.SizeBytes(), v.AddSplit(s.slotOf(r.Bucket.Start), &oneValue))
+}
+
+var oneValue = sketch.Split{Counts: []uint64{1}}
+
 func (t *Table) checkAdded(v *sketch.Vectors, bytesBefore int, ok bool) error {
 	if !ok {
 		return ErrNeedsSketches

@@ -347,6 +347,16 @@ func (h pointHistories) areConclusive(bucketSeconds int64) bool {
 func (v *evaluation) readJobHistories(s *resolvedSelector, span window.Span) (pointHistories, error) {
 	q := v.historyQuery(s, span)
 	histories := make(pointHistories)
+
+	// The jobs of a single node have the histories of that node, which are cheaper to read.
+	if len(q.Query.Nodes) == 1 {
+		ofNode, err := v.readNodeHistories(s, q.Query.Nodes, span)
+		for sender, counts := range ofNode {
+			histories[senderKey{sender.job, window.AllNodes}] = counts
+		}
+		return histories, err
+	}
+
 	err := v.Source.QueryWindows(v.ctx, q, func(part storage.WindowsPart) error {
 		for i := range part.Results {
 			r := &part.Results[i]
@@ -365,7 +375,7 @@ func (v *evaluation) readNodeHistories(s *resolvedSelector, nodes []string, span
 
 	// For single nodes, QueryNumbers is several times faster than QueryWindows.
 	histories := make(pointHistories)
-	_, err := v.Source.QueryNumbers(v.ctx, q, evaluate.Numbers{OnSeries: func(series evaluate.Series) error {
+	_, err := v.Source.QueryNumbers(v.ctx, q, evaluate.Numbers{OnlyPresence: true, OnSeries: func(series evaluate.Series) error {
 		for _, i := range series.Windows {
 			histories.record(senderOf(series.Labels, series.Node), q.Windows, series.Spans[i], 1)
 		}
