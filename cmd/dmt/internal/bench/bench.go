@@ -96,7 +96,7 @@ docs/benchmarks.md describes the scenarios. Scenarios that kill members need --l
   dmt bench ingest --addr 10.0.0.1:7171,10.0.0.2:7171 --clients 16 --batch 1000
   dmt bench fleet --local --series 2000 --baseline ./dmt-old
   dmt bench fleet --local --classic --series 300 --age 360
-  dmt bench fleet --local --classic --series 500 --age 30 --age-interval 5m --step 3h`,
+  dmt bench fleet --local --classic --series 500 --age 30 --age-interval 5m --history 4h --step 3h`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) == 0 {
 				return errors.New("SCENARIO is missing: " + strings.Join(allScenarioNames(), ", ") + " or all")
