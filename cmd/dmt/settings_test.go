@@ -1,47 +1,51 @@
 package main
 
 import (
-	"fmt"
 	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
-
-	"github.com/spf13/pflag"
-
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 )
 
-// TestDocs_ListEverySetting compares the tables of docs/settings.md with the flags.
-func TestDocs_ListEverySetting(t *testing.T) {
-	text, err := os.ReadFile("../../docs/settings.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, command := range []string{"serve", "gateway", "agent"} {
-		_, table, ok := strings.Cut(string(text), "\n## dmt "+command+"\n")
-		if !ok {
-			t.Errorf("docs/settings.md has no section for dmt %s", command)
-		}
-		table, _, _ = strings.Cut(table, "\n## ")
-		cmd, _, err := newRootCmd(cli.Streams{}).Find([]string{command})
+// TestDocs_SettingsMatchTheCommands checks that each command accepts its examples in docs/settings.md, and that its
+// help lists every setting, as the page says.
+func TestDocs_SettingsMatchTheCommands(t *testing.T) {
+	t.Parallel()
+	page := readDoc(t, "settings.md")
+	example := regexp.MustCompile("(?s)```ini\n(.*?)```")
+
+	output := func(args ...string) string {
+		t.Helper()
+		out, err := exec.Command("dmt", args...).CombinedOutput()
 		if err != nil {
+			t.Fatalf("dmt %s: %v\n%s", strings.Join(args, " "), err, out)
+		}
+		return string(out)
+	}
+
+	for _, command := range []string{"serve", "gateway", "agent"} {
+		section := findIn(t, page, `(?s)\n## dmt `+command+`\n(.*?)(?:\n## |$)`)
+		var config []byte
+		for _, match := range example.FindAllStringSubmatch(section, -1) {
+			config = append(config, match[1]...)
+		}
+		if len(config) == 0 {
+			t.Fatalf("docs/settings.md has no example for dmt %s", command)
+		}
+
+		path := filepath.Join(t.TempDir(), command+".conf")
+		if err := os.WriteFile(path, config, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		var want strings.Builder
-		cmd.Flags().VisitAll(func(f *pflag.Flag) {
-			if f.Name == "config" || f.Name == "print-config" {
-				return
+
+		help := output(command, "--help")
+		for line := range strings.Lines(output(command, "--config", path, "--print-config")) {
+			name, _, _ := strings.Cut(line, " ")
+			if !strings.Contains(help, " --"+name+" ") {
+				t.Errorf("dmt %s --help does not list --%s", command, name)
 			}
-			_, usage := pflag.UnquoteUsage(f)
-			value := strings.Trim(f.DefValue, "[]")
-			if value != "" {
-				value = "`" + value + "`"
-			}
-			variable := "DMT_" + strings.ToUpper(strings.ReplaceAll(f.Name, "-", "_"))
-			fmt.Fprintf(&want, "| `%s` | `%s` | %s | %s |\n", f.Name, variable, value, strings.ReplaceAll(usage, "|", `\|`))
-		})
-		if !strings.Contains(table, want.String()) {
-			t.Errorf("docs/settings.md: the table of dmt %s is not this:\n%s", command, &want)
 		}
 	}
 }
