@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// verifyRestFactor is the ratio of rest to work in the background verification, which thus takes
+	// verifyRestFactor is the ratio of rest to work. Scrubs and full checks thus each take at most
 	// 2 % of a core. A larger factor finds damage later.
 	verifyRestFactor = 49
 
@@ -37,7 +37,10 @@ type backgroundVerifier struct {
 	db        *DB
 	startedAt time.Time
 
+	work time.Duration // of the current round, as far as it delays the next
+
 	lastFullCheck   time.Time // zero before the first
+	fullCheckWork   time.Duration
 	isFullCheckOwed bool
 	wasStreamed     bool // since the start
 }
@@ -54,16 +57,17 @@ func (db *DB) verifyLoop(pause time.Duration) {
 	}
 }
 
-// runRound verifies the file up to the first finding, and returns how long it has worked. It does not rest
+// runRound verifies the file up to the first finding, and returns the work to rest for. It does not rest
 // meanwhile, because its read transaction keeps the writer from reusing pages and from remapping the file.
-func (b *backgroundVerifier) runRound() (work time.Duration) {
+func (b *backgroundVerifier) runRound() time.Duration {
 	db := b.db
 	v := &verifier{ctx: context.Background(), stopSignal: &db.stopSignal}
 
 	// Elapsed time counts as work, so a slow disk or a busy machine gets longer rests.
+	b.work = 0
 	stepStart := time.Now()
 	endStep := func() {
-		work += min(time.Since(stepStart), maxVerifyStep)
+		b.work += min(time.Since(stepStart), maxVerifyStep)
 		stepStart = time.Now()
 	}
 	v.betweenSteps = func() error {
@@ -82,7 +86,7 @@ func (b *backgroundVerifier) runRound() (work time.Duration) {
 		db.log.Warn("cannot verify the state file", "path", db.path, "error", err)
 	}
 	endStep()
-	return work
+	return b.work
 }
 
 // check is verifier.check for one round.
@@ -91,11 +95,18 @@ func (b *backgroundVerifier) check(v *verifier, tx *bbolt.Tx, file *os.File) err
 	if err != nil || len(v.Damaged) > 0 || !b.needsFullCheck(lacksDigest, tx.Size()) {
 		return err
 	}
+
+	scrubWork := b.work
 	if err := v.checkRecords(tx); err != nil {
 		return err
 	}
-
 	b.lastFullCheck = time.Now()
+	b.fullCheckWork = b.work - scrubWork
+
+	// The rest for a large file takes weeks. Scrubs go on meanwhile, unless the next round repeats the full check.
+	if !lacksDigest && len(v.Damaged) == 0 {
+		b.work = scrubWork
+	}
 
 	// A new digest includes any outdated values of its table, so the first round with it cannot rely on it.
 	b.isFullCheckOwed = lacksDigest
@@ -110,7 +121,7 @@ func (b *backgroundVerifier) needsFullCheck(lacksDigest bool, sizeBytes int64) b
 	}
 
 	// A scrub can miss a lost write in any file, so the full check still runs now and then.
-	pause := max(time.Duration(sizeBytes>>20)*fullCheckPausePerMiB, minFullCheckPause)
+	pause := max(time.Duration(sizeBytes>>20)*fullCheckPausePerMiB, minFullCheckPause, b.fullCheckWork*verifyRestFactor)
 	if time.Since(b.lastFullCheck) < pause {
 		return false
 	}

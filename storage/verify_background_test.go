@@ -91,6 +91,37 @@ func TestBackgroundVerifier_SpacesPrecautionsByTheSizeOfTheFile(t *testing.T) {
 	f(backgroundVerifier{startedAt: recent, wasStreamed: true}, true)
 	f(backgroundVerifier{lastFullCheck: recent, wasStreamed: true}, false)
 	f(backgroundVerifier{lastFullCheck: old, wasStreamed: true}, true)
+	f(backgroundVerifier{lastFullCheck: old, fullCheckWork: time.Hour}, false)
+}
+
+func TestBackgroundVerifier_ScrubsDoNotWaitForTheRestOfAFullCheck(t *testing.T) {
+	f := func(name string, db *DB, wantWait bool) {
+		t.Helper()
+		b := backgroundVerifier{db: db, isFullCheckOwed: true}
+		var total time.Duration
+		v := &verifier{ctx: ctx, stopSignal: &db.stopSignal, steps: recordsPerProgressReport - 1}
+		v.betweenSteps = func() error {
+			b.work += time.Second
+			total += time.Second
+			v.steps = recordsPerProgressReport - 1 // in so small a file, each record must end a step
+			return nil
+		}
+		if _, err := db.verify(v, b.check); err != nil || b.fullCheckWork == 0 {
+			t.Fatalf("%s: verify = %v, with a full check of %v", name, err, b.fullCheckWork)
+		}
+
+		want := total - b.fullCheckWork
+		if wantWait {
+			want = total
+		}
+		if b.work != want {
+			t.Errorf("%s: the next round waits for %v of %v of work, want %v", name, b.work, total, want)
+		}
+	}
+
+	f("healthy", newFleetDB(t, manualFlush(t), latestClusterFormat, 1).DB, false)
+	f("no digests", newFleetDB(t, manualFlush(t), ClusterFormat6, 1).DB, true)
+	f("damaged", mustOpen(t, inconsistentFile(t, latestClusterFormat), manualFlush(t)), true)
 }
 
 func TestBackgroundVerifier_FindsAnOutdatedPageOfTheTableList(t *testing.T) {
