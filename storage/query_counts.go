@@ -6,6 +6,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -53,7 +54,7 @@ func newCountsRun(r *queryRun) *countsRun {
 func (r *countsRun) evaluate(afterGroup func() error) error {
 	r.evaluator.Results = slices.Grow(r.evaluator.Results, len(r.windows))
 	for _, g := range r.plan.groups {
-		if err := r.countGroup(g); err != nil {
+		if err := cmp.Or(r.countGroup(g), r.declareMemory()); err != nil {
 			return err
 		}
 
@@ -95,4 +96,12 @@ func (r *countsRun) countGroup(g metricGroup) error {
 		}
 		return cmp.Or(scan.readFleetRows(b, add), scan.addNodesOf(b, &r.nodes[at]))
 	})
+}
+
+func (r *countsRun) declareMemory() error {
+	sizeBytes := 0
+	for i := range r.nodes {
+		sizeBytes += r.nodes[i].SizeBytes()
+	}
+	return r.scanner.memory.Need(querymem.Sketches, 1, sizeBytes)
 }

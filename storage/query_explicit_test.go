@@ -11,6 +11,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -207,4 +208,29 @@ func TestQueryWindows_PredicateOfAllNodesReadsTheFleet(t *testing.T) {
 	}
 	f(2, 2, "a", "c", "d")
 	f(1, 3, "a", "b", "d")
+}
+
+func TestQueryWindows_CountsDeclareTheirNodeSets(t *testing.T) {
+	db := newDB(t)
+	q := WindowsQuery{Name: "m"}
+	var deltas []Delta
+	for i := range int64(maxSweptWindows) {
+		start := epoch.Unix() - 10*(maxSweptWindows-i)
+		deltas = append(deltas, newDelta("m", "a", start, 1))
+		q.Windows = append(q.Windows, window.Span{From: start, To: start + 10})
+	}
+	mustApply(t, db, batches(2, epoch.UnixMilli(), batch(1, 1, epoch.UnixMilli(), deltas...)))
+
+	budget := querymem.New(0, nil)
+	ctx, account := budget.Open(t.Context())
+	defer account.Shrink(0)
+	if err := db.QueryWindows(ctx, q, func(WindowsPart) error { return nil }); err != nil {
+		t.Fatal(err)
+	}
+
+	// Declaring a need again adds nothing.
+	before := budget.Stats()
+	if err := account.Need(querymem.Sketches, maxSweptWindows, 512); err != nil || !slices.Equal(budget.Stats(), before) {
+		t.Errorf("with 512 bytes for each window, the budget has %+v, %v; want the query's %+v", budget.Stats(), err, before)
+	}
 }

@@ -156,6 +156,17 @@ type nodePage struct {
 
 const nodesPerPage = 64 * 64
 
+// SizeBytes returns the memory of the set.
+func (s *NodeSet) SizeBytes() int {
+	size := 8 * cap(s.pages)
+	for _, p := range s.pages {
+		if p != nil {
+			size += 8 * (1 + len(p.words))
+		}
+	}
+	return size
+}
+
 // Reset empties the set and keeps its memory.
 func (s *NodeSet) Reset() {
 	for _, p := range s.pages {
