@@ -2,6 +2,7 @@ package main
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -72,5 +73,29 @@ func TestFlags_TimesHaveZone(t *testing.T) {
 
 	if seen < 19 {
 		t.Errorf("%d commands take a time, want at least 19", seen)
+	}
+}
+
+func TestFlags_HelpListsEachOnce(t *testing.T) {
+	flagLine := regexp.MustCompile(`(?m)^  (?:-\w,|   ) --(\S+)`)
+	commands := []*cobra.Command{newRootCmd(cli.Streams{})}
+	for i := 0; i < len(commands); i++ {
+		cmd := commands[i]
+		commands = append(commands, cmd.Commands()...)
+
+		var got, want []string
+		for _, match := range flagLine.FindAllStringSubmatch(cmd.UsageString(), -1) {
+			got = append(got, match[1])
+		}
+		slices.Sort(got)
+
+		cmd.Flags().VisitAll(func(f *pflag.Flag) {
+			if !f.Hidden {
+				want = append(want, f.Name)
+			}
+		})
+		if !slices.Equal(got, want) {
+			t.Errorf("the help of %s lists %v, want %v", cmd.CommandPath(), got, want)
+		}
 	}
 }

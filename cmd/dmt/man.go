@@ -63,9 +63,9 @@ func renderManPage(cmd *cobra.Command) []byte {
 		section("DESCRIPTION")
 		asIs(cmd.Long)
 	}
-	if flags := cmd.LocalFlags(); flags.HasAvailableFlags() {
+	if cmd.HasAvailableLocalFlags() {
 		section("OPTIONS")
-		asIs(flags.FlagUsagesWrapped(78))
+		asIs(cli.FlagHelp(cmd, 78))
 	}
 	if cmd.Example != "" {
 		section("EXAMPLES")

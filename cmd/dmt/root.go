@@ -11,6 +11,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/demo"
 )
 
+// Cobra keeps its template functions in a global map without a lock, and tests build command trees in parallel.
+func init() { cobra.AddTemplateFunc("flagHelp", cli.FlagHelp) }
+
 // newRootCmd builds the command tree.
 func newRootCmd(s cli.Streams) *cobra.Command {
 	root := &cobra.Command{
@@ -52,8 +55,7 @@ Exit codes:
 	root.SetOut(s.Out)
 	root.SetErr(s.Err)
 	root.SetFlagErrorFunc(cli.FlagError)
-	// Wrap flag descriptions, which cobra prints on one line by default.
-	root.SetUsageTemplate(strings.ReplaceAll(root.UsageTemplate(), ".FlagUsages ", ".FlagUsagesWrapped 96 "))
+	root.SetUsageTemplate(strings.Replace(root.UsageTemplate(), ".LocalFlags.FlagUsages ", "flagHelp . 96 ", 1))
 	root.CompletionOptions.DisableDefaultCmd = true
 	for _, group := range []string{"Query", "Ingest", "Operate", "Repair", "Try"} {
 		root.AddGroup(&cobra.Group{ID: group, Title: group + ":"})

@@ -33,7 +33,7 @@ names, with *, ? and [a-z].
 Bytes are estimated from a sample of the state file, and lack the values of the last few
 minutes. Daily growth is the expected change in the next 24 hours, after expiry. A label
 set or series is live if it has reported in the last hour. Streams are those of remote
-write. The top label is the one with the most values.`,
+write, and on the leader also of OTLP. The top label is the one with the most values.`,
 		Example: "  dmt usage\n  dmt usage 'http_*' --limit 100\n  dmt usage --json",
 		Args:    cli.AtMost("PATTERN"),
 		RunE: func(cmd *cobra.Command, args []string) error {
