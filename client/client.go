@@ -70,7 +70,7 @@ type Options struct {
 	MaxPendingBytes int64
 
 	// MaxMetrics bounds the number of distinct metrics (name and labels) that the client's
-	// recorders may use in its lifetime. The default is 10,000, a tenth of a cluster's limit for
+	// recorders may use in its lifetime. The default is 10,000, far below a cluster's limit for
 	// all clients. A negative value means no limit.
 	//
 	// Beyond the limit, a new metric keeps its name, but its labels are replaced by

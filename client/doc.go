@@ -1,36 +1,46 @@
 // Package client records values for a dmt cluster and queries it for medians and
 // other quantiles over any window of time.
 //
-// Values are summarised in sketches in the memory of the process. Every ten
-// seconds the client closes a time bucket and sends one sketch of a few hundred
-// bytes per series, however many values it holds. A series is one metric on one
-// node. Recording a value takes nanoseconds and does not wait for the network.
+//	package main
+//
+//	import (
+//		"fmt"
+//		"log"
+//
+//		"github.com/distributed-median-tracker/dmt/client"
+//	)
+//
+//	func main() {
+//		tracker, err := client.NewMedianTracker() // in memory; or pass the members' addresses
+//		if err != nil {
+//			log.Fatal(err)
+//		}
+//		defer tracker.Close()
+//
+//		tracker.AddValue("web-1", 12)
+//		tracker.AddValue("web-2", 15)
+//		tracker.AddValue("web-2", 900)
+//		fmt.Println(tracker.EstimateMedian()) // 15
+//	}
+//
+// The guide, docs/go.md in the repository, has programs for windows, labels, errors,
+// shutdown and tests.
 //
 // # Recording values
 //
-//	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-//	defer stop() // without a signal handler, deferred calls do not run on SIGTERM
 //	c, err := client.New([]string{"a:7171", "b:7171", "c:7171"}, client.Options{})
-//	if err != nil {
-//		log.Fatal(err)
-//	}
-//	defer func() {
-//		// Use a new context: the signal has cancelled the program's.
-//		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-//		defer cancel()
-//		if err := c.Close(ctx); err != nil {
-//			log.Print(err)
-//		}
-//	}()
 //	rec := c.Recorder("web-17", client.RecorderOptions{})
 //	latency := rec.Metric("latency_us") // keep the handle for hot loops
 //	latency.AddInt(1830)
-//	<-ctx.Done() // a server would wait here until its Shutdown has returned
 //
 // Create one [Client] per process, one [Recorder] per node, and one [Handle] per
 // metric. A node is any origin that results should be broken down by: a host, a
-// container or a device. A gateway for thousands of nodes holds a Recorder for
-// each, or one [MedianTracker], which takes the node ID with every value.
+// container or a device. A process that reports for thousands of nodes can use
+// [Client.MedianTracker] instead, which takes the node ID with every value.
+//
+// Recording does not wait for the network. Every ten seconds the client closes a
+// time bucket and sends one small sketch per series, however many values it holds.
+// A series is one metric on one node.
 //
 // Always call [Client.Close], with a context that has its own deadline. Close
 // sends the remaining values and reports any that it could not send in time.
@@ -50,8 +60,6 @@
 //
 // # Finding your way
 //
-//   - One median, with no setup: [NewMedianTracker], [MedianTracker.AddValue] and
-//     [MedianTracker.EstimateMedian].
 //   - Recording: [Recorder], [Handle], [Local], and [Load] for repeatable imports.
 //   - Querying: [Client.Query], [Client.QueryStream] for thousands of nodes,
 //     [Client.Watch], [Client.Changes], [Client.Explain], [Client.Outliers] and

@@ -95,6 +95,22 @@ func ExampleNewMedianTracker_cluster() {
 	// 15 15 3
 }
 
+func ExampleMedianTracker_EstimateMedian() {
+	tracker, err := client.NewMedianTracker()
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer tracker.Close()
+	fmt.Println(tracker.EstimateMedian(), tracker.Err()) // no values, and no failure
+
+	tracker.AddValue("web-1", 12)
+	tracker.AddValue("web-2", 15)
+	fmt.Println(tracker.EstimateMedian())
+	// Output:
+	// NaN <nil>
+	// 13.5
+}
+
 func ExampleClient() {
 	addr, stop := startServer()
 	defer stop()

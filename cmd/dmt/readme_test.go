@@ -7,7 +7,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -20,7 +19,7 @@ import (
 
 const (
 	readme  = "../../README.md"
-	reports = "../../docs/reports.md"
+	goGuide = "../../docs/go.md"
 )
 
 // block is one fenced block of a page.
@@ -28,6 +27,8 @@ type block struct {
 	language string
 	lines    []string
 }
+
+func (b block) text() string { return strings.Join(b.lines, "\n") + "\n" }
 
 func blocksOf(t *testing.T, page string) []block {
 	t.Helper()
@@ -104,15 +105,19 @@ func pages(t *testing.T) []string {
 	return append([]string{readme}, docs...)
 }
 
-// TestDocs_CommandsDoWhatTheySay runs every command in a console block of the README and docs/,
-// page by page against one cluster, and compares its output using sameOutput. For commands in text
+// TestDocs_CommandsDoWhatTheySay runs the Go programs and the console blocks of the README and docs/,
+// page by page against one cluster, and compares their output. For commands in text
 // blocks and in sentences, it only checks that the command and its flags exist.
 func TestDocs_CommandsDoWhatTheySay(t *testing.T) {
 	t.Parallel()
 	members := localCluster(t)
 	for _, page := range pages(t) {
 		dir := t.TempDir()
-		for _, b := range blocksOf(t, page) {
+		blocks := blocksOf(t, page)
+		for i, b := range blocks {
+			if b.language == "go" && page != tutorial && page != goGuide { // they have their own tests
+				checkProgram(t, onCluster(b.text(), members), blocks[i+1].text())
+			}
 			for _, line := range b.lines {
 				if b.language == "text" && strings.HasPrefix(line, "dmt ") {
 					checkCommand(t, page, line)
@@ -166,8 +171,8 @@ func checkCommand(t *testing.T, page, line string) {
 	}
 }
 
-// TestDocs_FromSource runs the documented "go" commands (a shortened demo and the installation) and
-// the Go programs. For "go test", it only checks that the packages exist.
+// TestDocs_FromSource runs the documented "go" commands: a shortened demo and the installation.
+// For "go test", it only checks that the packages exist.
 func TestDocs_FromSource(t *testing.T) {
 	if !testenv.Full() {
 		t.Skip("links several programs; needs DMT_TEST_FULL=1")
@@ -176,7 +181,6 @@ func TestDocs_FromSource(t *testing.T) {
 	if _, err := exec.LookPath("go"); err != nil {
 		t.Skip("no go command")
 	}
-	members := localCluster(t)
 	bin := t.TempDir()
 	run := func(command string) string {
 		t.Helper()
@@ -192,63 +196,23 @@ func TestDocs_FromSource(t *testing.T) {
 	shorter := strings.NewReplacer("dmt demo", "dmt demo --duration 8s --nodes 300", "go test", "go list",
 		"go install", "go install -ldflags=-w") // debug information is slow to link
 	for _, page := range pages(t) {
-		if page == tutorial || page == reports { // they have their own tests
-			continue
-		}
 		for _, b := range blocksOf(t, page) {
-			switch b.language {
-			case "console":
-				for _, s := range b.sessions() {
-					if !strings.HasPrefix(s.command, "go ") {
-						continue
-					}
-					out := run(shorter.Replace(s.command))
-					if len(s.want) > 0 && !strings.HasSuffix(out, s.want[len(s.want)-1]+"\n") {
-						t.Errorf("%s ends with\n%s\nwant %q", s.command, out, s.want[len(s.want)-1])
-					}
+			if b.language != "console" {
+				continue
+			}
+			for _, s := range b.sessions() {
+				if !strings.HasPrefix(s.command, "go ") {
+					continue
 				}
-			case "go":
-				program := filepath.Join(t.TempDir(), "main.go")
-				source := onCluster(strings.Join(b.lines, "\n"), members)
-				if err := os.WriteFile(program, []byte(source), 0o600); err != nil {
-					t.Fatal(err)
-				}
-				out := run("go run " + program)
-				var median float64
-				if _, err := fmt.Sscanf(out, "median: %g", &median); err != nil || !(relativeError(median, 499.5) <= worstError) {
-					t.Errorf("%s: the program prints %q, want a median within %.2f %% of 499.5", page, out, 100*worstError)
+				out := run(shorter.Replace(s.command))
+				if strings.Contains(s.command, "dmt demo") && !strings.HasSuffix(out, "verdict: ok\n") {
+					t.Errorf("%s ends with\n%s\nwant a good verdict", s.command, out)
 				}
 			}
 		}
 	}
 	if _, err := os.Stat(filepath.Join(bin, "dmt")); err != nil {
 		t.Errorf("not installed: %v", err)
-	}
-}
-
-// TestDocs_MonthlyReportInGo loads the data of the page, and compares the output of its program with the block after it.
-func TestDocs_MonthlyReportInGo(t *testing.T) {
-	if !testenv.Full() {
-		t.Skip("links a program; needs DMT_TEST_FULL=1")
-	}
-	t.Parallel()
-	members, dir := localCluster(t), t.TempDir()
-
-	blocks := blocksOf(t, reports)
-	for _, s := range blocks[0].sessions() {
-		if err := s.run(dir, members); err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	at := slices.IndexFunc(blocks, func(b block) bool { return b.language == "go" })
-	program := filepath.Join(dir, "main.go")
-	if err := os.WriteFile(program, []byte(onCluster(strings.Join(blocks[at].lines, "\n"), members)), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	out, err := exec.Command("go", "run", program).CombinedOutput()
-	if want := strings.Join(blocks[at+1].lines, "\n") + "\n"; string(out) != want || err != nil {
-		t.Errorf("the program prints %q, %v; want %q", out, err, want)
 	}
 }
 
