@@ -123,11 +123,14 @@ func TestDocs_PackagedLinksResolve(t *testing.T) {
 }
 
 // releasedReferences lists the pages that the help, messages and sample files of each release name.
-// Those releases remain in use, so never remove an entry. Release 0.1.0 names no page.
+// Those releases remain in use, so never remove an entry. Release 0.1.0 names no page. From 0.4.0 on,
+// only the additions are listed.
 var releasedReferences = map[string]string{
 	"0.2.0": `agent.md asking.md deleting.md grafana.md limits.md load.md operating.md performance.md security.md settings.md`,
 	"0.3.0": `agent.md benchmarks.md containers.md deleting.md grafana.md histograms.md#narrowing-an-interval limits.md load.md
 		operating.md performance.md proxies.md querying.md security.md settings.md`,
+	"0.4.0": `explain.md`,
+	"0.5.0": `changes.md histograms.md#values-outside-the-buckets`,
 }
 
 func TestDocs_ReleasedReferencesResolve(t *testing.T) {
