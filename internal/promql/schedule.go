@@ -16,7 +16,7 @@ import (
 // The interval at which senders report is not stored. This file infers it from the buckets that have values,
 // with one rule, findCycle. It reads only replicated data, so all members infer the same.
 //
-// The rule cannot tell a sender's interval from traffic that is just as regular. docs/limits.md has the details.
+// The rule cannot tell a sender's interval from traffic that is just as regular. DESIGN.md has the details.
 
 const (
 	// commonPeriodSeconds is a multiple of all common scrape and export intervals.

@@ -44,7 +44,7 @@ const (
 )
 
 // BenchmarkTimeliness compares the results of Prometheus and of dmt builds with the truth of known requests.
-// It runs once, in real time. docs/benchmarks.md describes the method.
+// It runs once, in real time. cmd/dmt/internal/bench/DESIGN.md describes the method.
 func BenchmarkTimeliness(b *testing.B) {
 	if *durationFlag < 3*time.Minute {
 		b.Fatalf("-dmt.duration is %v, but some queries need at least 3m", *durationFlag)
