@@ -10,6 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/stream/streamtest"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -19,6 +20,9 @@ var (
 	historySeeds = flag.Uint64("dmt.histories", defaultHistories, "number of histories of each kind of sender")
 	firstHistory = flag.Uint64("dmt.first-history", 0, "seed of the first of these histories")
 )
+
+// hasOtherSeeds reports whether flags select other histories than those of the committed scoreboard.
+func hasOtherSeeds() bool { return *firstHistory != 0 || *historySeeds != defaultHistories }
 
 // sampleForm is a protocol by which samples arrive.
 type sampleForm struct {
@@ -183,9 +187,14 @@ func (in *ingestion) count(sample sampleID, since int64, n uint64) {
 
 // forEachHistory calls check for the histories of each kind. The protocols take turns.
 func forEachHistory(t *testing.T, kinds []streamtest.Kind, forms []sampleForm, check func(streamtest.History, sampleForm, *ingestion) error) {
+	histories := uint64(testenv.Rounds(12, defaultHistories))
+	if hasOtherSeeds() {
+		histories = *historySeeds
+	}
+
 	for _, kind := range kinds {
 		t.Run(kind.Name, func(t *testing.T) {
-			for i := range *historySeeds {
+			for i := range histories {
 				seed := *firstHistory + i
 				h, form := kind.History(seed), forms[seed%uint64(len(forms))]
 				in := ingest(t, h, form, 0)

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -155,7 +156,7 @@ func TestRules_NeverCountTheHistoryOfSharedCounters(t *testing.T) {
 		restartAt            int
 	}
 seeds:
-	for seed := range uint64(600) {
+	for seed := range uint64(testenv.Rounds(120, 600)) {
 		random, s := rand.New(rand.NewPCG(seed, 0)), newFormat7Store(t)
 		form := pointForms[[]string{"native", "classic"}[seed%2]]
 		counters := make([]counter, 2+random.IntN(3))

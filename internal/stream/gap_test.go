@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 func endMarker(seconds float64) Point {
@@ -197,7 +199,7 @@ func scrapeWithOutages(random *rand.Rand) (shards [3][]timedSample) {
 }
 
 func TestSince_PrecedesEveryCountedValue(t *testing.T) {
-	for seed := range uint64(150) {
+	for seed := range uint64(testenv.Rounds(30, 150)) {
 		random := rand.New(rand.NewPCG(seed, 5))
 		name := []string{"native", "classic", "otlp"}[seed%3]
 		shards := scrapeWithOutages(random)

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/stream/streamtest"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 var update = flag.Bool("update", false, "rewrite the scoreboard")
@@ -16,10 +17,24 @@ const scoreboardPath = "testdata/scoreboard.txt"
 // Any change of the rules shows all its effects in the diff of the scoreboard. With other seeds,
 // the test only logs the table.
 func TestScoreboard_MatchesTheCommittedTable(t *testing.T) {
+	// A row needs all its histories, so the quick run compares only every sixth row, from a random start.
+	stride := uint64(testenv.Rounds(6, 1))
+	if *update || hasOtherSeeds() {
+		stride = 1
+	}
+	offset := testenv.Seed(t) % stride
+	isSelected := func(row int) bool { return uint64(row)%stride == offset }
+
 	var scores []*streamtest.Score
 	t.Run("kinds", func(t *testing.T) {
+		row := 0 // the header
 		for _, class := range streamtest.Classes {
 			for _, kind := range class.Kinds {
+				row++
+				if !isSelected(row) {
+					continue
+				}
+
 				score := class.NewScore(kind)
 				scores = append(scores, score)
 				t.Run(kind.Name, func(t *testing.T) {
@@ -31,7 +46,7 @@ func TestScoreboard_MatchesTheCommittedTable(t *testing.T) {
 	})
 
 	got := streamtest.FormatScores(scores)
-	if *firstHistory != 0 || *historySeeds != defaultHistories {
+	if hasOtherSeeds() {
 		t.Logf("\n%s", got)
 		return
 	}
@@ -41,16 +56,23 @@ func TestScoreboard_MatchesTheCommittedTable(t *testing.T) {
 		}
 	}
 
-	want, err := os.ReadFile(scoreboardPath)
+	table, err := os.ReadFile(scoreboardPath)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got == string(want) {
+	var want strings.Builder
+	for row, line := range strings.SplitAfter(string(table), "\n") {
+		if row == 0 || isSelected(row) {
+			want.WriteString(line)
+		}
+	}
+
+	if got == want.String() {
 		return
 	}
 	t.Errorf("the scoreboard has changed; run the test with -update, and review the diff of %s", scoreboardPath)
 	for row := range strings.Lines(got) {
-		if !strings.Contains(string(want), row) {
+		if !strings.Contains(want.String(), row) {
 			t.Log(row)
 		}
 	}
