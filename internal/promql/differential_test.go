@@ -19,6 +19,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -292,7 +293,7 @@ func compareAll(t *testing.T, s *testStore, p *referencePrometheus, fixed, leave
 		}
 	}
 	random := rand.New(rand.NewPCG(1, 1))
-	for range 150 {
+	for range testenv.Rounds(30, 150) {
 		compare(t, s, p, randomExpression(random, 1+random.IntN(3), leaves))
 	}
 }

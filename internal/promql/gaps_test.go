@@ -7,6 +7,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -124,7 +125,7 @@ func TestGaps_BoundsCoverEveryPlacement(t *testing.T) {
 			return v[int(rank)]*(1-part) + v[min(len(v)-1, int(rank)+1)]*part
 		}
 	}
-	for seed := range uint64(24) {
+	for seed := range uint64(testenv.Rounds(6, 24)) {
 		rng, s := rand.New(rand.NewPCG(seed, 0)), newStore(t, window.Tiers{
 			{Width: window.TenSeconds, KeepNode: 7200, KeepFleet: 7200}, {Width: window.Minute},
 		})

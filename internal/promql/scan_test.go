@@ -11,6 +11,7 @@ import (
 	prom "github.com/prometheus/prometheus/promql"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -98,7 +99,7 @@ func TestFoldArithmetic_EqualsTheEngine(t *testing.T) {
 		}
 		return fmt.Sprintf("(%s %s %s)", draw(random.IntN(depth)), operators[random.IntN(len(operators))], draw(random.IntN(depth)))
 	}
-	for range 400 {
+	for range testenv.Rounds(100, 400) {
 		expression, texts := draw(2), [2]string{}
 		for i := range texts {
 			e := Evaluator{Source: s.db, Now: time.Unix(s.now, 0), Tiers: s.tiers, NeedsStats: i == 1}

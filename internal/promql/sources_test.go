@@ -24,6 +24,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -438,7 +439,7 @@ func TestSources_UpstreamIsDown(t *testing.T) {
 // Pods come and go, and some of their scrapes never reach dmt. No step may have less than all values.
 func TestSources_NoStepIsIncomplete(t *testing.T) {
 	var ours, theirs int
-	for seed := range uint64(30) {
+	for seed := range uint64(testenv.Rounds(10, 30)) {
 		withTwoSources(t, remotewrite.Options{}, func(s *twoSources) {
 			random, complete := rand.New(rand.NewPCG(seed, 1)), newStore(s.t, s.tiers)
 			for pod := range 4 {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -100,7 +101,7 @@ func TestWindowEnd_SteadyRateNeverSags(t *testing.T) {
 		count        uint64
 	}
 
-	for seed := range uint64(8) {
+	for seed := range uint64(testenv.Rounds(4, 8)) {
 		rng, s := rand.New(rand.NewPCG(seed, 0)), newStore(t, window.ForeverTiers())
 		intervals := [][]int64{{15}, {60}, {5, 10, 20}, {15, 30, 60}}[seed%4]
 
