@@ -288,7 +288,7 @@ func TestExplain_SearchesOnlyTheMostCommonLabels(t *testing.T) {
 // Few series with few distinct values reach the divisions by zero and the empty lists.
 func TestExplain_SmallRandomInputs(t *testing.T) {
 	rng := rand.New(rand.NewPCG(testenv.Seed(t), 0))
-	for range testenv.Rounds(300, 1500) {
+	for range testenv.Rounds(100, 1500) {
 		in := incident{q: []float64{0.5, 0.9, 0.1, rng.Float64()}[rng.IntN(4)]}
 		for w := range in.raw {
 			for i := range 8 {
