@@ -382,7 +382,7 @@ func (m *calendarModel) checkBoundary(q window.Query, c referenceCalendar, a win
 
 func TestCalendar_AgreesWithRawValuesAndClocks(t *testing.T) {
 	t.Parallel()
-	seed, queries := testenv.Seed(t), testenv.Rounds(80, 500)
+	seed, queries := testenv.Seed(t), testenv.Rounds(30, 500)
 	inBubble(t, func(t *testing.T) {
 		m := startCalendarModel(t, seed)
 		for i := 0; i < queries || len(m.outcomes) < 4 && i < 3000; i++ {

@@ -90,6 +90,11 @@ func TestChanges_FindsAShortOutageInALongWindow(t *testing.T) {
 		c := cluster.Client()
 		f := func(name string, days int, want ...string) {
 			t.Helper()
+			// Every read would otherwise sort days of buckets in the head.
+			if err := cluster.Server(0).Node().Store().Flush(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+
 			q := window.ChangesQuery{Names: []string{name}, Span: window.Last(time.Duration(days) * 24 * time.Hour)}
 			wantChanges(t, c, q, want...)
 		}

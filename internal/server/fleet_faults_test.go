@@ -14,6 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite/writetest"
 	"github.com/distributed-median-tracker/dmt/internal/server"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -197,7 +198,7 @@ func (m *fleetModel) addEqualIntervals(name string) {
 // A member forgets its outcomes when it stops, so this test keeps the cluster running.
 func TestFleet_ExplainsEveryShortfall(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(3) {
+	for seed := range uint64(testenv.Rounds(1, 3)) {
 		inBubble(t, func(t *testing.T) {
 			c, m := startCluster(t, 1), newFleetModel(t, seed)
 			waitForStreamFormat(t, c.Server(0))

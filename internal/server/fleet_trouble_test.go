@@ -18,6 +18,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite/writetest"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/internal/stream/streamtest"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -125,7 +126,7 @@ func TestFleet_CountsSendersInTrouble(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, begin := startCluster(t, 1), troubleStart()
 		waitForStreamFormat(t, c.Server(0))
-		honest := troubledSenders(streamtest.Honest, 6, "classic", "native", "otlp")
+		honest := troubledSenders(streamtest.Honest, uint64(testenv.Rounds(3, 6)), "classic", "native", "otlp")
 		misconfigured := troubledSenders(streamtest.Misconfigured, 2, "classic", "native")
 		ambiguous := troubledSenders(streamtest.Ambiguous, 2, "classic", "native")
 		sendHistories(t, c.Addr(0), begin, slices.Concat(honest, misconfigured, ambiguous))

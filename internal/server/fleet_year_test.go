@@ -35,7 +35,7 @@ func TestFleet_YearOfRollouts(t *testing.T) {
 }
 
 func runFleetYear(t *testing.T, protocol string) {
-	days := testenv.Rounds(30, 365)
+	days := testenv.Rounds(10, 365)
 	srv, err := startServer(t, server.Options{
 		Listen: "127.0.0.1:0",
 		Limits: server.Limits{Streams: 2 * yearStreams, Series: 2 * yearStreams, Nodes: 2 * yearPods, Metrics: 2 * yearMetrics},

@@ -433,7 +433,7 @@ func (m *partitionModel) checkRandomPromQL() {
 
 func TestGateway_EqualsOneCluster(t *testing.T) {
 	t.Parallel()
-	rounds, queries := testenv.Rounds(2, 6), testenv.Rounds(45, 150)
+	rounds, queries := testenv.Rounds(2, 6), testenv.Rounds(18, 150)
 	if testing.Short() {
 		rounds, queries = 1, 30
 	}

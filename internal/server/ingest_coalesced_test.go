@@ -12,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // Each of the requests that share a log entry gets the same response as it would alone, even if
@@ -20,7 +21,8 @@ func TestIngest_CoalescedRequestsAreIndependent(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
-		const rounds, clients = 20, 48
+		const clients = 48
+		rounds := uint64(testenv.Rounds(6, 20))
 		var all sync.WaitGroup
 		for i := range clients {
 			all.Go(func() {

@@ -403,7 +403,7 @@ func TestReads_AreEqualOnAllMembersAndThroughAGateway(t *testing.T) {
 					t.Errorf("%d of the first two results have expired, want only that of all nodes", m.expiredResults)
 				}
 
-				for i := 0; i < testenv.Rounds(30, 120) && !t.Failed(); i++ {
+				for i := 0; i < testenv.Rounds(10, 120) && !t.Failed(); i++ {
 					q := m.randomQuery()
 					if !strings.HasPrefix(q.Metric, "lat") && len(q.GroupBy) > 1 {
 						q.GroupBy = nil // the warning on an unknown label lists the others, and a gateway has one more

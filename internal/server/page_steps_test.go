@@ -14,7 +14,9 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite/writetest"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -96,7 +98,14 @@ func TestPage_StepsHaveWholeScrapes(t *testing.T) {
 			}
 		}
 
-		cluster := startCluster(t, 1, clustertest.Options{Raft: raftfsm.Options{Tiers: window.StandardTiers()}})
+		// The member idles until the finest rows of single nodes expire, and need not verify its file every minute.
+		keepNode := time.Duration(testenv.Rounds(2, 6)) * time.Hour
+		tiers := window.StandardTiers()
+		tiers[0].KeepNode = int64(keepNode / time.Second)
+		cluster := startCluster(t, 1, clustertest.Options{Raft: raftfsm.Options{
+			Tiers: tiers, Storage: storage.Options{VerifyPause: time.Hour},
+		}})
+
 		began := time.Now().Unix()
 		scrapeSteadily(t, cluster.Addr(0), seconds, targets...)
 		member, gateway := dial(t, cluster.Addr(0)), dial(t, startGateway(t, nil, cluster).Addr())
@@ -139,7 +148,7 @@ func TestPage_StepsHaveWholeScrapes(t *testing.T) {
 		wantPage(t, member, "/metric?metric=classic_60%7B*%7D&last=5m", http.StatusOK, fmt.Sprintf(`data-to="%d"`, time.Now().Unix()+5))
 
 		// The rows of single nodes now have only minutes.
-		time.Sleep(7 * time.Hour)
+		time.Sleep(keepNode + time.Hour)
 		wantPage(t, member, path("classic_45", 900, end)+"&node=pod-16", http.StatusOK, "Steps of 1m30s")
 	})
 }

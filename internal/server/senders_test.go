@@ -7,8 +7,10 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/server"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -54,7 +56,8 @@ func TestSenders_MergesTheMembers(t *testing.T) {
 func TestSenders_ProblemsAppearOnEveryMember(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		c := startCluster(t, 3)
+		// A longer timeout means fewer heartbeats in the idle minutes below.
+		c := startCluster(t, 3, clustertest.Options{Raft: raftfsm.Options{TimeoutScale: 2}})
 		addAt(t, c, `pay{__res_unit="s"}`, "web", time.Now().Unix(), 1)
 		leader, follower := c.Leader(), c.Follower()
 		deliberate := outcome.Reason{Kind: outcome.Ignored, Code: "gauge", Remedy: "not a counter"}
