@@ -174,7 +174,7 @@ func (c *container) stop() {
 // exec runs a dmt command line in the container until it succeeds with want in its output.
 func (c *container) exec(line, want string) {
 	c.engine.t.Helper()
-	check(c.engine.t, await(fmt.Sprintf("%q to print %q", line, want), func() error {
+	check(c.engine.t, awaitCommand(fmt.Sprintf("%q to print %q", line, want), func() error {
 		out, err := c.command(strings.Fields(line)[1:]).CombinedOutput()
 		if err != nil || !strings.Contains(string(out), want) {
 			return errors.Join(err, fmt.Errorf("it prints %q", out))

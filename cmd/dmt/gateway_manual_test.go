@@ -33,7 +33,7 @@ func TestDocs_GatewayCommandsDoWhatTheySay(t *testing.T) {
 		}
 		run := func() error { return s.run(dir, saved.Addresses) }
 		if err = run(); err != nil && healthCommand.MatchString(s.command) {
-			err = await("healthy clusters", run)
+			err = awaitCommand("healthy clusters", run)
 		}
 		if err != nil {
 			t.Error(err)

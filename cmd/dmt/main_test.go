@@ -95,6 +95,7 @@ func setupScript(env *testscript.Env) error {
 	env.Setenv("DMT_MAX_ROUND_TRIP", testRoundTrip.String())
 	env.Setenv("DMT_TIMEOUT", testTimeout.String())
 	env.Setenv("TZ", "UTC")
+	env.Setenv("GOGC", "400") // spares each command two collections while it starts
 	env.Values[otlpBegin{}] = time.Now().Add(-5 * time.Minute)
 	return nil
 }
@@ -229,7 +230,7 @@ func scriptUntil(ts *testscript.TestScript, neg bool, args []string) {
 	}
 	pattern, err := regexp.Compile("(?m)" + args[0])
 	ts.Check(err)
-	ts.Check(await("a match of "+args[0], func() error {
+	ts.Check(awaitCommand("a match of "+args[0], func() error {
 		err := ts.Exec(args[1], args[2:]...)
 		if out := ts.ReadFile("stdout") + ts.ReadFile("stderr"); err != nil || !pattern.MatchString(out) {
 			return errors.Join(fmt.Errorf("the command prints %q", out), err)
@@ -262,8 +263,18 @@ func awaitReady(addr string) error {
 // await retries f until it succeeds. After testTimeout, it returns an error with the event's
 // description and f's last error.
 func await(event string, f func() error) error {
+	return retryEvery(20*time.Millisecond, event, f)
+}
+
+// awaitCommand is like await for an f that starts a process. At the rate of await, that would
+// occupy a core.
+func awaitCommand(event string, f func() error) error {
+	return retryEvery(400*time.Millisecond, event, f)
+}
+
+func retryEvery(interval time.Duration, event string, f func() error) error {
 	deadline := time.Now().Add(testTimeout)
-	pause := time.NewTicker(20 * time.Millisecond)
+	pause := time.NewTicker(interval)
 	defer pause.Stop()
 	for {
 		err := f()

@@ -132,7 +132,7 @@ func TestDocs_CommandsDoWhatTheySay(t *testing.T) {
 				}
 				err := s.run(dir, members)
 				if err != nil && healthCommand.MatchString(s.command) {
-					err = await("a healthy cluster", func() error { return s.run(dir, members) })
+					err = awaitCommand("a healthy cluster", func() error { return s.run(dir, members) })
 				}
 				if err != nil {
 					t.Errorf("%s: %v", page, err)
