@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv/dataset"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -25,7 +26,7 @@ func checkOutliers(t *testing.T, c *client.Client, metric window.Metric, all []m
 	first, last := all[0].second, all[len(all)-1].second
 	byValue := slices.Clone(all)
 	slices.SortFunc(byValue, func(a, b measurement) int { return a.value.Cmp(b.value) })
-	for round := range 12 {
+	for round := range testenv.Rounds(4, 12) {
 		q := window.OutliersQuery{Query: window.Query{Metric: metric}, Top: window.MaxOutliers}
 		span := window.Span{From: first, To: last + 1}
 		if round > 0 {

@@ -46,7 +46,7 @@ func TestServe_KilledUnderLoadCountsEverythingOnce(t *testing.T) {
 	}
 	expectedData := newLedger(seed)
 	for round := range rounds {
-		writers := startProducers(t, expectedData, members, round)
+		writers := startProducers(t, expectedData, members, round, 50)
 		writers.await(t, durabilityAcks)
 		if round%3 == 2 {
 			// Keep one member down until the log has been truncated past its position.
@@ -320,7 +320,7 @@ type producers struct {
 	errs    chan error
 }
 
-func startProducers(t *testing.T, expectedData *ledger, members []*process, round int) *producers {
+func startProducers(t *testing.T, expectedData *ledger, members []*process, round, valuesPerFlush int) *producers {
 	t.Helper()
 	ctx, done := context.WithCancel(t.Context())
 	l := &producers{done: done, errs: make(chan error, durabilityProducers)}
@@ -335,7 +335,7 @@ func startProducers(t *testing.T, expectedData *ledger, members []*process, roun
 			t.Fatal(err)
 		}
 		l.workers.Go(func() {
-			if err := l.produce(ctx, c, expectedData); err != nil {
+			if err := l.produce(ctx, c, expectedData, valuesPerFlush); err != nil {
 				l.errs <- fmt.Errorf("producer %d: %w", p, err)
 			}
 		})
@@ -344,12 +344,12 @@ func startProducers(t *testing.T, expectedData *ledger, members []*process, roun
 }
 
 // produce adds values until ctx ends, and then waits until all are acknowledged.
-func (l *producers) produce(ctx context.Context, c *client.Client, expectedData *ledger) error {
+func (l *producers) produce(ctx context.Context, c *client.Client, expectedData *ledger, valuesPerFlush int) error {
 	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*testTimeout)
 	defer cancel()
 	recorders := map[string]*client.Recorder{}
 	for ctx.Err() == nil {
-		for range 50 {
+		for range valuesPerFlush {
 			k, v := expectedData.draw()
 			if recorders[k.node] == nil {
 				recorders[k.node] = c.Recorder(k.node, client.RecorderOptions{})

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -44,7 +46,8 @@ func TestExport_RoundTrips(t *testing.T) {
 		writeFile(t, path, text)
 		return path
 	}
-	rows := writeRows(t, 20_000)
+	rowCount := testenv.Rounds(3000, 20_000)
+	rows := writeRows(t, rowCount)
 	dmt(0, "load", rows, "--metric", "m", "--addr", old)
 	dmt(0, "load", rows, "--metric", `m{of="other"}`, "--addr", old)
 	dmt(0, "load", file("large.csv", "time,node,value\n1795428000,large,9223372036854775807\n1795428001,large,-0.1\n"), "--metric", "m", "--addr", old)
@@ -67,7 +70,7 @@ func TestExport_RoundTrips(t *testing.T) {
 	}
 
 	dmt(0, "load", saved, "--addr", empty)
-	if out, _ := dmt(0, "load", saved, "--addr", empty, "-o", "csv"); !strings.Contains(out, "\nvalues,0\nloaded_before,40002\n") {
+	if out, _ := dmt(0, "load", saved, "--addr", empty, "-o", "csv"); !strings.Contains(out, fmt.Sprintf("\nvalues,0\nloaded_before,%d\n", 2*rowCount+2)) {
 		t.Errorf("loaded again: %s", out)
 	}
 	if got, _ := dmt(0, "export", "m{*}", "--addr", empty); got != want {

@@ -150,7 +150,8 @@ func TestLoad_GrownAndKilledCountsOnce(t *testing.T) {
 	random := rand.New(rand.NewPCG(seed, 0))
 	addrs := bulkCluster(t)
 	g, whole := newGrowingLog(t, addrs, "killed"), newGrowingLog(t, addrs, "whole")
-	const rounds, step = 5, 21_500 // a step is larger than one batch
+	const step = 21_500 // larger than one batch
+	rounds := testenv.Rounds(3, 5)
 
 	start := time.Now()
 	whole.load(logRows(0, rounds*step), rounds*step, "")

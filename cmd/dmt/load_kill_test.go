@@ -26,7 +26,7 @@ func TestLoad_KilledCountsOnce(t *testing.T) {
 	if err := awaitReady(members[0].addr); err != nil {
 		t.Fatal(err)
 	}
-	name := writeRows(t, 100_000)
+	name := writeRows(t, testenv.Rounds(45_000, 100_000)) // at least three batches
 	dmt := func(ctx context.Context, args ...string) (string, error) {
 		out, err := exec.CommandContext(ctx, "dmt", append(args, "--addr", addrs[1:], "-o", "csv")...).Output()
 		return string(out), err

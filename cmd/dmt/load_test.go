@@ -12,12 +12,14 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 func TestLoad_ResumesAfterInterrupt(t *testing.T) {
 	t.Parallel()
 	addrs := bulkCluster(t)
-	const rows = 200_000
+	rows := testenv.Rounds(80_000, 200_000)
+	timeoutStep := time.Duration(testenv.Rounds(40, 100)) * time.Millisecond // in proportion to the rows
 	name := writeRows(t, rows)
 	load := func(ctx context.Context) (int, string) {
 		var out, stderr bytes.Buffer
@@ -25,7 +27,7 @@ func TestLoad_ResumesAfterInterrupt(t *testing.T) {
 		return code, out.String() + stderr.String()
 	}
 	for try := range 5 {
-		ctx, cancel := context.WithTimeout(t.Context(), time.Duration(try+1)*100*time.Millisecond)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Duration(try+1)*timeoutStep)
 		code, text := load(ctx)
 		cancel()
 		t.Logf("exits with %d: %s", code, text)
@@ -34,7 +36,7 @@ func TestLoad_ResumesAfterInterrupt(t *testing.T) {
 		t.Fatalf("exits with %d: %s", code, text)
 	}
 	var out bytes.Buffer
-	if code := run(t.Context(), []string{"metrics", "m", "--addr", addrs, "-o", "csv"}, cli.Streams{Out: &out, Err: &out}); code != cli.ExitOK || !strings.Contains(out.String(), "m,200000,") {
+	if code := run(t.Context(), []string{"metrics", "m", "--addr", addrs, "-o", "csv"}, cli.Streams{Out: &out, Err: &out}); code != cli.ExitOK || !strings.Contains(out.String(), fmt.Sprintf("m,%d,", rows)) {
 		t.Errorf("exits with %d: %s, want %d values", code, out.String(), rows)
 	}
 }

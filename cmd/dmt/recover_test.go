@@ -30,7 +30,7 @@ func TestRecover_ExactCountsAfterALostQuorum(t *testing.T) {
 		m.start(t)
 	}
 	expectedData := newLedger(seed)
-	writers := startProducers(t, expectedData, members, 0)
+	writers := startProducers(t, expectedData, members, 0, testenv.Rounds(10, 50))
 	writers.await(t, durabilityAcks)
 	survivor := leaderOf(t, members)
 	for _, m := range members {

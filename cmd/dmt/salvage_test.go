@@ -35,7 +35,7 @@ func TestSalvage_ExactCountsAfterARollback(t *testing.T) {
 	}
 	complete, rolledBack, away := members[0], members[1], members[2]
 	expectedData := newLedger(seed)
-	writers := startProducers(t, expectedData, members, 0)
+	writers := startProducers(t, expectedData, members, 0, testenv.Rounds(10, 50))
 	writers.await(t, durabilityAcks)
 	rolledBack.kill(t)
 	older := filepath.Join(t.TempDir(), "older")

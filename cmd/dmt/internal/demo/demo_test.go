@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 func startDemo(t *testing.T, duration time.Duration) *demo {
@@ -42,7 +43,8 @@ func TestIncident_IsFoundForEverySeed(t *testing.T) {
 	t.Parallel()
 	d := startDemo(t, time.Second)
 	began := time.Now()
-	for seed := range uint64(len(routes) * len(zones)) { // further seeds repeat these incidents
+	// The quick run has each route and each zone, and the full run each pair. Further seeds repeat these incidents.
+	for seed := range uint64(testenv.Rounds(len(routes), len(routes)*len(zones))) {
 		in := newIncident(seed, began.Add(-time.Duration(seed+1)*time.Hour))
 		if err := errors.Join(in.plant(t.Context(), d.addrs), in.find(t.Context(), d.client, d.screen)); err != nil {
 			t.Errorf("seed %d: %v", seed, err)
