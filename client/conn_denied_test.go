@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -35,17 +36,18 @@ func TestClient_KeepsItsValuesWithoutAToken(t *testing.T) {
 				t.Fatal(err)
 			}
 			rec := c.Recorder("n", RecorderOptions{})
-			count := func() {
-				for range 360 {
+			count := func(values int) {
+				for range values {
 					rec.AddInt("m", 1)
 					time.Sleep(10 * time.Second)
 				}
 			}
-			count()
+			accepted := testenv.Rounds(30, 360)
+			count(accepted)
 
 			g.set(secret, refuse)
 			before := g.tries()
-			count()
+			count(360)
 			if n := g.tries() - before; n < 10 || n > 600 {
 				t.Errorf("%s: %d tries in an hour", name, n)
 			}
@@ -80,8 +82,8 @@ func TestClient_KeepsItsValuesWithoutAToken(t *testing.T) {
 			if err := c.Flush(t.Context()); err != nil {
 				t.Errorf("%s: Flush = %v", name, err)
 			}
-			if got := cluster.valueCount("m"); got != 720 {
-				t.Errorf("%s: %d values counted, want 720", name, got)
+			if got := cluster.valueCount("m"); got != uint64(accepted+360) {
+				t.Errorf("%s: %d values counted, want %d", name, got, accepted+360)
 			}
 			closeNow(t, c)
 			if n := strings.Count(log.String(), "level=WARN"); n != 1 {

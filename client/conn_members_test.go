@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -16,7 +17,7 @@ import (
 // spread evenly over the others.
 func TestMemberList_SpreadsClientsEvenly(t *testing.T) {
 	t.Parallel()
-	const clients = 3000
+	clients := testenv.Rounds(1200, 3000)
 	addrs := []string{"a:1", "b:1", "c:1", "d:1"}
 	first, second := make(map[string]int), make(map[string]int)
 	for range clients {
@@ -29,14 +30,14 @@ func TestMemberList_SpreadsClientsEvenly(t *testing.T) {
 		m.markFailed(preferred)
 		second[preferred.baseURL+" "+m.pickForNextAttempt().baseURL]++
 	}
-	// The margins are about ten standard deviations, which are 240 and 150.
+	// The margins are over six standard deviations in the quick run, and about ten in the full run.
 	for where, n := range first {
-		if n < 500 || n > 1000 {
+		if n < clients/6 || n > clients/3 {
 			t.Errorf("%d of %d clients begin at %s, want a quarter", n, clients, where)
 		}
 	}
 	for where, n := range second {
-		if n < 100 || n > 400 {
+		if n < clients/30 || n > clients*2/15 {
 			t.Errorf("%d of %d clients go from %s, want a twelfth", n, clients, where)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -54,7 +55,7 @@ func clientAt(t *testing.T, addr string) *client.Client {
 func TestQueryStream_EqualsQuery(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		cluster := startClusterWithNodes(t, 3, 300)
+		cluster := startClusterWithNodes(t, testenv.Rounds(2, 3), 300)
 		for i := range cluster.Len() {
 			c := clientAt(t, cluster.Addr(i))
 			for _, q := range []window.Query{

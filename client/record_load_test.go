@@ -32,8 +32,9 @@ func loadPrefix(ctx context.Context, c *client.Client, id byte, seed uint64, val
 	}
 	rng := rand.New(rand.NewPCG(seed, 0))
 	begin := time.Now().Truncate(24 * time.Hour).Add(-24 * time.Hour)
+	seconds := testenv.Rounds(300, 3600)
 	for i := range values {
-		node, at := fmt.Sprintf("node-%d", rng.IntN(20)), begin.Add(time.Duration(rng.IntN(3600))*time.Second)
+		node, at := fmt.Sprintf("node-%d", rng.IntN(20)), begin.Add(time.Duration(rng.IntN(seconds))*time.Second)
 		if i%3 == 0 {
 			err = l.Add(ctx, "loaded", node, at, float64(rng.IntN(1000))/8)
 		} else {

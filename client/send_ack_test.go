@@ -13,6 +13,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 func TestClient_ReportsRejectedEntries(t *testing.T) {
@@ -311,7 +312,7 @@ func TestClient_StartsNewProducerAfterIdleDay(t *testing.T) {
 		for range 3 {
 			rec.AddInt("m", 1)
 			flush(t, rec)
-			time.Sleep(8 * 24 * time.Hour)
+			time.Sleep(time.Duration(testenv.Rounds(25, 8*24)) * time.Hour)
 		}
 		if n := len(f.batches); n != 3 || f.statusCalls != 3 {
 			t.Errorf("%d producers, %d fetches of the log clock; want 3 and 3", n, f.statusCalls)

@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -78,7 +79,7 @@ func TestClient_OutageIsBoundedInMemory(t *testing.T) {
 	})
 }
 
-// In an outage of three days no value is lost, and newer buckets stay finer than older ones.
+// In an outage of over a day no value is lost, and newer buckets stay finer than older ones.
 func TestClient_OutageWidensBucketsBeforeItDrops(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -100,7 +101,8 @@ func TestClient_OutageWidensBucketsBeforeItDrops(t *testing.T) {
 		rec := c.Recorder("n1", RecorderOptions{})
 		added, want := uint64(0), make(map[int64]uint64) // keyed by day
 		time.Sleep(5 * time.Second)                      // stay clear of bucket boundaries
-		end := time.Now().Add(72 * time.Hour)
+		hours := int64(testenv.Rounds(30, 72))           // buckets are widened to an hour after a day
+		end := time.Now().Add(time.Duration(hours) * time.Hour)
 		for time.Now().Before(end) {
 			for range 3 {
 				rec.AddInt("m", rng.Int64N(1000))
@@ -130,7 +132,7 @@ func TestClient_OutageWidensBucketsBeforeItDrops(t *testing.T) {
 		var widest [2]uint64 // largest bucket count in the first hour and in the last two minutes
 		for k, s := range f.rows {
 			got[window.Width(86400).Floor(k.start)] += s.Count()
-			if now-k.start > 71*3600 {
+			if now-k.start > (hours-1)*3600 {
 				widest[0] = max(widest[0], s.Count())
 			} else if now-k.start < 120 {
 				widest[1] = max(widest[1], s.Count())
@@ -144,7 +146,7 @@ func TestClient_OutageWidensBucketsBeforeItDrops(t *testing.T) {
 		if widest[0] < 18 || widest[1] > 3 {
 			t.Errorf("buckets of the first hour hold up to %d values, of the last two minutes %d; want minutes or more, and 3", widest[0], widest[1])
 		}
-		t.Logf("%d buckets of %d for three days", len(f.rows), added/3)
+		t.Logf("%d buckets of %d for %d hours", len(f.rows), added/3, hours)
 	})
 }
 
@@ -285,8 +287,10 @@ func TestClient_CoarseValuesCarryTheirWidth(t *testing.T) {
 func TestClient_LoadIsNotCoarsened(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		const nodes, each = 200, 400
-		c, f, w := newTestClient(t, Options{MaxPendingBytes: 4 << 20, Logger: slog.New(slog.DiscardHandler)})
+		const each = 400
+		limitMiB := testenv.Rounds(1, 4)
+		nodes := 50 * limitMiB
+		c, f, w := newTestClient(t, Options{MaxPendingBytes: int64(limitMiB) << 20, Logger: slog.New(slog.DiscardHandler)})
 		day := time.Now().Truncate(24 * time.Hour).Add(-24 * time.Hour)
 		recorders := make([]*Recorder, nodes)
 		for i := range recorders {
@@ -300,7 +304,7 @@ func TestClient_LoadIsNotCoarsened(t *testing.T) {
 		}
 		load()
 		flush(t, c)
-		if s := c.Stats(); s.Coarsened != 0 || len(f.rows) != nodes*each || s.AckedValues != nodes*each {
+		if s := c.Stats(); s.Coarsened != 0 || len(f.rows) != nodes*each || s.AckedValues != uint64(nodes*each) {
 			t.Errorf("%d values coarsened, %d in %d buckets, want all %d apart", s.Coarsened, s.AckedValues, len(f.rows), nodes*each)
 		}
 
