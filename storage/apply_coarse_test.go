@@ -74,7 +74,7 @@ func TestCoarse_ResultsMatchTheirReportedSpan(t *testing.T) {
 	}
 	all := func() {
 		t.Helper()
-		for range 150 {
+		for range testenv.Rounds(40, 150) {
 			from := start + rng.Int64N(days*86400-3600)
 			q := window.Query{Metric: "m", Span: window.Span{From: from, To: from + 1 + rng.Int64N(8*3600)}}
 			check(q)

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -37,17 +38,18 @@ func TestDeleteHistory_Encoding(t *testing.T) {
 
 func TestDeleteHistory_WidensBeforeItForgets(t *testing.T) {
 	long := strings.Repeat("v", 100)
+	deletes := testenv.Rounds(700, 2000) // their names alone exceed maxDeleteHistoryBytes
 	h := deleteHistory{{Metric: "first", Span: allTime}}
-	for i := range 2000 {
+	for i := range deletes {
 		h = h.withDelete(Deletion{Metric: fmt.Sprintf(`m{a="%s%d"}`, long, i), Span: spanOf(10+int64(i), 5000)})
 	}
 	if h[0].Metric != "first" || h[1].Metric != "m{*}" || h[1].Span != spanOf(10, 5000) {
 		t.Errorf("the history begins with %v, want first, and m{*} from 10 to 5000", h[:2])
 	}
-	for i := range 2000 {
+	for i := range deletes {
 		h = h.withDelete(Deletion{Metric: fmt.Sprint(long, i), Span: allTime})
 	}
-	if size := len(h.append(nil)); size > maxDeleteHistoryBytes || h[len(h)-1].Metric != long+"1999" {
+	if size := len(h.append(nil)); size > maxDeleteHistoryBytes || h[len(h)-1].Metric != fmt.Sprint(long, deletes-1) {
 		t.Errorf("the history has %d bytes and ends with %v, want at most %d and the last delete", size, h[len(h)-1], maxDeleteHistoryBytes)
 	}
 }

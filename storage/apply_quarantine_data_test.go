@@ -21,7 +21,7 @@ func TestQuarantine_RealData(t *testing.T) {
 		isAside := func(o observation) bool { return slices.Contains(bad, o.node) && o.second < half }
 		check := func(aside, rest []*observedSeries) {
 			t.Helper()
-			for range testenv.Rounds(30, 60) {
+			for range testenv.Rounds(10, 60) {
 				q := c.draw()
 				q.Quantiles = []float64{0.5, 0, 0.25, 1} // exact in binary, so the interpolated ranks are exact too
 				q.Quarantined = c.random.IntN(2) == 0

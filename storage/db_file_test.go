@@ -9,18 +9,19 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// newMostlyExpiredDB returns a DB whose file is mostly free pages: twelve hours of data from 80
+// newMostlyExpiredDB returns a DB whose file is mostly free pages: some hours of data from 80
 // nodes, of which only the last minutes are retained.
-func newMostlyExpiredDB(t *testing.T) *DB {
+func newMostlyExpiredDB(t *testing.T, hours int) *DB {
 	t.Helper()
 	db := mustOpen(t, t.TempDir()+"/state.db", manualFlush(t))
 	tiers := window.Tiers{{Width: 10, KeepNode: 600, KeepFleet: 600}, {Width: 3600, KeepNode: 7200, KeepFleet: 7200}}
 	mustApply(t, db, &Entry{Index: 1, Term: 1, ClockMs: 1000, Kind: KindInit, Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: tiers}})
 	index := uint64(1)
-	for hour := range 12 {
+	for hour := range hours {
 		for bucket := range 360 {
 			index++
 			at := int64(hour*3600 + bucket*10)
@@ -37,7 +38,7 @@ func newMostlyExpiredDB(t *testing.T) *DB {
 
 func TestExpiry_FreedPagesAreReused(t *testing.T) {
 	t.Parallel()
-	db := newMostlyExpiredDB(t)
+	db := newMostlyExpiredDB(t, 12)
 	size, _ := db.file.SizeAndFree()
 	if rows := int64(12 * 3600 / 10 * 80); size > rows*15 {
 		t.Errorf("%d bytes for %d rows that have come and mostly gone", size, rows)
@@ -52,7 +53,7 @@ func TestExpiry_FreedPagesAreReused(t *testing.T) {
 
 func TestOpen_CompactsAMostlyEmptyFile(t *testing.T) {
 	t.Parallel()
-	db := newMostlyExpiredDB(t)
+	db := newMostlyExpiredDB(t, testenv.Rounds(3, 12))
 	// Check with the retained data, and again after that has expired too.
 	mustApply(t, db, &Entry{Index: 1 << 20, Term: 1, ClockMs: 100 * 3600_000, Kind: KindAcceptClock})
 	mustFlush(t, db)
@@ -92,7 +93,7 @@ func TestOpen_CompactsAMostlyEmptyFile(t *testing.T) {
 
 func TestCompact_WithConcurrentReaders(t *testing.T) {
 	t.Parallel()
-	db := newMostlyExpiredDB(t)
+	db := newMostlyExpiredDB(t, testenv.Rounds(3, 12))
 	want := hashOf(t, db)
 	v, err := db.openView(ctx, nil) // a reader of the old file
 	if err != nil {

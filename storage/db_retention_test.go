@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/retention"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -378,7 +379,7 @@ func TestRemoval_FreesPagesThatNamesShare(t *testing.T) {
 			f := newRuleFixture(t)
 			random := rand.New(rand.NewPCG(1, 1))
 			var deltas []Delta
-			for i := range int64(6000) {
+			for i := range int64(testenv.Rounds(3000, 6000)) {
 				values := make([]int64, 100)
 				for j := range values {
 					values[j] = random.Int64N(1e9)

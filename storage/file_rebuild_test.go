@@ -313,7 +313,7 @@ func TestRebuild_SurvivesDamagedPages(t *testing.T) {
 		t.Fatal(err)
 	}
 	want, random := rowsOfFile(t, path), rand.New(rand.NewPCG(testenv.Seed(t), 0))
-	for range 8 {
+	for range testenv.Rounds(4, 8) {
 		bad, number := bytes.Clone(clean), random.IntN(len(clean)/boltfile.PageSize)
 		page := bad[number*boltfile.PageSize:][:boltfile.PageSize]
 		if bytes.Contains(page, []byte(metaKeyConfiguration)) { // a backup has only one copy of the meta table

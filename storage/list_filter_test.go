@@ -14,6 +14,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -190,7 +191,7 @@ func randomMetric(t *testing.T, random *rand.Rand) string {
 // sets of several words, and its nodes come and go.
 func TestListings_EqualBruteForce(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(2) {
+	for seed := range uint64(testenv.Rounds(1, 2)) {
 		random := rand.New(rand.NewPCG(seed, 27))
 		path := filepath.Join(t.TempDir(), "db")
 		db, index, now := mustOpen(t, path, manualFlush(t)), uint64(1), epoch.Unix()

@@ -157,8 +157,8 @@ func TestSelect_BareNameOfLabelledMetric(t *testing.T) {
 func TestSelect_RealData(t *testing.T) {
 	t.Parallel()
 	eachFile(t, 1, math.MaxInt, func(c *selectChecker) {
-		c.run("windows", 1, testenv.Rounds(40, 200), (*selectChecker).checkWindow)
-		c.run("votes", 2, testenv.Rounds(20, 60), (*selectChecker).checkVotes)
+		c.run("windows", 1, testenv.Rounds(15, 200), (*selectChecker).checkWindow)
+		c.run("votes", 2, testenv.Rounds(8, 60), (*selectChecker).checkVotes)
 	})
 }
 

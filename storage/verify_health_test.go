@@ -50,7 +50,7 @@ func TestHealth_AnyFlippedBitIsHarmlessOrRepairable(t *testing.T) {
 	mustFlush(t, source)
 	want, good, dir := hashOf(t, source), streamTo(t, source), testenv.MemoryDir(t)
 	rnd, found := rand.New(rand.NewPCG(1, 1)), 0
-	for range 150 {
+	for range testenv.Rounds(90, 150) {
 		at, bit := rnd.IntN(len(image)/boltfile.PageSize)*boltfile.PageSize+rnd.IntN(16<<rnd.IntN(7)), byte(1)<<rnd.IntN(8)
 		synctest.Test(t, func(t *testing.T) {
 			path, flipped := filepath.Join(dir, "state.db"), slices.Clone(image)

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -72,7 +73,7 @@ func (m *fleetModel) compareByTime(t *testing.T, f *Fleet, span window.Span) {
 
 func TestFleet_PackingChangesNoRow(t *testing.T) {
 	const first, length = -1500, 6000 // ten chunk spans around 1970
-	for seed := range uint64(20) {
+	for seed := range uint64(testenv.Rounds(3, 20)) {
 		r, db := rand.New(rand.NewPCG(seed, 2)), newFile(t)
 		want, closed, halfPacked := fleetModel{{}, {}, {}, {}, {}}, int64(first), 0
 		for range 12 {

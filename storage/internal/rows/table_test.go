@@ -13,6 +13,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -115,7 +116,7 @@ func changeTable(t *testing.T, r *rand.Rand, table *Table, want map[Key][]byte, 
 }
 
 func TestTable_AgreesWithMap(t *testing.T) {
-	for seed := range uint64(6) {
+	for seed := range uint64(testenv.Rounds(3, 6)) {
 		r, db, want := rand.New(rand.NewPCG(seed, 1)), newFile(t), make(map[Key][]byte)
 		starts := []int{1, 6, 400}[seed%3]
 		randomKey := func() Key {
