@@ -12,8 +12,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// salvageSeeds is the number of seeds in TestSalvage_CountsEveryBatchOnce. Ten seeds have an even
-// chance of detecting a salvage that does not claim derived producer IDs.
+// salvageSeeds is the number of seeds in a full run of TestSalvage_CountsEveryBatchOnce. Ten seeds
+// have an even chance of detecting a salvage that does not claim derived producer IDs.
 const salvageSeeds = 10
 
 // TestSalvage_CountsEveryBatchOnce forks a cluster. Clients write to the first fork and then
@@ -22,7 +22,7 @@ const salvageSeeds = 10
 // from the log may be missing, and the salvage must report their number.
 func TestSalvage_CountsEveryBatchOnce(t *testing.T) {
 	t.Parallel()
-	first, seeds := testenv.Seed(t), uint64(salvageSeeds)
+	first, seeds := testenv.Seed(t), uint64(testenv.Rounds(3, salvageSeeds))
 	if testing.Short() {
 		seeds = 2
 	}
