@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // checkAgainstReference checks that Check and UnmarshalBinary accept b exactly if the reference
@@ -167,7 +169,7 @@ func encodeWithOtherPayload(s *Sketch) []byte {
 // payload format, and corrupted bytes.
 func TestCheck_EqualsEncodingAgain(t *testing.T) {
 	accepted, other, corruptAccepted, corruptRejected := 0, 0, 0, 0
-	rapid.Check(t, func(t *rapid.T) {
+	property := func(t *rapid.T) {
 		r := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 3))
 		s := randomSketch(t, r)
 		b := encode(s)
@@ -193,7 +195,12 @@ func TestCheck_EqualsEncodingAgain(t *testing.T) {
 		if s.count > 0 {
 			checkAgainstReference(t, referenceEncode(tamperWithSketch(r, s.Clone())))
 		}
-	})
+	}
+
+	// The reduced checks of a quick run are too few to be sure of every outcome.
+	for range testenv.Rounds(5, 1) {
+		rapid.Check(t, property)
+	}
 	if accepted == 0 || other == 0 || corruptAccepted == 0 || corruptRejected == 0 {
 		t.Errorf("%d accepted, %d in the other payload, %d accepted and %d rejected after corruption: want some of each",
 			accepted, other, corruptAccepted, corruptRejected)

@@ -111,7 +111,7 @@ func checkCompactMerge(t *testing.T, description string, parts []*Sketch) {
 }
 
 func TestCompact_EqualsStandardForAnySender(t *testing.T) {
-	forEachRandomFleet(t, 300, func(r *rand.Rand, description string, _ [][]Number, parts []*Sketch) {
+	forEachRandomFleet(t, 600, func(r *rand.Rand, description string, _ [][]Number, parts []*Sketch) {
 		checkCompactMerge(t, description, parts)
 		checkCompact(t, description, randomSketch(t, r))
 	})

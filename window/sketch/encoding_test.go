@@ -181,10 +181,14 @@ func TestDecode_AcceptsOnlyCanonicalBytes(t *testing.T) {
 		if len(b) > 2000 {
 			continue // large samples would be slow, and cover no further code
 		}
+
+		// A quick run flips every header bit, but only some of the later bits.
+		stride := testenv.Rounds(5, 1)
+		if name == "any" {
+			stride = testenv.Rounds(23, 1) // merging this sample allocates megabytes
+		}
 		for bit := range (len(b) - checksumSize) * 8 {
-			if !testenv.Full() && name == "any" && bit >= 8*40 && bit%23 != 0 {
-				// merging this sample allocates megabytes, so flip every header bit but only every
-				// 23rd later bit
+			if bit >= 8*40 && bit%stride != 0 {
 				continue
 			}
 			b[bit/8] ^= 1 << (bit % 8)

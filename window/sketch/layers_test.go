@@ -105,13 +105,10 @@ func randomSender(tb testing.TB, r *rand.Rand, draw func() float64) ([]Number, *
 }
 
 // forEachRandomFleet calls check with the values and sketches of random sets of senders, which mix
-// bucket layouts, scales and signs.
+// bucket layouts, scales and signs. A quick run has a sixth of the rounds.
 func forEachRandomFleet(t *testing.T, rounds int, check func(r *rand.Rand, description string, values [][]Number, parts []*Sketch)) {
 	t.Parallel()
-	if testenv.Full() {
-		rounds *= 2
-	}
-	for seed := range uint64(rounds) {
+	for seed := range uint64(testenv.Rounds(rounds/6, rounds)) {
 		r := rand.New(rand.NewPCG(seed, 26))
 		draws := []func() float64{
 			func() float64 { return 0.1 * math.Exp(2*r.NormFloat64()) },
@@ -159,7 +156,7 @@ func checkInterval(t *testing.T, description string, q float64, e Estimate, exac
 }
 
 func TestLayers_IntervalsContainTrueValues(t *testing.T) {
-	forEachRandomFleet(t, 400, func(r *rand.Rand, description string, values [][]Number, parts []*Sketch) {
+	forEachRandomFleet(t, 800, func(r *rand.Rand, description string, values [][]Number, parts []*Sketch) {
 		s, sorted := mergeAll(parts), sortedValues(values)
 		last := finiteNumber(-math.MaxFloat64)
 		for _, q := range quantiles {
@@ -184,7 +181,7 @@ func TestLayers_IntervalsContainTrueValues(t *testing.T) {
 }
 
 func TestOrderStatLocator_EqualsOverlappingBins(t *testing.T) {
-	forEachRandomFleet(t, 200, func(r *rand.Rand, description string, _ [][]Number, parts []*Sketch) {
+	forEachRandomFleet(t, 400, func(r *rand.Rand, description string, _ [][]Number, parts []*Sketch) {
 		s := mergeAll(parts)
 		if !s.Layered() {
 			return
@@ -220,7 +217,7 @@ func TestBetween_WideBucketKeepsLowerBound(t *testing.T) {
 
 func TestLayers_SameBytesInAnyMergeTree(t *testing.T) {
 	a, half := new(Accumulator), new(Accumulator) // reused across iterations, as in queries
-	forEachRandomFleet(t, 400, func(r *rand.Rand, description string, _ [][]Number, parts []*Sketch) {
+	forEachRandomFleet(t, 800, func(r *rand.Rand, description string, _ [][]Number, parts []*Sketch) {
 		want := mergeAll(parts)
 		a.Reset(DefaultPrecision)
 		half.Reset(DefaultPrecision)
@@ -293,7 +290,7 @@ func checkAccumulator(t *testing.T, description string, a *Accumulator, want *Sk
 }
 
 func TestLayers_MixtureIntervalsContainTrueValues(t *testing.T) {
-	forEachRandomFleet(t, 300, func(r *rand.Rand, description string, values [][]Number, parts []*Sketch) {
+	forEachRandomFleet(t, 600, func(r *rand.Rand, description string, values [][]Number, parts []*Sketch) {
 		weights, whole := make([]uint64, len(parts)), uint64(0)
 		for i := range weights {
 			weights[i] = 1 + r.Uint64N(2)
@@ -333,7 +330,7 @@ func TestLayers_MixtureFindsTies(t *testing.T) {
 }
 
 func TestLayers_EnsembleEqualsMergeOfOthers(t *testing.T) {
-	forEachRandomFleet(t, 100, func(r *rand.Rand, description string, _ [][]Number, parts []*Sketch) {
+	forEachRandomFleet(t, 200, func(r *rand.Rand, description string, _ [][]Number, parts []*Sketch) {
 		e := NewEnsemble(DefaultPrecision, parts)
 		for _, i := range slices.Concat(r.Perm(len(parts)), r.Perm(len(parts))) {
 			checkSameBytes(t, description, e.Without(i).Sketch(), mergeAll(slices.Delete(slices.Clone(parts), i, i+1)))
@@ -345,7 +342,7 @@ func TestLayers_EnsembleEqualsMergeOfOthers(t *testing.T) {
 
 func TestFlatten_IntervalsContainTrueValues(t *testing.T) {
 	withRanges := 0
-	forEachRandomFleet(t, 400, func(_ *rand.Rand, description string, values [][]Number, parts []*Sketch) {
+	forEachRandomFleet(t, 800, func(_ *rand.Rand, description string, values [][]Number, parts []*Sketch) {
 		s, sorted := mergeAll(parts), sortedValues(values)
 		hasRanges := s.Layered() && s.layerSet.ranges.count > 0
 		flat, err := s.Flatten()
