@@ -1,6 +1,7 @@
 package fleet
 
 import (
+	"bytes"
 	"math"
 	"slices"
 	"testing"
@@ -64,5 +65,30 @@ func TestFleet_SendsClassicHistogramsOverShards(t *testing.T) {
 	}
 	if got != f.Totals() || ended != c.Series {
 		t.Errorf("sent %+v and ended %d histograms, want %+v and %d", got, ended, f.Totals(), c.Series)
+	}
+}
+
+func TestFleet_ShardsAdvanceTogether(t *testing.T) {
+	f := New(Config{Name: "m", Series: 100 * SeriesPerPod, Pods: 5, IntervalSeconds: 15, LifetimeSeconds: secondsPerDay, Classic: true})
+	firstRequestByPod := make(map[string]int)
+	for i, request := range f.Scrape(0, 15) {
+		body, err := snappy.Decode(nil, request)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		for _, p := range f.pods {
+			if !bytes.Contains(body, []byte(p.name)) {
+				continue
+			}
+			if first, ok := firstRequestByPod[p.name]; !ok {
+				firstRequestByPod[p.name] = i
+			} else if i-first > 3*shardCount {
+				t.Fatalf("one scrape of %s is in the requests %d and %d, want them at most three turns apart", p.name, first, i)
+			}
+		}
+	}
+	if len(firstRequestByPod) != len(f.pods) {
+		t.Errorf("the requests have %d pods, want %d", len(firstRequestByPod), len(f.pods))
 	}
 }

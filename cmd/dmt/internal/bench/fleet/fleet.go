@@ -146,11 +146,23 @@ func (f *Fleet) Scrape(from, to int64) [][]byte {
 	return f.takeRequests()
 }
 
-// takeRequests returns the requests that all shards have built since the last call.
+// takeRequests returns the requests that all shards have built since the last call. The shards take turns, as they
+// advance together in Prometheus. Otherwise a slow member would give up on a large scrape before its last shard.
 func (f *Fleet) takeRequests() [][]byte {
-	var requests [][]byte
+	var queues [shardCount][][]byte
+	longest := 0
 	for i := range f.shards {
-		requests = append(requests, f.shards[i].takeRequests()...)
+		queues[i] = f.shards[i].takeRequests()
+		longest = max(longest, len(queues[i]))
+	}
+
+	var requests [][]byte
+	for turn := range longest {
+		for _, queue := range queues {
+			if turn < len(queue) {
+				requests = append(requests, queue[turn])
+			}
+		}
 	}
 	return requests
 }
