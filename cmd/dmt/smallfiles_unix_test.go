@@ -11,7 +11,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
-	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // wantShortUsageError runs a command that must fail with a short usage error that contains want.
@@ -66,7 +65,7 @@ func TestSmallFiles_ErrorsAreBrief(t *testing.T) {
 	long := strings.Repeat("x", 60_000)
 	f("--config", long+long, "f:1: the line is longer than 64 KiB")
 	f("--config", long, "is not of the form name = value")
-	f("--config", long[:testenv.Rounds(5000, len(long))]+" = 1", "is not a setting") // the search for similar names is slow
+	f("--config", long+" = 1", "is not a setting")
 	f("--config", "max-nodes = "+long, "is not an integer")
 	f("--config", "log-level = "+long, "log-level")
 	f("--config", strings.Repeat("bad\n", 100_000), "f:11: too many errors")

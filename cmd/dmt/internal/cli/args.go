@@ -170,7 +170,10 @@ func SimilarNames(typed string, names []string) (near []string) {
 	c.AddCommand(one)
 
 	for _, one.Use = range names {
-		near = append(near, c.SuggestionsFor(typed)...)
+		// A comparison takes the product of both lengths, and a much longer text cannot be similar.
+		if len(typed) <= len(one.Use)+c.SuggestionsMinimumDistance {
+			near = append(near, c.SuggestionsFor(typed)...)
+		}
 	}
 	return near
 }
