@@ -167,6 +167,16 @@ func (c *Cluster) waitForEqualState(minIndex uint64) {
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	c.pollUntil("equal members", func() string {
+		// Hashing reads all rows, so do not repeat it while a member is catching up.
+		for _, m := range c.members {
+			if m.srv == nil {
+				continue
+			}
+			if i, _ := m.srv.Node().Store().Applied(); i < minIndex {
+				return fmt.Sprintf("%s has applied index %d, want at least %d", m.id, i, minIndex)
+			}
+		}
+
 		var first *member
 		var hash [32]byte
 		var index uint64
@@ -178,8 +188,6 @@ func (c *Cluster) waitForEqualState(minIndex uint64) {
 			switch {
 			case err != nil:
 				return fmt.Sprintf("content of %s: %v", m.id, err)
-			case i < minIndex:
-				return fmt.Sprintf("%s has applied index %d, want at least %d", m.id, i, minIndex)
 			case first == nil:
 				first, hash, index = m, h, i
 			case i != index:
