@@ -95,7 +95,9 @@ func setupScript(env *testscript.Env) error {
 	env.Setenv("DMT_MAX_ROUND_TRIP", testRoundTrip.String())
 	env.Setenv("DMT_TIMEOUT", testTimeout.String())
 	env.Setenv("TZ", "UTC")
-	env.Setenv("GOGC", "400") // spares each command two collections while it starts
+	if !testenv.Full() {
+		env.Setenv("GOGC", "400") // spares each command two collections while it starts
+	}
 	env.Values[otlpBegin{}] = time.Now().Add(-5 * time.Minute)
 	return nil
 }

@@ -32,7 +32,7 @@ func newWatchCmd(s cli.Streams) *cobra.Command {
 until Ctrl-C, or until it has printed --answers results. A window such as --last 1h or
 --period this-month moves with the present.
 
-docs/querying.md describes the display and the machine-readable output.`,
+docs/querying.md describes the machine-readable output.`,
 		Example: `  dmt watch latency_us --last 1m -q 0.5,0.99 --every 5s`,
 		Args:    cli.ExactArgs("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
