@@ -35,6 +35,7 @@ var variableOutput = []struct{ command, pattern string }{
 	{`/api/v1/query`, `"value":\[([\d.]+),`},
 
 	// The tutorial: its data ends at the wall clock, and its Prometheus measures its own responses.
+	{`rate\(checkout_ms`, `\]\}\]\}((?:,"warnings":\["the newest values of checkout_ms are missing.*"\])?)\}$`},
 	{`dmt plot 'checkout_ms`, `: (\d+) points`},
 	{`dmt changes`, `checkout_ms: (p9[\d.]+ [\d.]+) times slower`},
 	{`dmt changes`, `median ([\d.]+) ms → ([\d.]+) ms, p99 ([\d.]+) ms → ([\d.]+ m?s)$`},
