@@ -145,7 +145,7 @@ func TestMetrics_RefusesTooManyPastLabelSets(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	const bytesEach = listedRecordBytes
+	const bytesEach = pastMetricBytes
 	f.db.archiveMemoryBytes = int64(len(all)) * bytesEach
 	if got, _, err := f.db.Metrics(ctx); len(got) != len(all) || err != nil {
 		t.Errorf("Metrics within the limit = %d metrics, %v, want %d", len(got), err, len(all))

@@ -64,7 +64,7 @@ func (db *DB) listMetrics(ctx context.Context, f Filter, closed *window.Selector
 	list := &metricInfoList{closed: closed}
 	err := db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error {
 		list.listingEvaluator = l
-		if err := list.checkSize(db.maxArchivedMetrics(listedRecordBytes)); err != nil {
+		if err := list.checkSize(db.maxArchivedMetrics(pastMetricBytes)); err != nil {
 			return err
 		}
 		return list.eachPart(forEachMetric(list.add))
@@ -134,7 +134,9 @@ func (l *metricInfoList) add(m *metric) error {
 		Metric: window.Metric(m.name), Nodes: int(row.Nodes), Count: row.Count,
 		Span: row.Span(l.cluster.Tiers.Base()), Buckets: row.Buckets,
 	})
-	return nil
+
+	l.textBytes += len(m.name)
+	return l.memory.Need(querymem.List, 1, len(l.infos)*listedRecordBytes+l.textBytes)
 }
 
 // hasUnexpiredValues is false if a metric was deleted, has expired, or is newer than the snapshot.
@@ -561,6 +563,7 @@ func (c *firstSeriesChooser) addPart(l *familyLister) error {
 			break
 		}
 		nodes, err := l.activeNodesOf(m)
+		l.textBytes += len(m.name)
 		if err := cmp.Or(err, l.needEntries(len(c.series)+len(nodes))); err != nil {
 			return err
 		}
@@ -571,7 +574,9 @@ func (c *firstSeriesChooser) addPart(l *familyLister) error {
 	}
 
 	if c.last == "" && len(c.series) >= c.limit || len(c.series)/2 >= c.limit {
+		before := len(c.series)
 		c.truncate()
+		l.textBytes = l.textBytes / max(1, before) * len(c.series)
 	}
 	return nil
 }

@@ -78,6 +78,7 @@ func (e *edgesFinder) addPart(l *familyLister) error {
 		}
 
 		e.found = append(e.found, seriesOfMetric{m.nameWithLabels(), ids})
+		l.textBytes += len(m.name) + len(ids)*nodeIDBytes
 		return l.needEntries(len(e.found))
 	})(l.sets, l.selected)
 }

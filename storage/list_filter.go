@@ -103,11 +103,13 @@ type listingEvaluator struct {
 	nodeBuf              []uint32     // reusable buffer of node numbers
 
 	quarantineRuleIndex *quarantineRuleIndex // nil until first use
+
+	textBytes int // of the listed entries that may be in memory only for the listing
 }
 
 // needEntries declares the memory for a listing of n entries.
 func (l *listingEvaluator) needEntries(n int) error {
-	return l.memory.Need(querymem.List, n, listedStringBytes)
+	return l.memory.Need(querymem.List, 1, n*listedStringBytes+l.textBytes)
 }
 
 // timeFilter accepts the ranges of buckets that overlap the filter's span and have not all expired.
@@ -319,9 +321,10 @@ func (l *familyLister) collectKeys(postings []posting, found map[string]bool) er
 		}
 		if ok {
 			found[p.key] = true
+			l.textBytes += len(p.key)
 		}
 	}
-	return nil
+	return l.needEntries(len(found))
 }
 
 // positionList is a list of ascending positions.

@@ -7,6 +7,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/query/liveneed"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -181,6 +182,8 @@ type liveSeriesGrouper struct {
 	// set
 	groups                    []LiveGroup
 	groupIndexByLabelsAndNode map[uint64]int // used if byNode is set; the key is label set index << 32 | node number
+
+	spanCount, labelBytes int // of all groups
 }
 
 // addSelected adds the series that a filter selects.
@@ -394,6 +397,7 @@ func (g *liveSeriesGrouper) labelSetIndexOf(labels []window.Label) uint32 {
 	if !ok {
 		set = uint32(len(g.labelSets))
 		g.labelSetIndexByValues[key], g.labelSets = set, appendDoubling(g.labelSets, labels)
+		g.labelBytes += len(labels)*groupLabelBytes + 2*len(key)
 	}
 	return set
 }
@@ -417,10 +421,13 @@ func (g *liveSeriesGrouper) add(l *listingEvaluator, set, node uint32, spans []w
 		}
 		g.groups = appendDoubling(g.groups, LiveGroup{Labels: g.labelSets[set], Node: id})
 	}
+
+	spansBefore := len(g.groups[at].Spans)
 	for _, s := range spans {
 		g.groups[at].Spans = spanset.Add(g.groups[at].Spans, s)
 	}
-	return l.needEntries(len(g.groups))
+	g.spanCount += len(g.groups[at].Spans) - spansBefore
+	return l.memory.Need(querymem.List, 1, len(g.groups)*listedStringBytes+g.spanCount*liveSpanBytes+g.labelBytes)
 }
 
 // spanBeforeFormat2 returns the part of the retained span for which there are no liveness rows.

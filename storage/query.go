@@ -99,7 +99,7 @@ func (db *DB) runQuery(ctx context.Context, req queryRequest, run func(*queryRun
 		r.coverage = evaluate.NewCoverage(&plan.query, plan.selectedTime)
 		r.evaluator = evaluate.New(r.scanner, evaluate.Options{
 			Query: plan.query, Precision: p.cluster.Precision, CountsOnly: req.countsOnly, Batching: db.queryBatching.merging,
-			Memory: p.memory, InParts: req.inParts, Numbers: req.numbers,
+			Memory: p.memory, Numbers: req.numbers,
 		})
 		defer r.evaluator.Close()
 		if err = run(r); err == nil {
@@ -192,19 +192,6 @@ func (r *queryRun) findMissingNodes(g metricGroup, scan *sketchScan) (err error)
 		r.warnings, err = []string{"missing nodes were not looked for, because that needs too many rows: ask for a shorter span"}, nil
 	}
 	return err
-}
-
-// runPasses scans the rows of each pass into a sink.
-func runPasses(scan *sketchScan, sink evaluate.Sink, passes ...scanPass) error {
-	for _, p := range passes {
-		if err := scan.seek(p.cover); err != nil {
-			return err
-		}
-		if err := p.Run(scan, sink); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // answer returns the results so far, with the metadata of the query.

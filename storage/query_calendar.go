@@ -149,22 +149,6 @@ func (p *queryPlan) cutAtSteps() (parts []window.Span, _ error) {
 	return append(parts, rest), nil
 }
 
-// cover returns the stored buckets that make up the selected time in ascending, disjoint spans. For
-// tooWide, see rowGrid.appendCover. Hours and exceptions must have passed checkSelectedTime.
-func (p *queryPlan) cover(tooWide func(window.Width) bool, spans ...window.Span) (runs []window.Run) {
-	for _, span := range spans {
-		if !p.query.OmitsTime() {
-			runs = p.grid.appendCover(runs, span, tooWide)
-			continue
-		}
-
-		for part := range spanset.Within(p.selectedTime, span) {
-			runs = p.grid.appendCover(runs, part, tooWide)
-		}
-	}
-	return runs
-}
-
 // checkSelectedTime rejects hours and exceptions that would split a bucket in the span of the results.
 // It tolerates buckets before the first value, as in a young cluster, since any cover of those is empty.
 func (p *planner) checkSelectedTime(plan *queryPlan) error {

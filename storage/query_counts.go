@@ -24,6 +24,9 @@ type countsRun struct {
 	cover   tieredCover
 	counts  []uint64
 	nodes   []rows.NodeSet
+
+	nodeSetBytes    []int // of each window
+	allNodeSetBytes int
 }
 
 // newCountsRun returns nil if the query needs more than a countsRun gives.
@@ -45,16 +48,22 @@ func newCountsRun(r *queryRun) *countsRun {
 	}
 
 	return &countsRun{
-		queryRun: r, windows: windows, cover: r.scanner.splitByTier(p.passes[0].cover),
-		counts: make([]uint64, len(windows)), nodes: make([]rows.NodeSet, len(windows)),
+		queryRun: r, windows: windows, counts: make([]uint64, len(windows)), nodes: make([]rows.NodeSet, len(windows)),
+		nodeSetBytes: make([]int, len(windows)),
 	}
 }
 
 // evaluate appends the results of each group to those of the evaluator, and then calls afterGroup.
 func (r *countsRun) evaluate(afterGroup func() error) error {
+	cover, err := r.scanner.coverOf(r.plan.passes[0])
+	if err != nil {
+		return err
+	}
+	r.cover = r.scanner.splitByTier(cover)
+
 	r.evaluator.Results = slices.Grow(r.evaluator.Results, len(r.windows))
 	for _, g := range r.plan.groups {
-		if err := cmp.Or(r.countGroup(g), r.declareMemory()); err != nil {
+		if err := r.countGroup(g); err != nil {
 			return err
 		}
 
@@ -94,14 +103,20 @@ func (r *countsRun) countGroup(g metricGroup) error {
 				r.counts[at] += count
 			}
 		}
-		return cmp.Or(scan.readFleetRows(b, add), scan.addNodesOf(b, &r.nodes[at]))
+		return cmp.Or(scan.readFleetRows(b, add), r.addNodes(at, b))
 	})
 }
 
-func (r *countsRun) declareMemory() error {
-	sizeBytes := 0
-	for i := range r.nodes {
-		sizeBytes += r.nodes[i].SizeBytes()
+// addNodes adds the nodes of a bucket to the set of the window with the given index, and declares its growth.
+func (r *countsRun) addNodes(at int, b *bucketRows) error {
+	nodes := &r.nodes[at]
+	before := nodes.Count
+	if err := r.scanner.addNodesOf(b, nodes); err != nil || nodes.Count == before {
+		return err
 	}
-	return r.scanner.memory.Need(querymem.Sketches, 1, sizeBytes)
+
+	size := nodes.SizeBytes()
+	r.allNodeSetBytes += size - r.nodeSetBytes[at]
+	r.nodeSetBytes[at] = size
+	return r.scanner.memory.Need(querymem.Sketches, 1, r.allNodeSetBytes)
 }

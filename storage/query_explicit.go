@@ -10,6 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -143,7 +144,7 @@ type numbersRun struct {
 	windows  []window.Span
 	table    *evaluate.Table
 	covers   []tieredCover // of each sweep of the table
-	passes   []scanPass    // nil until rows must be merged as sketches
+	passes   []*scanPass   // nil until rows must be merged as sketches
 }
 
 func newNumbersRun(r *queryRun, batching queryBatching) *numbersRun {
@@ -227,13 +228,13 @@ func (r *numbersRun) planPasses() {
 	q := r.plan.query
 	if !r.plan.listsSeveralWindows() {
 		for _, w := range slices.Backward(r.windows) { // the last pass shows the nodes of the outer window
-			r.passes = append(r.passes, scanPass{evaluate.StepPass(q, w, nil), r.plan.grid.cover(w)})
+			r.passes = append(r.passes, r.plan.newPass(evaluate.StepPass(q, w, nil)))
 		}
 		return
 	}
 	for windows := range slices.Chunk(r.windows, evaluate.MaxEstimates/max(1, q.Estimates())) {
 		for _, pass := range evaluate.WindowPasses(q, windows, r.batching.maxSubwindows) {
-			r.passes = append(r.passes, scanPass{pass, r.plan.grid.cover(pass.Spans()...)})
+			r.passes = append(r.passes, r.plan.newPass(pass))
 		}
 	}
 }
@@ -273,7 +274,7 @@ func (q WindowsQuery) request(db *DB) (req queryRequest, err error) {
 		return req, unknownMetricError(q.Name, false)
 	}
 	req = queryRequest{query: q.Query, windows: q.Windows, countsOnly: q.Query.Estimates() == 0, onlyNamesMissingNodes: true}
-	req.inParts, req.blocks = true, q.Blocks
+	req.blocks = q.Blocks
 	req.labelConditions, req.nodeConditions = splitConditions(q.Labels, q.Node)
 	if q.GroupKey != nil {
 		req.groupKey = func(labels []window.Label) string { return callUnguarded(q.GroupKey, labels) }
@@ -306,6 +307,7 @@ func (s *scanner) groupGapRows(plan *queryPlan, nodes *nodeFilter) (map[gapResul
 		return nil, err
 	}
 	groups, labelValues := make(map[gapResultKey][]rows.Gap), make(map[uint32]string)
+	sizeBytes := 0
 	add := func(g rows.Gap) {
 		labels, selected := labelValues[g.Metric]
 		if !selected || !g.Span.Overlaps(plan.span) || !nodes.selects(g.Node) ||
@@ -317,10 +319,13 @@ func (s *scanner) groupGapRows(plan *queryPlan, nodes *nodeFilter) (map[gapResul
 			key.node = s.nodes.ID(g.Node)
 		}
 		groups[key] = append(groups[key], g)
+		sizeBytes += gapBytes + len(g.Sketch)
 	}
+	declare := func() error { return s.memory.Need(querymem.Rows, 1, sizeBytes) }
+
 	for m, span := range readSpans {
 		labelValues[m.number] = labelValuesKey(m.nameWithLabels().Group(plan.query.GroupBy))
-		if err := cmp.Or(scanGapsOfMetric(s.tx, &s.fileState, m.number, span, add), s.Aborted()); err != nil {
+		if err := cmp.Or(scanGapsOfMetric(s.tx, &s.fileState, m.number, span, add), declare(), s.Aborted()); err != nil {
 			return nil, err
 		}
 	}
@@ -329,7 +334,7 @@ func (s *scanner) groupGapRows(plan *queryPlan, nodes *nodeFilter) (map[gapResul
 			add(g)
 		}
 	}
-	return groups, nil
+	return groups, declare()
 }
 
 // evaluateGaps computes the results for WindowsQuery.OnGap.
@@ -358,8 +363,11 @@ func (r *queryRun) evaluateGaps(onGap func(*window.Result) error) error {
 
 		labels := m.nameWithLabels().Group(r.plan.query.GroupBy)
 		result := window.Result{Labels: labels, Node: key.node, Span: key.span}
-		if i, err := r.evaluator.Describe(&result, sketches); err != nil {
-			return newDamagedError(rows.TableGaps, "key "+rows.KeyText(gaps[i].Key()), err)
+		damaged := func(i int, cause error) error {
+			return newDamagedError(rows.TableGaps, "key "+rows.KeyText(gaps[i].Key()), cause)
+		}
+		if err := r.evaluator.Describe(&result, sketches, damaged); err != nil {
+			return err
 		}
 		if err := callUnguarded(onGap, &result); err != nil {
 			return err

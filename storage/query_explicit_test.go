@@ -221,7 +221,7 @@ func TestQueryWindows_CountsDeclareTheirNodeSets(t *testing.T) {
 	}
 	mustApply(t, db, batches(2, epoch.UnixMilli(), batch(1, 1, epoch.UnixMilli(), deltas...)))
 
-	budget := querymem.New(0, nil)
+	budget := querymem.New(querymem.Limits{}, nil)
 	ctx, account := budget.Open(t.Context())
 	defer account.Shrink(0)
 	if err := db.QueryWindows(ctx, q, func(WindowsPart) error { return nil }); err != nil {

@@ -259,7 +259,7 @@ func (e *sketchExporter) exportBatch(batch nodeBatch, b window.Bucket, finer []b
 		}
 		row := finer[0].metric.newRow(e.nodes.ID(buffered[at][0].Node), b, e.finishRow(nil))
 		e.pendingRows, buffered[at] = append(e.pendingRows, row), buffered[at][:0]
-		if err := e.memory.Need(querymem.Results, len(e.pendingRows), listedRecordBytes); err != nil {
+		if err := e.memory.Need(querymem.Results, len(e.pendingRows), exportedRowBytes); err != nil {
 			return err
 		}
 		if e.pendingBytes += len(row.Sketch); e.pendingBytes >= exportPartBytes {

@@ -14,7 +14,7 @@ import (
 
 // withAccount returns a context in which queries use the cache of finished days. Without an account they do not.
 func withAccount(ctx context.Context) context.Context {
-	ctx, _ = querymem.New(0, nil).Open(ctx)
+	ctx, _ = querymem.New(querymem.Limits{}, nil).Open(ctx)
 	return ctx
 }
 

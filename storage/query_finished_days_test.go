@@ -232,7 +232,7 @@ func TestFinishedDays_ConcurrentQueriesMatchTheirIndex(t *testing.T) {
 	t.Parallel()
 	f := newDaysFixture(t)
 	first := mustQuery(t, f.DB, window.Query{Metric: "m"})
-	budget := querymem.New(0, nil)
+	budget := querymem.New(querymem.Limits{}, nil)
 
 	var wg sync.WaitGroup
 	defer wg.Wait()

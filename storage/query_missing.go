@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -55,9 +56,18 @@ func (f missingNodeFinder) findSilentNodes(g metricGroup, reported *rows.NodeSet
 	if err != nil {
 		return nil, nil, err
 	}
+	if err := f.memory.Need(querymem.Nodes, nodes.Count, nodeNumberBytes); err != nil {
+		return nil, nil, err
+	}
+
 	expected := f.nodeFilter.filter(nodes.AppendTo(nil))
 	c := &window.Completeness{Before: before, Reported: reported.Count, Expected: len(expected)}
-	missing, err := f.filterSilentNodes(slices.DeleteFunc(expected, reported.Has), before)
+	absent := slices.DeleteFunc(expected, reported.Has)
+	if err := f.memory.Need(querymem.Nodes, len(absent), absentNodeBytes); err != nil {
+		return nil, nil, err
+	}
+
+	missing, err := f.filterSilentNodes(absent, before)
 	c.Missing = len(missing)
 	return c, missing, err
 }

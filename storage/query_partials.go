@@ -10,6 +10,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -25,7 +26,7 @@ func (db *DB) QueryPartials(ctx context.Context, q WindowsQuery, o federation.Op
 			return err
 		}
 	}
-	req.partial, req.countsOnly, req.inParts = &o, o.CountsOnly, true
+	req.partial, req.countsOnly = &o, o.CountsOnly
 	if o.OnlyExpiry {
 		before, err := db.queryExpiry(ctx, req)
 		if err != nil {
@@ -176,7 +177,7 @@ func (v *view) restrictTo(g federation.Grid) {
 	v.snapshotState = &restricted
 }
 
-// findAbsence is find for one of several clusters. It names all silent nodes, or examines the suspects.
+// findAbsence is find for one of several clusters. It names the silent nodes, or examines the suspects.
 func (f missingNodeFinder) findAbsence(g metricGroup, reported *rows.NodeSet) (*federation.Absence, error) {
 	if f.plan.previousSpan.Empty() {
 		return nil, nil
@@ -189,14 +190,22 @@ func (f missingNodeFinder) findAbsence(g metricGroup, reported *rows.NodeSet) (*
 		return nil, err
 	}
 	a := &federation.Absence{Before: c.Before, Reported: c.Reported, Expected: c.Expected}
-	for _, id := range f.idsOf(missing) {
+
+	// The gateway gives up once the names exceed its limit, so it needs no further ones.
+	for nameBytes := 0; len(missing) > 0 && nameBytes <= federation.MaxSuspectBytes; missing = missing[1:] {
+		id := f.nodes.ID(missing[0])
+		nameBytes += len(id)
 		a.Silent = append(a.Silent, federation.SilentNode{MissingNode: window.MissingNode{Node: id}})
 	}
-	return a, nil
+	return a, f.memory.Need(querymem.Response, len(a.Silent), silentNodeBytes)
 }
 
 func (f missingNodeFinder) examineSuspects(reported *rows.NodeSet) (*federation.Absence, error) {
 	a := &federation.Absence{Before: f.plan.grid.alignOutward(f.plan.previousSpan)}
+	if err := f.memory.Need(querymem.Response, len(f.plan.partial.Suspects), absentNodeBytes+silentNodeBytes); err != nil {
+		return nil, err
+	}
+
 	known, err := f.lookUpNodes(f.plan.partial.Suspects...)
 	if err != nil {
 		return nil, err

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 
@@ -24,7 +23,6 @@ import (
 // queryRequest is the common form of all kinds of query.
 type queryRequest struct {
 	query   window.Query
-	inParts bool                // see evaluate.Options
 	partial *federation.Options // set by QueryPartials
 
 	// The other fields serve QueryWindows.
@@ -43,7 +41,7 @@ func (r *queryRequest) listsSeveralWindows() bool {
 	return slices.ContainsFunc(r.windows, func(w window.Span) bool { return w != r.windows[0] })
 }
 
-// queryPlan describes which rows of one view a query reads. It does not change once it is built.
+// queryPlan describes which rows of one view a query reads. Only the covers of its passes change once it is built.
 type queryPlan struct {
 	queryRequest
 	rowKind rowKind
@@ -58,7 +56,7 @@ type queryPlan struct {
 	// not set without them.
 	selectedTime spanset.Set
 
-	passes []scanPass
+	passes []*scanPass
 	groups []metricGroup
 
 	conflictingUnits []string // units that differ among metrics that are merged together
@@ -68,12 +66,6 @@ type queryPlan struct {
 	// These fields serve QueryPartials; see federation.Head.
 	unknownMetric error
 	valuesSpan    window.Span
-}
-
-// scanPass is a pass over time, with the stored buckets that make up its spans.
-type scanPass struct {
-	evaluate.Pass
-	cover []window.Run
 }
 
 // metricGroup holds the metrics that share the values of the query's GroupBy labels, and so are
@@ -102,15 +94,6 @@ func (g metricGroup) locateRows() (metrics []source, span window.Span) {
 	return slices.Compact(metrics), span
 }
 
-// maxNodesPerScan returns how many nodes of a query by node fit in memory in every pass.
-func maxNodesPerScan(passes []scanPass) int {
-	most := math.MaxInt32
-	for _, pass := range passes {
-		most = min(most, pass.MaxNodes())
-	}
-	return most
-}
-
 // planner builds the plan of a request.
 type planner struct {
 	queryRequest
@@ -120,6 +103,13 @@ type planner struct {
 	probe         *scanner
 	nodeFilter    *nodeFilter
 	fallbackNodes []uint32 // the selected nodes of any metric, which all groups share beyond that limit
+	planBytes     int
+}
+
+// growPlan declares further memory of the plan.
+func (p *planner) growPlan(bytes int) error {
+	p.planBytes += bytes
+	return p.memory.Need(querymem.Plan, 1, p.planBytes)
 }
 
 func (p *planner) plan(maxSubwindows int) (_ *queryPlan, err error) {
@@ -131,6 +121,9 @@ func (p *planner) plan(maxSubwindows int) (_ *queryPlan, err error) {
 		return nil, err
 	}
 	if plan.expiredBefore, err = p.findExpiry(plan); err != nil {
+		return nil, err
+	}
+	if err := p.growPlan(len(plan.selectedTime)*selectedSpanBytes + len(p.windows)*listedWindowBytes); err != nil {
 		return nil, err
 	}
 	plan.storedWindows = p.resolveWindows(plan)
@@ -153,7 +146,11 @@ func (p *planner) plan(maxSubwindows int) (_ *queryPlan, err error) {
 	}
 	if plan.rowKind == nodeRows {
 		for i := range plan.groups {
-			if err := p.selectGroupNodes(&plan.groups[i], plan.grid, merged); err != nil {
+			g := &plan.groups[i]
+			if err := p.selectGroupNodes(g, plan.grid, merged); err != nil {
+				return nil, err
+			}
+			if err := p.memory.Need(querymem.Nodes, len(g.nodes), readNodeBytes); err != nil {
 				return nil, err
 			}
 		}
@@ -391,6 +388,9 @@ func (p *planner) planPasses(plan *queryPlan, maxSubwindows int) error {
 	if err != nil {
 		return err
 	}
+	if err := p.growPlan(len(windows) * slidingWindowBytes); err != nil {
+		return err
+	}
 	passes := evaluate.WindowPasses(*q, windows, maxSubwindows)
 
 	plan.resultSpan = plan.span
@@ -401,27 +401,21 @@ func (p *planner) planPasses(plan *queryPlan, maxSubwindows int) error {
 		return err
 	}
 
-	for _, pass := range passes {
-		plan.passes = append(plan.passes, scanPass{pass, plan.cover(nil, pass.Spans()...)})
-	}
+	plan.passes = lists.Map(passes, plan.newPass)
 	if p.numbers != nil || p.listsSeveralWindows() || q.Rolls() || plan.span.Empty() {
 		return nil
 	}
 
 	// No bucket of the cover may straddle the boundary of a step.
-	var cover []window.Run
+	pass := plan.newPass(evaluate.StepPass(*q, plan.span, plan.splitsBucket))
 	if q.CalendarStep != 0 {
-		parts, err := plan.cutAtSteps()
-		if err != nil {
-			return err
-		}
-		cover = plan.cover(nil, parts...)
+		pass.parts, err = plan.cutAtSteps()
 	} else {
 		steps := q.Steps(nil)
-		cover = plan.cover(func(w window.Width) bool { return q.Step != 0 && !steps.Fit(w, plan.span) }, plan.span)
+		pass.tooWide = func(w window.Width) bool { return q.Step != 0 && !steps.Fit(w, plan.span) }
 	}
-	plan.passes = []scanPass{{evaluate.StepPass(*q, plan.span, plan.splitsBucket), cover}}
-	return nil
+	plan.passes = []*scanPass{pass}
+	return err
 }
 
 // listWindows returns the sliding or listed windows of the query, if it needs passes for them. Each is widened
@@ -481,6 +475,9 @@ func (p *planner) chooseGroups(span window.Span, kind rowKind) (groups []metricG
 				at = len(groups)
 				indexByKey[key] = at
 				groups = append(groups, metricGroup{labels: labels})
+				if err := p.growPlan(groupBytes + len(labels)*groupLabelBytes + 2*len(key)); err != nil {
+					return err
+				}
 			}
 			previous = labels
 		}
@@ -514,7 +511,7 @@ func (p *planner) groupByMetric(req sourceRequest) (groups []metricGroup, _ erro
 		}
 
 		groups = append(groups, metricGroup{labels: []window.Label{{Value: string(t.metric.nameWithLabels())}}, metrics: []source{src}})
-		return p.memory.Need(querymem.List, len(groups), listedStringBytes+len(t.metric.name))
+		return p.growPlan(groupBytes + len(t.metric.name))
 	})
 
 	slices.SortFunc(groups, func(a, b metricGroup) int { return strings.Compare(a.labels[0].Value, b.labels[0].Value) })
@@ -554,7 +551,7 @@ func (p *planner) selectGroupNodes(g *metricGroup, grid *rowGrid, span window.Sp
 		cover := grid.appendCover(nil, grid.alignOutward(span), func(w window.Width) bool { return int64(w) > widest })
 		if nodes, ranges, err := p.probe.locateNodes(g.metrics, cover); !p.probe.reachedRowLimit(err) {
 			g.nodes, g.ranges = p.nodeFilter.filter(nodes.AppendTo(nil)), ranges
-			return err
+			return cmp.Or(err, p.growPlan(cap(g.nodes)*nodeNumberBytes+len(ranges)*nodeRangeBytes))
 		}
 	}
 	g.nodes, err = p.selectNodes(g.metrics, grid, span)
@@ -577,7 +574,9 @@ func (p *planner) selectNodes(metrics []source, grid *rowGrid, span window.Span)
 		p.fallbackNodes = p.nodeFilter.filter(active.AppendTo(nil))
 		return p.fallbackNodes, err
 	}
-	return p.nodeFilter.filter(nodes.AppendTo(nil)), err
+
+	selected := p.nodeFilter.filter(nodes.AppendTo(nil))
+	return selected, cmp.Or(err, p.growPlan(cap(selected)*nodeNumberBytes))
 }
 
 // countQuarantines returns how many active quarantines may exclude values from a result over span.

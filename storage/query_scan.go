@@ -20,16 +20,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// These sizes estimate the memory of a read for package querymem.
-const (
-	scanBytes         = 64 << 10 // a view with its cursors and accumulators
-	cachedBlockBytes  = 5 << 10
-	labelSetBytes     = 1 << 10
-	listedStringBytes = 200  // a name, value or series of a listing, with its encoding
-	listedRecordBytes = 1000 // likewise, a MetricInfo, NodeInfo or Row
-	bufferedRowBytes  = 200  // a stored row that an export has not merged yet
-)
-
 // queryLimits bound the cost of one query. Tests make them small.
 type queryLimits struct {
 	// maxLabelSets limits the metrics that a query has loaded at once, and so its memory. Each needs
@@ -77,6 +67,7 @@ type scanner struct {
 	rowsYielded int // a row and the head's deltas in its bucket count as one
 
 	loadedLabelSets, archivedSources int // see needLabelSets
+	keptRuns                         int // see coverOf
 }
 
 func newScanner(ctx context.Context, v *view, limits queryLimits) *scanner {

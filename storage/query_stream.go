@@ -2,7 +2,6 @@ package storage
 
 import (
 	"context"
-	"slices"
 	"sync"
 	"time"
 
@@ -36,8 +35,7 @@ const (
 func (db *DB) QueryStream(ctx context.Context, q window.Query, onPart func(window.Answer) error) error {
 	if q.ByNode {
 		return streamParts(ctx, db, onPart, func(ctx context.Context, send sendFunc[window.Answer]) error {
-			req := queryRequest{query: q, inParts: true}
-			_, err := db.runQuery(ctx, req, func(r *queryRun) error { return r.streamByNode(db.queryBatching, send) })
+			_, err := db.runQuery(ctx, queryRequest{query: q}, func(r *queryRun) error { return r.streamByNode(db.queryBatching, send) })
 			return err
 		})
 	}
@@ -59,7 +57,9 @@ func (r *queryRun) streamByNode(batching queryBatching, send sendFunc[window.Ans
 	// before anything is sent.
 	counter := estimateCounter{perResult: r.plan.query.Estimates()}
 	estimatesPerNode := make([]int, len(r.plan.groups))
+	partEstimates, partRows := 0, 0
 	for i, g := range r.plan.groups {
+		rowsBefore := r.scanner.rowsYielded
 		if err := runPasses(r.scanner.newSketchScan(g.metrics, nodeRowKeys, g.nodes), &counter, r.plan.passes...); err != nil {
 			return err
 		}
@@ -67,10 +67,15 @@ func (r *queryRun) streamByNode(batching queryBatching, send sendFunc[window.Ans
 			return evaluate.LimitError("step", evaluate.MaxEstimates, "estimates of one node")
 		}
 		estimatesPerNode[i], counter.perNode = counter.perNode, 0
+
+		nodes := min(len(g.nodes), maxNodesPerScan(r.plan.passes), max(1, batching.maxEstimatesPerPart/max(1, estimatesPerNode[i])))
+		partEstimates = max(partEstimates, nodes*estimatesPerNode[i])
+		partRows = max(partRows, nodes*(r.scanner.rowsYielded-rowsBefore)/max(1, len(g.nodes)))
 	}
+
 	// The memory must be declared before the first part. One part is computed while another is sent.
-	held := min(counter.total, 2*slices.Max(append(estimatesPerNode, batching.maxEstimatesPerPart)))
-	if err := r.evaluator.Expect(held/max(1, counter.perResult), r.scanner.rowsYielded); err != nil {
+	held := min(counter.total, 2*partEstimates)
+	if err := r.evaluator.Expect(held/max(1, counter.perResult), partRows); err != nil {
 		return err
 	}
 	part := r.answer()

@@ -130,7 +130,12 @@ func (p *planner) hasRows(plan *queryPlan, g *metricGroup, sources []source) (bo
 		visit = func(b bucketRows) error { return reader.read(b, func(int, evaluate.Row) error { return errFound }) }
 	}
 
-	err := p.probe.eachBucket(sources, plan.cover(nil, plan.resultSpan), visit)
+	cover, err := p.buildCover(plan, nil, plan.resultSpan)
+	if err != nil {
+		return false, err
+	}
+
+	err = p.probe.eachBucket(sources, cover, visit)
 	if errors.Is(err, errFound) || p.probe.reachedRowLimit(err) {
 		return true, nil
 	}

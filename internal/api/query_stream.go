@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -21,13 +20,16 @@ func PartToProto(part window.Answer, estimates int, send func(*dmtv1.QueryStream
 	if len(part.Results) == 0 {
 		return send(&dmtv1.QueryStreamResponse{Head: AnswerToProto(part)})
 	}
-	for chunk := range slices.Chunk(part.Results, max(1, maxEstimatesPerMessage/max(1, estimates))) {
-		if err := send(&dmtv1.QueryStreamResponse{Results: lists.Map(chunk, resultToProto)}); err != nil {
+	for chunk := range slices.Chunk(part.Results, ResultsPerMessage(estimates)) {
+		if err := send(&dmtv1.QueryStreamResponse{Results: resultsToProto(chunk)}); err != nil {
 			return err
 		}
 	}
 	return nil
 }
+
+// ResultsPerMessage returns how many results with the given number of estimates share a message of a stream.
+func ResultsPerMessage(estimates int) int { return max(1, maxEstimatesPerMessage/max(1, estimates)) }
 
 // EndToProto returns the last message of a streamed response with the given number of results.
 func EndToProto(results int) *dmtv1.QueryStreamResponse {

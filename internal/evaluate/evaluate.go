@@ -76,9 +76,7 @@ type Options struct {
 	CountsOnly bool         // results get no estimates, so only the headers of sketches are decoded
 	Numbers    *Numbers     // if set, the results are for a Table
 	Batching   Batching     // the zero value means the defaults
-
-	Memory  *querymem.Account
-	InParts bool // the caller does not encode all results as one message
+	Memory     *querymem.Account
 }
 
 // Evaluator computes the results of one query, one Evaluation at a time.
@@ -89,8 +87,9 @@ type Evaluator struct {
 
 	query   window.Query
 	numbers *Numbers
-	inParts bool
 	merger  *merger
+
+	resultSlots int // of the arrays that have held Results at once
 
 	partials    *partialCollector // nil unless ExportPartials was called
 	openBuckets openBucketsByNode // of Results, if they are for a Table
@@ -98,7 +97,7 @@ type Evaluator struct {
 
 // New returns an Evaluator, which the caller must close.
 func New(source Source, o Options) *Evaluator {
-	return &Evaluator{query: o.Query, numbers: o.Numbers, inParts: o.InParts, merger: newMerger(source, o)}
+	return &Evaluator{query: o.Query, numbers: o.Numbers, merger: newMerger(source, o)}
 }
 
 // Close releases the buffers of e. Its results stay valid.
@@ -114,25 +113,30 @@ func (e *Evaluator) Start(labels []window.Label, nodes []string) Evaluation {
 }
 
 // Describe sets the count and the estimates of r from a few sketches. If one cannot be decoded, it
-// returns the index of that sketch with the error.
-func (e *Evaluator) Describe(r *window.Result, sketches [][]byte) (int, error) {
+// returns the result of sketchError for the index of that sketch.
+func (e *Evaluator) Describe(r *window.Result, sketches [][]byte, sketchError func(index int, cause error) error) error {
 	w := e.merger.workers[0]
 	defer w.acc.Reset(e.merger.precision)
 	for i, encoded := range sketches {
 		if err := e.merger.mergeSketch(w, encoded); err != nil {
-			return i, err
+			return sketchError(i, err)
 		}
 	}
-	e.describe(r, w.acc)
-	return 0, nil
+	return e.describeOrExport(r, w.acc)
+}
+
+func (e *Evaluator) describeOrExport(r *window.Result, acc *sketch.Accumulator) error {
+	if e.partials == nil || acc.Count() == 0 {
+		e.describe(r, acc)
+		return nil
+	}
+	r.Count = acc.Count()
+	return e.collectPartial(Partial{Labels: r.Labels, Node: r.Node, Span: r.Span, Count: r.Count, Nodes: r.Nodes}, acc)
 }
 
 func (e *Evaluator) describe(r *window.Result, acc *sketch.Accumulator) {
 	switch r.Count = acc.Count(); {
-	case r.Count == 0:
-	case e.partials != nil:
-		e.collectPartial(Partial{Labels: r.Labels, Node: r.Node, Span: r.Span, Count: r.Count, Nodes: r.Nodes}, acc)
-	case e.merger.countsOnly:
+	case r.Count == 0, e.merger.countsOnly:
 	case e.numbers != nil:
 		e.describeForNumbers(r, acc)
 	default:
@@ -144,13 +148,14 @@ func (e *Evaluator) describe(r *window.Result, acc *sketch.Accumulator) {
 // MaxEstimates bounds Evaluator.Results: the number of results times the estimates per result.
 const MaxEstimates = 1 << 19
 
+func (e *Evaluator) maxResults() int { return MaxEstimates / max(1, e.query.Estimates()) }
+
 // checkRoomFor returns an error about a field of the query if n more results exceed MaxEstimates.
-// Otherwise it declares their memory.
 func (e *Evaluator) checkRoomFor(n int, field string) error {
-	if (len(e.Results)+n)*max(1, e.query.Estimates()) > MaxEstimates {
+	if len(e.Results)+n > e.maxResults() {
 		return LimitError(field, MaxEstimates, "estimates")
 	}
-	return e.Expect(len(e.Results)+n, 0)
+	return nil
 }
 
 // LimitError returns the *window.InputError for a result that is too large.

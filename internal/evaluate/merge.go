@@ -47,6 +47,7 @@ type merger struct {
 	workers []*worker // at least one
 
 	rowsAdded, bytesAdded int // of all rows so far
+	earlierBytes          int // of the intermediate sketches after the last emptyBuffer
 }
 
 // part holds rows that are to be merged into one sketch. The zero value is empty.
@@ -108,8 +109,19 @@ func (m *merger) emptyBuffer(parts []part) error {
 		parts[i].earlier = acc.Sketch()
 		return nil
 	})
+	rows := len(m.rows)
 	m.rows, m.nextRow = m.rows[:0], m.nextRow[:0]
-	return err
+	if err != nil {
+		return err
+	}
+
+	m.earlierBytes = 0
+	for i := range parts {
+		if s := parts[i].earlier; s != nil {
+			m.earlierBytes += sizeOf(s)
+		}
+	}
+	return m.needRows(rows)
 }
 
 // mergeEach merges and empties each wanted part, and passes its index and its sketch to done. It

@@ -6,6 +6,7 @@ import (
 	"math"
 	"math/big"
 	"sync/atomic"
+	"unsafe"
 
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -44,9 +45,6 @@ func (n nodeMerger) Add(node int, row Row) error {
 	if rows, err := n.merger.add(&n.open[node], row); err != nil || rows < n.merger.batching.NodeRows {
 		return err
 	}
-	if err := n.merger.needSketches(len(n.open)); err != nil {
-		return err
-	}
 	return n.merger.emptyBuffer(n.open)
 }
 
@@ -59,9 +57,6 @@ func mergeNodes[S *sketch.Sketch | []byte](n nodeMerger, keep func(*sketch.Accum
 			ids, parts = append(ids, n.nodes[i]), append(parts, n.open[i])
 			n.open[i] = part{}
 		}
-	}
-	if err := n.merger.needSketches(len(parts)); err != nil {
-		return nil, nil, err
 	}
 	kept = make([]S, len(parts))
 	err = n.merger.mergeEach(parts, (*part).hasValues, func(i int, acc *sketch.Accumulator) (err error) {
@@ -83,12 +78,16 @@ type votes struct {
 // End implements Sink.
 func (v *votes) End(b Boundary) error {
 	defer v.bins.Store(0)
+
+	var sizeBytes atomic.Int64
 	ids, sketches, err := mergeNodes(v.nodeMerger, func(acc *sketch.Accumulator) (*sketch.Sketch, error) {
 		s := acc.Sketch()
 		if v.bins.Add(int64(s.NumBins())) > maxVoteBins {
 			return nil, LimitError("nodes", maxVoteBins, "bins in the sketches of its nodes")
 		}
-		return s, v.merger.memory.Need(querymem.Sketches, int(v.bins.Load()), 2*16) // the mixture copies the bins
+
+		size := voterBytes + sizeOf(s) + s.NumBins()*binBytes // the mixture copies the bins
+		return s, v.merger.memory.Need(querymem.Sketches, 1, int(sizeBytes.Add(int64(size))))
 	})
 	if err != nil || len(ids) == 0 {
 		return err
@@ -97,7 +96,7 @@ func (v *votes) End(b Boundary) error {
 	if e.partials != nil {
 		return v.exportNodes(b, ids, sketches)
 	}
-	if err := cmp.Or(e.checkRoomFor(1, "step"), v.merger.source.Aborted()); err != nil {
+	if err := cmp.Or(e.checkRoomFor(1, "step"), e.growResults(1), v.merger.source.Aborted()); err != nil {
 		return err
 	}
 	if len(ids)*len(e.query.Quantiles) > MaxVoteQuantiles {
@@ -147,13 +146,13 @@ func (o *Outliers) End(Boundary) error {
 		return bytes.Clone(encoded), err
 	})
 	o.ids, o.sketches = append(o.ids, ids...), append(o.sketches, sketches...)
-	return cmp.Or(err, o.merger.memory.Need(querymem.Results, 1, len(o.ids)*resultBytes+int(o.sizeBytes.Load())))
+	return cmp.Or(err, o.merger.memory.Need(querymem.Sketches, 1, len(o.ids)*rankedBytes+int(o.sizeBytes.Load())))
 }
 
 // Rank orders the collected nodes by their effect on the median. It needs neither the rows nor an
 // open Evaluator.
 func (o *Outliers) Rank(q window.OutliersQuery) (window.Outliers, error) {
-	if err := o.merger.memory.Need(querymem.List, min(q.Top, len(o.ids)), encodingFactor*resultBytes); err != nil {
+	if err := o.merger.memory.Need(querymem.Results, min(q.Top, len(o.ids)), int(unsafe.Sizeof(window.Outlier{}))); err != nil {
 		return window.Outliers{}, err
 	}
 	var err error

@@ -58,7 +58,7 @@ func (e *Evaluator) ExportPartials(precision int, send func([]Partial) error) {
 }
 
 // collectPartial may be called from several goroutines. acc is ignored if only counts are needed.
-func (e *Evaluator) collectPartial(p Partial, acc *sketch.Accumulator) {
+func (e *Evaluator) collectPartial(p Partial, acc *sketch.Accumulator) error {
 	c := e.partials
 	switch {
 	case e.merger.countsOnly:
@@ -71,17 +71,20 @@ func (e *Evaluator) collectPartial(p Partial, acc *sketch.Accumulator) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.pending, c.sizeBytes = append(c.pending, p), c.sizeBytes+len(p.Sketch)+resultBytes
+	c.pending = append(c.pending, p)
+	c.sizeBytes += partialBytes + cap(p.Sketch)
+
+	// One batch is collected while the previous one is sent.
+	return e.merger.memory.Need(querymem.List, 2, c.sizeBytes)
 }
 
 // FlushPartials sends the collected partials in order, and empties e.Results.
 func (e *Evaluator) FlushPartials() error {
 	c := e.partials
-	list, sizeBytes := c.pending, c.sizeBytes
+	list := c.pending
 	c.pending, c.sizeBytes, e.Results = nil, 0, e.Results[:0]
-	// One batch is collected while the previous one is sent.
-	if err := e.merger.memory.Need(querymem.List, 2, sizeBytes); err != nil || len(list) == 0 {
-		return err
+	if len(list) == 0 {
+		return nil
 	}
 	slices.SortFunc(list, ComparePartials(e.query))
 	return c.send(list)
@@ -92,18 +95,21 @@ func (v *votes) exportNodes(b Boundary, ids []string, sketches []*sketch.Sketch)
 	acc := v.merger.workers[0].acc
 	for i, s := range sketches {
 		acc.Merge(s)
-		v.evaluator.collectPartial(Partial{Labels: v.labels, Node: ids[i], Span: b.Window, Count: s.Count(), Nodes: 1}, acc)
+		err := v.evaluator.collectPartial(Partial{Labels: v.labels, Node: ids[i], Span: b.Window, Count: s.Count(), Nodes: 1}, acc)
 		acc.Reset(v.merger.precision)
+		if err != nil {
+			return err
+		}
 	}
 	return v.evaluator.FlushPartials()
 }
 
 // exportSelected collects the values that v has selected.
-func (t *Table) exportSelected(p Partial, v *sketch.Vectors) {
+func (t *Table) exportSelected(p Partial, v *sketch.Vectors) error {
 	acc := t.merger.workers[0].acc
+	defer acc.Reset(t.merger.precision)
 	if !t.merger.countsOnly {
 		v.MergeInto(acc)
 	}
-	t.collectPartial(p, acc)
-	acc.Reset(t.merger.precision)
+	return t.collectPartial(p, acc)
 }

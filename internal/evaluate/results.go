@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"github.com/distributed-median-tracker/dmt/internal/query/accpool"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -33,8 +35,9 @@ type windowResults struct {
 	endedKeys []resultKey
 
 	// Overlapping windows: the boundaries since the last drain, and the state of each series.
-	boundaries []Boundary
-	sliding    []slidingWindow
+	boundaries   []Boundary
+	sliding      []slidingWindow
+	slidingBytes atomic.Int64 // of their sketches
 }
 
 type resultKey struct {
@@ -85,11 +88,8 @@ func (r *windowResults) endOverlapping(b Boundary) error {
 	if err := r.mergeEndedWindows(); err != nil {
 		return err
 	}
-	if err := r.merger.needSketches(min(b.Subwindows*len(r.open), r.merger.rowsAdded)); err != nil {
-		return err
-	}
 	if r.sliding == nil {
-		r.sliding = make([]slidingWindow, len(r.open))
+		r.sliding = slices.Repeat([]slidingWindow{{declareGrowth: r.declareSlidingGrowth}}, len(r.open))
 	}
 	if b.endsSubwindow() {
 		for i, p := range r.open {
@@ -101,6 +101,10 @@ func (r *windowResults) endOverlapping(b Boundary) error {
 		return nil
 	}
 	return r.drain()
+}
+
+func (r *windowResults) declareSlidingGrowth(bytes int) error {
+	return r.merger.memory.Need(querymem.Sketches, 1, int(r.slidingBytes.Add(int64(bytes))))
 }
 
 // Finish implements Evaluation.
@@ -142,9 +146,6 @@ func (r *windowResults) slideWindows() error {
 		return nil
 	}
 	m, windows := r.merger, len(r.boundaries)-len(r.sliding[0].unmerged)
-	if err := r.Expect(len(r.Results)+windows*len(r.sliding), 0); err != nil {
-		return err
-	}
 	err := r.appendResults(windows*len(r.sliding), func(results []window.Result) error {
 		return m.parallelFor(len(r.sliding), m.workersFor(len(m.rows)), func(w *worker, series int) error {
 			return r.slideSeries(w, series, results[series*windows:])
@@ -169,11 +170,15 @@ func (r *windowResults) slideSeries(w *worker, series int, results []window.Resu
 			if err := r.merger.merge(w, &parts[0], len(r.sliding) == 1); err != nil {
 				return err
 			}
-			s.push(w.acc, back, precision)
+			if err := s.push(w.acc, back, precision); err != nil {
+				return err
+			}
 			parts = parts[1:]
 			continue
 		}
-		s.mergeLastSubwindows(b.Subwindows, w.acc, back, precision)
+		if err := s.mergeLastSubwindows(b.Subwindows, w.acc, back, precision); err != nil {
+			return err
+		}
 		if w.acc.Count() > 0 {
 			if err := r.fillResult(&results[0], resultKey{series, b}, w.acc); err != nil {
 				return err
@@ -189,10 +194,11 @@ func (r *windowResults) slideSeries(w *worker, series int, results []window.Resu
 
 // appendResults passes n new results to fill, and keeps those that get values.
 func (r *windowResults) appendResults(n int, fill func([]window.Result) error) error {
-	first := len(r.Results)
-	if first+n > cap(r.Results) {
-		r.Results = slices.Grow(r.Results, max(first, n)) // at least double the capacity, because results are costly to copy
+	if err := r.growResults(n); err != nil {
+		return err
 	}
+
+	first := len(r.Results)
 	added := r.Results[first : first+n]
 	clear(added)
 	err := fill(added)
@@ -213,7 +219,9 @@ func (r *windowResults) fillResult(result *window.Result, key resultKey, acc *sk
 	if r.query.ByNode {
 		result.Nodes = 1
 	}
-	r.describe(result, acc)
+	if err := r.describeOrExport(result, acc); err != nil {
+		return err
+	}
 	if r.numbers != nil && r.partials == nil && !r.merger.countsOnly {
 		r.openBuckets.add(result.Node, acc)
 	}

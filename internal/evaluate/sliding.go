@@ -28,48 +28,71 @@ type slidingWindow struct {
 	// merge of all entries in the back stack, saved between calls of slideSeries
 	backStackMerge  sketch.Sketch
 	subwindowsAdded int // number of subwindows pushed so far, including empty ones
-	freeSketches    []*sketch.Sketch
+	freeSketches    []subwindowSketch
+
+	// declareGrowth receives each increase in the memory of the sketches. A merge in the front stack may be far
+	// larger than the rows of its subwindow.
+	declareGrowth func(bytes int) error
 }
 
 type subwindowSketch struct {
 	subwindowNumber int
 	sketch          *sketch.Sketch
+	sizeBytes       int // the most that the sketch has had, since it keeps its capacity
+}
+
+// store copies acc to an entry.
+func (w *slidingWindow) store(s *subwindowSketch, acc *sketch.Accumulator) error {
+	acc.CopyTo(s.sketch)
+
+	growth := sizeOf(s.sketch) - s.sizeBytes
+	if growth <= 0 {
+		return nil
+	}
+	s.sizeBytes += growth
+	return w.declareGrowth(growth)
 }
 
 // push appends a subwindow to the queue. It takes the subwindow's values from acc, and empties acc.
 // It also adds them to the second accumulator, which holds the merge of the back stack.
-func (w *slidingWindow) push(acc, back *sketch.Accumulator, precision int) {
+func (w *slidingWindow) push(acc, back *sketch.Accumulator, precision int) error {
 	w.subwindowsAdded++
 	if acc.Count() == 0 {
-		return
+		return nil
 	}
-	s := subwindowSketch{subwindowNumber: w.subwindowsAdded - 1}
+
+	var s subwindowSketch
 	if n := len(w.freeSketches); n > 0 {
-		s.sketch, w.freeSketches = w.freeSketches[n-1], w.freeSketches[:n-1]
+		s, w.freeSketches = w.freeSketches[n-1], w.freeSketches[:n-1]
 	} else {
 		s.sketch = new(sketch.Sketch)
 	}
-	acc.CopyTo(s.sketch)
+	s.subwindowNumber = w.subwindowsAdded - 1
+	err := w.store(&s, acc)
+
 	w.queue = append(w.queue, s)
 	back.MergeAccumulator(acc)
 	acc.Reset(precision)
+	return err
 }
 
 // mergeLastSubwindows drops all but the last n subwindows, and merges the remaining ones into acc,
 // which must be empty.
-func (w *slidingWindow) mergeLastSubwindows(n int, acc, back *sketch.Accumulator, precision int) {
+func (w *slidingWindow) mergeLastSubwindows(n int, acc, back *sketch.Accumulator, precision int) error {
 	for ; len(w.queue) > 0 && w.queue[0].subwindowNumber < w.subwindowsAdded-n; w.queue = w.queue[1:] {
-		w.freeSketches = append(w.freeSketches, w.queue[0].sketch)
+		w.freeSketches = append(w.freeSketches, w.queue[0])
 		w.frontStackLen--
 	}
 	if w.frontStackLen < 0 {
-		for _, s := range slices.Backward(w.queue) {
+		for i, s := range slices.Backward(w.queue) {
 			acc.Merge(s.sketch)
-			acc.CopyTo(s.sketch)
+			if err := w.store(&w.queue[i], acc); err != nil {
+				return err
+			}
 		}
 		w.frontStackLen = len(w.queue)
 		back.Reset(precision)
-		return
+		return nil
 	}
 	if w.frontStackLen > 0 {
 		acc.Merge(w.queue[0].sketch)
@@ -77,6 +100,7 @@ func (w *slidingWindow) mergeLastSubwindows(n int, acc, back *sketch.Accumulator
 	if w.frontStackLen < len(w.queue) {
 		acc.MergeAccumulator(back)
 	}
+	return nil
 }
 
 // slidingNodeCounter counts the distinct nodes in a sliding window. It records each node only under

@@ -211,7 +211,10 @@ func (t *Table) computeWindows(s *Series, v *sketch.Vectors) error {
 		case totals[0] == totals[1]:
 			continue
 		case t.partials != nil:
-			t.exportSelected(Partial{Labels: s.Labels, Node: s.Node, Span: t.windows[k], Count: v.Select(slots[0], slots[1])}, v)
+			p := Partial{Labels: s.Labels, Node: s.Node, Span: t.windows[k], Count: v.Select(slots[0], slots[1])}
+			if err := t.exportSelected(p, v); err != nil {
+				return err
+			}
 		case totals == previous:
 			s.Values = append(s.Values, s.Values[len(s.Values)-len(s.Values)/len(s.Windows):]...)
 		default:

@@ -27,6 +27,9 @@ type Options struct {
 	Suspects []string
 }
 
+// MaxSuspectBytes limits the names of Options.Suspects, so that they fit into a request.
+const MaxSuspectBytes = 2 << 20
+
 // Part is one piece of a cluster's response. The first has Head, and the last has End.
 type Part struct {
 	Head *Head
@@ -81,8 +84,8 @@ type Absence struct {
 	Before             window.Span // as in window.Completeness
 	Reported, Expected int
 
-	// Silent lists the missing nodes by name. With Options.Suspects, it has instead the details of each
-	// suspect that the cluster knows, except for those in Present.
+	// Silent lists the missing nodes by name, and may end once the names exceed MaxSuspectBytes. With
+	// Options.Suspects, it has instead the details of each suspect that the cluster knows, except for those in Present.
 	Silent []SilentNode
 	// Present lists the suspects that have values in the window, or were live in it.
 	Present []string

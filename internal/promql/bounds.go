@@ -56,7 +56,7 @@ func (v *evaluation) clampToBounds(r *sketchQuery, isRoot bool, series []prom.Se
 		selector.estimateOrBound = bound
 		query.resolvedSelector = &selector
 
-		numPoints := v.numPoints
+		numPoints, heldBytes := v.numPoints, v.heldBytes
 		compute, err := v.planConsistentSeries(&query, isRoot)
 		if err != nil {
 			return err
@@ -72,7 +72,7 @@ func (v *evaluation) clampToBounds(r *sketchQuery, isRoot bool, series []prom.Se
 			}
 			return estimate
 		})
-		v.numPoints = numPoints
+		v.numPoints, v.heldBytes = numPoints, heldBytes
 	}
 	return nil
 }

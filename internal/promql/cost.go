@@ -4,8 +4,6 @@ import (
 	"strings"
 
 	"github.com/prometheus/prometheus/promql/parser"
-
-	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 )
 
 // This file rejects expressions whose cost Prometheus' engine does not limit. The engine limits the
@@ -31,24 +29,13 @@ const (
 	typicalLabelBytes = 128
 )
 
-// These sizes estimate the memory of an expression for package querymem.
-const (
-	pointBytes       = 64   // a precomputed point, with the summaries that it is computed from
-	seriesBytes      = 1000 // a series without its points
-	enginePointBytes = 16
-	engineMatrices   = 3 // two operands and a result
-
-	// decodingFactor is the ratio of the memory for decoding a response of the upstream to its size.
-	decodingFactor = 8
-)
-
 // labelSizeEstimate estimates the size of a series' labels after calls of label_replace and
 // label_join.
 type labelSizeEstimate struct{ longestLabelBytes, addedLabelBytes int }
 
 // checkCost rejects an expression that would be too expensive to evaluate at the given times. It
 // must also run after the data has been read, because the cost of count_values depends on the
-// number of points. It then declares the memory that the engine needs.
+// number of points.
 func (v *evaluation) checkCost(e parser.Expr, at Instants) (labelSizeEstimate, error) {
 	if n, ok := e.(*parser.SubqueryExpr); ok {
 		inner := subqueryInstants(n, at)
@@ -65,7 +52,6 @@ func (v *evaluation) checkCost(e parser.Expr, at Instants) (labelSizeEstimate, e
 		}
 		cost = labelSizeEstimate{max(cost.longestLabelBytes, c.longestLabelBytes), cost.addedLabelBytes + c.addedLabelBytes}
 	}
-	series := v.numSeries + 1
 	switch n := e.(type) {
 	case *parser.Call:
 		var err error
@@ -77,11 +63,11 @@ func (v *evaluation) checkCost(e parser.Expr, at Instants) (labelSizeEstimate, e
 			break
 		}
 		// in the worst case, each point becomes a separate series
-		if series = max(v.numPoints, at.Len()); series*at.Len() > maxSeriesSteps {
+		if series := max(v.numPoints, at.Len()); series*at.Len() > maxSeriesSteps {
 			return cost, executionError("count_values may make too many series for %d steps: use a longer step, or select fewer series", at.Len())
 		}
 	}
-	return cost, v.memory.Need(querymem.Points, series, seriesBytes+cost.addedLabelBytes+at.Len()*enginePointBytes*engineMatrices)
+	return cost, nil
 }
 
 // checkSubquery rejects a subquery with too many steps or points. It is given the evaluation times
@@ -118,7 +104,6 @@ func (c labelSizeEstimate) addRelabelingCost(call *parser.Call) (labelSizeEstima
 // chargeSeriesTimesSteps multiplies the number of series by the number of evaluation steps, and
 // adds the product to the expression's running total. It fails if the total exceeds maxSeriesSteps.
 func (v *evaluation) chargeSeriesTimesSteps(series int, at Instants) error {
-	v.numSeries += series
 	if v.totalSeriesTimesSteps += series * at.Len(); v.totalSeriesTimesSteps > maxSeriesSteps {
 		return executionError("the expression has %d series over %d steps: aggregate with sum by (..), or use a longer step", series, at.Len())
 	}

@@ -1,6 +1,7 @@
 package promql
 
 import (
+	"cmp"
 	"math"
 	"slices"
 
@@ -69,8 +70,9 @@ func (v *evaluation) findGroupEdges(r *sketchQuery, isRoot bool) (groupEdges, er
 	filter.DistinctLabels = append([]string{}, plan.groupBy...)
 
 	fewestEdges := math.MaxInt
+	var memoryErr error
 	err := v.Source.BucketEdges(v.ctx, filter, func(s storage.Series, edges []float64) {
-		if len(e.all) > layout.MaxEdges {
+		if len(e.all) > layout.MaxEdges || memoryErr != nil {
 			return
 		}
 		fewestEdges = min(fewestEdges, len(edges))
@@ -79,8 +81,17 @@ func (v *evaluation) findGroupEdges(r *sketchQuery, isRoot bool) (groupEdges, er
 			group = s.Metric.Group(plan.groupBy)
 		}
 		key := string(plan.labelsOf(group, s.Node).Bytes(nil))
-		e.byLabels[key], e.all = layout.Union(edges, e.byLabels[key]), layout.Union(edges, e.all)
+		before, isKnown := e.byLabels[key]
+		e.byLabels[key], e.all = layout.Union(edges, before), layout.Union(edges, e.all)
+
+		added := 8 * (len(e.byLabels[key]) - len(before))
+		if !isKnown {
+			added += groupEdgesBytes + len(key)
+		}
+		memoryErr = v.hold(added)
 	})
+	err = cmp.Or(err, memoryErr)
+
 	isComplete := len(e.all) > 0 && len(e.all) <= layout.MaxEdges
 	for _, edges := range e.byLabels {
 		isComplete = isComplete && len(edges) > 0
@@ -198,18 +209,21 @@ func (v *evaluation) planBucketSeries(r *sketchQuery, isRoot bool) (_ seriesFunc
 				if buckets[i].edge.Infinite() <= 0 {
 					column = f.firstColumn() + offsets[i]
 				}
-				switch points, err := f.computePoints(s, column); {
+				points, err := f.computePoints(s, column)
+				switch {
 				case err != nil || len(points) == 0:
 					return err
 				case r.keepsLabel(LeLabel):
-					l := labels.NewBuilder(s.labels).Set(LeLabel, buckets[i].leValue).Labels()
-					series = append(series, prom.Series{Metric: l, Floats: points})
+					err = v.appendSeries(&series, labels.NewBuilder(s.labels).Set(LeLabel, buckets[i].leValue).Labels(), points)
 				case k == 0:
-					series = append(series, prom.Series{Metric: s.labels, Floats: points})
+					err = v.appendSeries(&series, s.labels, points)
 				default:
 					for n, p := range points {
 						series[len(series)-1].Floats[n].F += p.F
 					}
+				}
+				if err != nil {
+					return err
 				}
 			}
 			return nil

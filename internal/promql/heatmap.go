@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"math"
+	"unsafe"
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql/parser"
@@ -63,6 +64,9 @@ func (v *evaluation) evaluateHeatMap(r *sketchQuery) (*Result, error) {
 	if err := v.planWindows(r); err != nil {
 		return nil, err
 	}
+	if err := v.hold(r.instants.Len() * stepBytes); err != nil {
+		return nil, err
+	}
 	edges, closed, err := v.chooseEdges(r)
 	if err != nil {
 		return nil, err
@@ -94,12 +98,14 @@ func (v *evaluation) evaluateHeatMap(r *sketchQuery) (*Result, error) {
 			return err
 		}
 		m := HeatMap{s.labels, make([]Histogram, len(samples))}
+		size := seriesBytes + int(s.labels.ByteSize())
 		for i, p := range samples {
 			m.Histograms[i] = r.applyRateToHistogram(p.outer, &f.windows[p.stepIndex])
 			m.Histograms[i].T = r.instants.At(p.stepIndex)
+			size += int(unsafe.Sizeof(Histogram{})) + cap(p.outer.Bins)*int(unsafe.Sizeof(Bin{}))
 		}
 		result.HeatMaps = append(result.HeatMaps, m)
-		return v.addToPointCount(len(samples) * f.pointsChargedPerValue)
+		return cmp.Or(v.addToPointCount(len(samples)*f.pointsChargedPerValue), v.hold(size))
 	})
 	return result, cmp.Or(err, v.ctx.Err())
 }

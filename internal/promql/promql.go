@@ -150,7 +150,7 @@ type Result struct {
 func (r *Result) SizeBytes() (size int64, ok bool) {
 	matrix, ok := r.Value.(prom.Matrix)
 	for _, s := range matrix {
-		size += int64(seriesBytes+cap(s.Floats)*enginePointBytes) + int64(s.Metric.ByteSize())
+		size += int64(sizeOfSeries(s))
 	}
 	return size, ok
 }
@@ -211,7 +211,7 @@ type evaluation struct {
 	isCheckedForMissingNodes map[string]bool
 	numPoints                int // points held so far, limited by maxPoints
 	totalSeriesTimesSteps    int // series times steps so far, limited by maxSeriesSteps
-	numSeries                int // precomputed series so far
+	heldBytes                int // see hold
 	forwardedBytes           int // size of the upstream responses that were decoded for whole steps
 	wideIntervals            display.Widths
 }
@@ -305,7 +305,7 @@ func (v *evaluation) evaluatePlan(root *parser.Expr, at Instants) (*Result, erro
 			return &Result{Value: prom.Matrix(precomputed[name])}, v.ctx.Err()
 		}
 	}
-	return v.runEngine(*root, precomputed, at)
+	return v.runEngineWithinMemory(*root, precomputed, at)
 }
 
 // precomputeSubexprs evaluates the planned subexpressions, and replaces each with a selector of its
@@ -339,7 +339,10 @@ func (v *evaluation) precomputeSubexprs(root *parser.Expr) (precomputedSeries, e
 	}
 	compute := make([]seriesFunc, len(local))
 	for i, p := range local {
-		var err error
+		err := v.hold(p.instants.Len() * stepBytes)
+		if err != nil {
+			return nil, err
+		}
 		if compute[i], err = v.planSubexpr(p, p.expr == root); err != nil {
 			return nil, err
 		}
@@ -359,5 +362,5 @@ func (v *evaluation) addToPointCount(points int) error {
 	if v.numPoints += points; v.numPoints > maxPoints {
 		return executionError("the expression reads more than %d points: select fewer series, aggregate with sum by (..), or use a longer step", maxPoints)
 	}
-	return v.memory.Need(querymem.Points, v.numPoints, pointBytes)
+	return nil
 }

@@ -32,6 +32,15 @@ type relabeling struct {
 // parseRelabeling parses a label_replace or label_join call. It returns nil if the call is invalid,
 // involves le, or sets the metric name.
 func parseRelabeling(c *parser.Call) *relabeling {
+	l := compileRelabeling(c)
+	if l == nil || l.targetLabel == "" || l.targetLabel == LeLabel || l.targetLabel == NameLabel || slices.Contains(l.sourceLabels, LeLabel) {
+		return nil
+	}
+	return l
+}
+
+// compileRelabeling is parseRelabeling for any labels. It returns nil only for an invalid pattern.
+func compileRelabeling(c *parser.Call) *relabeling {
 	argument := func(i int) string { return stringLiteralValue(c.Args[i]) }
 	l := &relabeling{targetLabel: argument(1), replacementOrSeparator: argument(2), sourceLabels: sourceLabels(c)}
 	if c.Func.Name == "label_replace" {
@@ -39,9 +48,6 @@ func parseRelabeling(c *parser.Call) *relabeling {
 		if l.pattern, err = regexp.Compile("^(?s:" + argument(4) + ")$"); err != nil {
 			return nil
 		}
-	}
-	if l.targetLabel == "" || l.targetLabel == LeLabel || l.targetLabel == NameLabel || slices.Contains(l.sourceLabels, LeLabel) {
-		return nil
 	}
 	return l
 }

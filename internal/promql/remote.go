@@ -1,6 +1,7 @@
 package promql
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strconv"
@@ -10,6 +11,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -24,7 +26,7 @@ type Remote interface {
 // has on it, and whether they group, join or relabel by it. The conditions are nil if there are none, or
 // if an expression is invalid.
 func UsageOf(label string, expressions ...string) (selectors [][]storage.LabelCondition, groups bool) {
-	if !slices.ContainsFunc(expressions, func(text string) bool { return strings.Contains(text, label) }) {
+	if !mentions(label, expressions) {
 		return nil, false
 	}
 	for _, text := range expressions {
@@ -55,14 +57,28 @@ func UsageOf(label string, expressions ...string) (selectors [][]storage.LabelCo
 	return selectors, groups
 }
 
+func mentions(label string, expressions []string) bool {
+	return slices.ContainsFunc(expressions, func(text string) bool { return strings.Contains(text, label) })
+}
+
+// ReserveForUsage waits for the memory that UsageOf needs, which the request then holds. It must not be called
+// within querymem.Run.
+func ReserveForUsage(ctx context.Context, label string, expressions ...string) error {
+	if !mentions(label, expressions) {
+		return nil
+	}
+	_, err := querymem.Run(ctx, func(ctx context.Context) (struct{}, error) { return struct{}{}, DeclareParsing(ctx, expressions...) })
+	return err
+}
+
 // CompilePatterns prepares conditions from another process for matching, in place. Their patterns
 // together have the limits of one expression.
-func CompilePatterns(conditions []match.Condition) error {
+func CompilePatterns(ctx context.Context, conditions []match.Condition) error {
 	var all strings.Builder
 	for _, c := range conditions {
 		all.WriteString(strconv.Quote(c.Pattern))
 	}
-	if err := checkExpressionSize(all.String()); err != nil {
+	if err := cmp.Or(checkExpressionSize(all.String()), DeclareParsing(ctx, all.String())); err != nil {
 		return err
 	}
 	for i, c := range conditions {

@@ -13,7 +13,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/liveneed"
-	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -56,6 +55,7 @@ type scannedSeries struct {
 	live    spanset.Set // complete only in the windows without values
 
 	emptySpan *window.Span // caches scan.encloseEmptyWindows
+	sizeBytes int          // held until the last reader has visited the series
 }
 
 // timeBounds encloses the windows with values and the live spans of s.
@@ -121,35 +121,44 @@ func (s *scan) fetch() error {
 		return s.addToPointCount(n * s.pointsChargedPerValue)
 	}
 	byLabels := make(map[string]*scannedSeries)
-	seriesOf := func(group []window.Label, node string) *scannedSeries {
+	// seriesOf returns the series of a result, and declares the memory that the caller is about to add to it.
+	seriesOf := func(group []window.Label, node string, addedBytes int) (*scannedSeries, error) {
 		l := s.labelPlan.labelsOf(group, node)
 		key := string(l.Bytes(nil))
-		if byLabels[key] == nil {
-			byLabels[key] = &scannedSeries{labels: l}
+		series := byLabels[key]
+		if series == nil {
+			series = &scannedSeries{labels: l}
+			byLabels[key] = series
+			addedBytes += scannedSeriesBytes + 2*len(key)
 		}
-		return byLabels[key]
+		series.sizeBytes += addedBytes
+		return series, s.hold(addedBytes)
 	}
 	var last evaluate.Series
 	r := s.first
 	n := evaluate.Numbers{Bound: r.estimateOrBound, ExcludeEdges: true, Extremes: s.extremes, InnerWindows: s.needsFullyCoveredBuckets}
 	n.OnResult, n.OnSeries = s.wideIntervals.Add, func(numbers evaluate.Series) error {
-		series := seriesOf(numbers.Labels, numbers.Node)
+		series, err := seriesOf(numbers.Labels, numbers.Node, 4*cap(numbers.Windows)+8*cap(numbers.Values))
+		if err != nil {
+			return err
+		}
 		if series.numbers.Windows != nil {
 			return errNodesCollide
 		}
 		series.numbers, last = numbers, numbers
 		points := len(numbers.Windows) * len(s.requested) / max(len(s.requested), len(numbers.Spans)) // without inner windows
-		return cmp.Or(countValues(points), s.memory.Need(querymem.Points, len(byLabels), seriesBytes))
+		return countValues(points)
 	}
 	q := r.storageQuery(s.query)
 	q.Windows = s.requested
 	q.GroupKey = s.labelPlan.groupKeyFunc()
 	if r.resultKind != kindPresence {
 		q.OnGap = func(result *window.Result) error {
-			series := seriesOf(result.Labels, result.Node)
+			values := n.Append(nil, result)
+			series, err := seriesOf(result.Labels, result.Node, gapBytes+8*cap(values))
 			isEstimated := slices.ContainsFunc(result.Counts, func(c window.RangeCount) bool { return !c.Exact() })
-			series.gaps = append(series.gaps, gapValues{result.Span, n.Append(nil, result), isEstimated})
-			return countValues(1)
+			series.gaps = append(series.gaps, gapValues{result.Span, values, isEstimated})
+			return cmp.Or(err, countValues(1))
 		}
 	}
 	fetchLiveGroups := s.planLiveGroups(func(group []window.Label) window.Span {
@@ -169,11 +178,14 @@ func (s *scan) fetch() error {
 		!slices.ContainsFunc(s.spanIndexes, func(i summaryPair[int32]) bool { return i.outer == 0 })
 	if !isFull {
 		live, err := fetchLiveGroups()
-		if err := cmp.Or(err, s.memory.Need(querymem.Points, len(live), seriesBytes)); err != nil {
+		if err != nil {
 			return err
 		}
 		for _, l := range live {
-			series := seriesOf(l.Labels, l.Node)
+			series, err := seriesOf(l.Labels, l.Node, liveSpanBytes*len(l.Spans))
+			if err != nil {
+				return err
+			}
 			series.live = spanset.AddAll(series.live, l.Spans)
 		}
 	}

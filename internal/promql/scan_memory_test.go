@@ -37,7 +37,7 @@ func wideHistogramStore(t *testing.T, nodes int) *testStore {
 
 // declaredMiB evaluates a median, and returns the memory that it took from the budget.
 func (s *testStore) declaredMiB(expression string) (size int64) {
-	budget := querymem.New(-1, nil)
+	budget := querymem.New(querymem.Limits{SharedBytes: -1}, nil)
 	ctx, _ := budget.Open(s.t.Context())
 	r, err := Evaluator{Source: s.db, Now: time.Unix(s.now, 0), Tiers: s.tiers}.Eval(ctx, expression, graph(60, 60, 10))
 	if err != nil || matrixOf(r)[0].Floats[0].F != 100 {

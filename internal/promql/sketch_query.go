@@ -99,6 +99,7 @@ func (f *scanReader[R]) eachSeries(visit func(*scannedSeries) error) error {
 		clear(f.rowEnds)
 		if f.numReaders == 0 {
 			f.series[i] = nil
+			f.heldBytes -= s.sizeBytes
 		}
 	}
 	if f.hasSamples {
@@ -169,10 +170,10 @@ func planFloatSeries[R any](v *evaluation, r *sketchQuery, calc windowResultCalc
 			v.warnOpenBuckets(r, &s.numbers.OpenBuckets, &calc.query)
 
 			points, err := f.computePoints(s, f.firstColumn())
-			if len(points) > 0 {
-				series = append(series, prom.Series{Metric: s.labels, Floats: points})
+			if err != nil || len(points) == 0 {
+				return err
 			}
-			return err
+			return v.appendSeries(&series, s.labels, points)
 		})
 		return series, err
 	}

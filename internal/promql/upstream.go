@@ -59,7 +59,7 @@ func (v *evaluation) upstreamSeries(ctx context.Context, e parser.Expr, at Insta
 			return nil, executionError("%s from the upstream Prometheus: %v", abbreviateExpr(e), err)
 		}
 		for _, s := range series {
-			if err := v.addToPointCount(len(s.Floats)); err != nil {
+			if err := cmp.Or(v.addToPointCount(len(s.Floats)), v.hold(sizeOfSeries(s))); err != nil {
 				return nil, err
 			}
 			key := string(s.Metric.Bytes(nil))

@@ -84,7 +84,7 @@ func (f *frontend) prepareReads(shutdownCtx context.Context, o Options, store co
 	if f.upstream != nil {
 		f.coverage = coverage.NewCache(store, f.probeUpstream, o.RemoteWrite)
 	}
-	f.queryMemory = querymem.New(o.QueryMemoryBytes, shutdownCtx.Done())
+	f.queryMemory = querymem.New(querymem.Limits{SharedBytes: o.QueryMemoryBytes, ProcessBytes: o.ProcessMemoryBytes}, shutdownCtx.Done())
 	f.metrics.RegisterQueryMemory(f.queryMemory)
 }
 
@@ -132,7 +132,7 @@ func (f *frontend) handlerOptions(audit ...connect.Interceptor) connect.HandlerO
 func (f *frontend) newHTTPServer(o Options, routes []route.Route, authorize route.Middleware) *http.Server {
 	mux := route.NewMux(routes, httpjson.NotFound,
 		route.WithClientAddress(o.TrustedProxies.ClientAddress), withRejectionSource, authorize, ignoreMemberRejections, withWritableNames,
-		f.listener.Wrap, f.admission.Wrap, query.WithBudget(f.queryMemory), withStreamDeadlines)
+		f.listener.Wrap, f.admission.Wrap, query.WithBudget(f.queryMemory, f.log), withStreamDeadlines)
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true)

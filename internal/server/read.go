@@ -74,6 +74,9 @@ func (s *readService) Query(ctx context.Context, req *connect.Request[dmtv1.Quer
 		if err != nil {
 			return nil, hints.ExtendError(ctx, q, err)
 		}
+		if err := declareResults(ctx, querymem.Results, res.Results, wantsJSON(req)); err != nil {
+			return nil, adviseOnSteps(err, q, res)
+		}
 
 		advice := hints.Advise(ctx, q, now, res.Results)
 		res.Warnings = append(res.Warnings, advice.Warnings...)
@@ -102,6 +105,14 @@ func (s *readService) Outliers(ctx context.Context, req *connect.Request[dmtv1.O
 		res, err := source.Outliers(ctx, q, now)
 		if err != nil {
 			return nil, hints.ExtendError(ctx, q.Query, err)
+		}
+
+		var size api.ResponseSize
+		for _, o := range res.List {
+			size.AddOutlier(o.Node)
+		}
+		if err := declareResponse(ctx, querymem.Results, size, wantsJSON(req)); err != nil {
+			return nil, err
 		}
 
 		advice := hints.AdviseOnSelector(ctx, q.Query, now, res.Nodes > 0)
@@ -180,7 +191,7 @@ func (s *readService) QueryStream(ctx context.Context, req *connect.Request[dmtv
 		return s.errors.Map(err)
 	}
 	return streamResult(ctx, s, senderOf(ctx, stream), func(ctx context.Context, send func(*dmtv1.QueryStreamResponse) error) error {
-		return streamQuery(ctx, s.sources.Open(ctx, requestOf(req.Msg)), q, now, send)
+		return streamQuery(ctx, s.sources.Open(ctx, requestOf(req.Msg)), q, now, wantsJSON(req), send)
 	})
 }
 
@@ -190,7 +201,7 @@ var errNeedsHints = errors.New("the hints need a listing")
 // streamQuery sends all messages of a QueryStream. It delays the header until the first results, on which
 // its warnings depend.
 func streamQuery(
-	ctx context.Context, source query.Source, q window.Query, now time.Time, send func(*dmtv1.QueryStreamResponse) error,
+	ctx context.Context, source query.Source, q window.Query, now time.Time, isJSON bool, send func(*dmtv1.QueryStreamResponse) error,
 ) error {
 	var (
 		hints   = hint.CatalogueOf(source)
@@ -217,6 +228,12 @@ func streamQuery(
 		if len(part.Results) == 0 {
 			header = &part
 			return nil
+		}
+
+		// The first message stands for all of the part.
+		inMessage := min(len(part.Results), api.ResultsPerMessage(valid.Estimates()))
+		if err := declareResults(ctx, querymem.Response, part.Results[:inMessage], isJSON); err != nil {
+			return err
 		}
 
 		if first == nil {
@@ -374,7 +391,7 @@ func (s *readService) Metrics(ctx context.Context, req *connect.Request[dmtv1.Me
 		return nil, s.errors.Map(err)
 	}
 	if req.Msg.GetNamesOnly() {
-		return s.listMetricNames(ctx, req.Msg)
+		return s.listMetricNames(ctx, req.Msg, wantsJSON(req))
 	}
 
 	var selector *window.Selector
@@ -387,6 +404,18 @@ func (s *readService) Metrics(ctx context.Context, req *connect.Request[dmtv1.Me
 	}
 	return runRead(ctx, s, requestOf(req.Msg), func(ctx context.Context, source query.Source) (*dmtv1.MetricsResponse, error) {
 		infos, index, err := source.Metrics(ctx, fresh, selector)
+		if err != nil {
+			return nil, err
+		}
+
+		var size api.ResponseSize
+		for _, m := range infos {
+			size.AddRecord(string(m.Metric))
+		}
+		if err := declareResponse(ctx, querymem.List, size, wantsJSON(req)); err != nil {
+			return nil, err
+		}
+
 		res := &dmtv1.MetricsResponse{AppliedIndex: index, Metrics: make([]*dmtv1.MetricInfo, len(infos)), MissingClusters: missingClusters(source)}
 		for i, m := range infos {
 			res.Metrics[i] = &dmtv1.MetricInfo{Metric: string(m.Metric), Count: m.Count, Nodes: int32(m.Nodes), Buckets: m.Buckets}
@@ -396,25 +425,42 @@ func (s *readService) Metrics(ctx context.Context, req *connect.Request[dmtv1.Me
 			}
 		}
 
-		if err == nil && selector != nil {
+		if selector != nil {
 			res.Hint = hint.CatalogueOf(source).ForListing(ctx, *selector, len(infos) > 0)
 		}
-		return res, err
+		return res, nil
 	})
 }
 
-func (s *readService) listMetricNames(ctx context.Context, req *dmtv1.MetricsRequest) (*connect.Response[dmtv1.MetricsResponse], error) {
+func (s *readService) listMetricNames(
+	ctx context.Context, req *dmtv1.MetricsRequest, isJSON bool,
+) (*connect.Response[dmtv1.MetricsResponse], error) {
 	if req.GetSelector() != "" {
 		return nil, s.errors.Map(&window.InputError{Field: "selector", Reason: window.ReasonConflict, Message: "names_only lists all names, and takes no selector"})
 	}
 
 	return runRead(ctx, s, requestOf(req), func(ctx context.Context, source query.Source) (*dmtv1.MetricsResponse, error) {
+		if err := source.Await(ctx, query.Stale); err != nil {
+			return nil, err
+		}
 		unitsByName, err := source.Names(ctx, storage.Filter{})
+		if err != nil {
+			return nil, err
+		}
+
+		var size api.ResponseSize
+		for name := range unitsByName {
+			size.AddRecord(name)
+		}
+		if err := declareResponse(ctx, querymem.List, size, isJSON); err != nil {
+			return nil, err
+		}
+
 		res := &dmtv1.MetricsResponse{MissingClusters: missingClusters(source)}
 		for _, name := range slices.Sorted(maps.Keys(unitsByName)) {
 			res.Metrics = append(res.Metrics, &dmtv1.MetricInfo{Metric: name})
 		}
-		return res, err
+		return res, nil
 	})
 }
 
@@ -432,6 +478,14 @@ func (s *readService) Nodes(ctx context.Context, req *connect.Request[dmtv1.Node
 		nodes, index, err := source.Nodes(ctx, fresh, metric)
 		if err != nil {
 			return nil, hint.CatalogueOf(source).ExtendError(ctx, window.Query{Metric: metric}, err)
+		}
+
+		var size api.ResponseSize
+		for _, n := range nodes {
+			size.AddRecord(n.Node)
+		}
+		if err := declareResponse(ctx, querymem.List, size, wantsJSON(req)); err != nil {
+			return nil, err
 		}
 
 		res := lastNodesResponse(ctx, source, metric, index)

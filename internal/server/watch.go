@@ -41,6 +41,7 @@ func (s *readService) Watch(ctx context.Context, req *connect.Request[dmtv1.Watc
 		return err
 	}
 	defer s.watchLimiter.release()
+	w.contentType = req.Header().Get("Content-Type")
 	ctx, cancel := withShutdownCancel(ctx, s.streamsCtx)
 	defer cancel()
 	w.send = func(m *dmtv1.WatchResponse) error { return sendWithTimeout(ctx, stream, m) }
@@ -58,7 +59,8 @@ type queryWatch struct {
 	// does not move. The client still has the result for log index minAppliedIndex.
 	clientHasInitialResult bool
 
-	send func(*dmtv1.WatchResponse) error
+	send        func(*dmtv1.WatchResponse) error
+	contentType string
 
 	lastResult            api.AnswerDigest // zero before the first result
 	lastChangeIndex       uint64           // lastResult includes the metric's changes up to this log index
@@ -179,7 +181,10 @@ func (w *queryWatch) rerunQuery(ctx context.Context, changedIndex uint64) error 
 func (w *queryWatch) queryWithKeepAlives(ctx context.Context) (*connect.Response[dmtv1.QueryResponse], error) {
 	ctx, stop := keepAlive(ctx, watchKeepAliveInterval, func() error { return w.send(&dmtv1.WatchResponse{}) })
 	defer stop()
-	return w.service.Query(ctx, connect.NewRequest(w.query))
+
+	req := connect.NewRequest(w.query)
+	req.Header().Set("Content-Type", w.contentType) // the memory of a response depends on its encoding
+	return w.service.Query(ctx, req)
 }
 
 // sendAndDetectSlowClient sends a message. If sending takes longer than the watch interval, the

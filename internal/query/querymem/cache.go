@@ -36,13 +36,12 @@ func (a *Account) LendTo(c Cache) {
 
 // resizeCache fits the cache into the memory that queries leave. Budget.mu is held.
 func (b *Budget) resizeCache() {
-	var size, used int64
+	var size int64
 	for _, c := range b.classes {
 		size += c.ShareBytes
-		used += c.UsedBytes
 	}
 
-	limit := max(0, min(size-used, size/cacheDivisor, maxCacheBytes))
+	limit := max(0, min(size-b.usedBytes(), size/cacheDivisor, maxCacheBytes))
 	if b.cache != nil && limit != b.cacheLimitBytes {
 		b.cacheLimitBytes = limit
 		b.cache.SetLimit(limit)

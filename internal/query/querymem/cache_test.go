@@ -9,7 +9,7 @@ func (c *fullCache) SetLimit(limitBytes int64) { c.limitBytes = limitBytes }
 func (c *fullCache) SizeBytes() int64          { return c.limitBytes }
 
 func TestCache_YieldsToQueries(t *testing.T) {
-	b := New(64*mib, nil)
+	b := New(Limits{SharedBytes: 64 * mib}, nil)
 	want := func(when string, bytes int64) {
 		t.Helper()
 		if got := b.CacheBytes(); got != bytes {
@@ -38,7 +38,7 @@ func TestCache_YieldsToQueries(t *testing.T) {
 		t.Errorf("the first cache keeps %d bytes, want 0", first.limitBytes)
 	}
 
-	b = New(-1, nil)
+	b = New(Limits{SharedBytes: -1}, nil)
 	_, lender = b.Open(t.Context())
 	lender.LendTo(first)
 	want("without a limit on queries", maxCacheBytes)

@@ -39,7 +39,7 @@ func checkIdle(t *testing.T, b *Budget) {
 
 func TestRun_LargeQueriesWaitInOrderAndCheapOnesPass(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := New(0, nil)
+		b := New(Limits{}, nil)
 		first := mustRun(t, b, 2*DefaultBytes)
 		var order []int
 		for i, size := range []int{900 * mib, 200 * mib, 500 * mib, 20 * mib} {
@@ -67,7 +67,7 @@ func TestRun_LargeQueriesWaitInOrderAndCheapOnesPass(t *testing.T) {
 func TestRun_LeavesTheQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		stop := make(chan struct{})
-		b := New(1, stop)
+		b := New(Limits{SharedBytes: 1}, stop)
 		first := mustRun(t, b, 100)
 		fails := func(ctx context.Context, after time.Duration, want error) {
 			began := time.Now()
@@ -92,7 +92,7 @@ func TestRun_LeavesTheQueue(t *testing.T) {
 }
 
 func TestRun_DoesNotRepeatACommittedAttempt(t *testing.T) {
-	b := New(1, nil)
+	b := New(Limits{SharedBytes: 1}, nil)
 	mustRun(t, b, 100)
 	ctx, a := b.Open(t.Context())
 	if _, err := Run(ctx, func(context.Context) (any, error) { return nil, errors.Join(a.Commit(), a.Need(Rows, 1, 100)) }); err != nil {
@@ -104,7 +104,7 @@ func TestRun_DoesNotRepeatACommittedAttempt(t *testing.T) {
 func TestRun_GrowingQueriesFinishWithinTheBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const steps, largest = 20, 256 * mib
-		b, rng := New(0, nil), rand.New(rand.NewPCG(1, 1))
+		b, rng := New(Limits{}, nil), rand.New(rand.NewPCG(1, 1))
 		var mu sync.Mutex
 		var used, peak int
 		use := func(n int) {

@@ -203,7 +203,7 @@ func timeoutWithin(ctx context.Context, timeout time.Duration) time.Duration {
 
 // observe records the outcome of a call that began at the given time.
 func (g *Clusters) observe(c *cluster, began time.Time, receivedBytes int, err error) {
-	if errors.Is(err, context.Canceled) || errors.Is(err, querymem.ErrExhausted) {
+	if errors.Is(err, context.Canceled) || errors.Is(err, querymem.ErrExhausted) || errors.As(err, new(*querymem.TooLargeError)) {
 		return // the gateway has ended the call
 	}
 

@@ -10,12 +10,14 @@ import (
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/server/parts"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// maxSuspectBytes limits the names that the clusters are asked about, so that they fit into a request.
-const maxSuspectBytes = 2 << 20
+// suspectBytes estimates the memory of a node that a cluster misses, in all messages and maps of its examination.
+const suspectBytes = 700
 
 // findMissingNodes combines the absences of all clusters, whose streams must have ended. A node that one cluster
 // misses may have moved to another, so it asks all of them about such nodes. It returns nil if the query reports
@@ -25,7 +27,8 @@ func (r *mergeRun) findMissingNodes() (*window.Completeness, error) {
 		c         window.Completeness
 		known     []*participant // the clusters that know the metric
 		withNodes int            // the number of clusters that have counted nodes
-		sizeBytes int            // of the names of the missing nodes
+		suspects  int            // with repetitions
+		sizeBytes int            // of their names
 	)
 	missing := make(map[string]int64) // the time at which each was last seen
 
@@ -47,6 +50,10 @@ func (r *mergeRun) findMissingNodes() (*window.Completeness, error) {
 			withNodes++
 		}
 
+		suspects += len(a.GetSilent())
+		if err := r.memory.Need(querymem.Nodes, suspects, suspectBytes); err != nil {
+			return nil, err
+		}
 		for _, n := range a.GetSilent() {
 			missing[n.GetNode()] = 0 // examineSuspects sets the time
 			sizeBytes += len(n.GetNode())
@@ -59,7 +66,7 @@ func (r *mergeRun) findMissingNodes() (*window.Completeness, error) {
 		return nil, nil
 	case len(missing) == 0:
 		return &c, nil
-	case sizeBytes > maxSuspectBytes:
+	case sizeBytes > federation.MaxSuspectBytes:
 		r.warnings = []string{
 			"missing nodes were not looked for, because the clusters miss too many: select fewer nodes",
 		}

@@ -27,12 +27,7 @@ const (
 )
 
 // startQuery starts to merge the partials of a query, and returns its metadata so far.
-func (s *session) startQuery(
-	ctx context.Context,
-	q window.Query,
-	now time.Time,
-	inParts bool,
-) (*mergeRun, func() window.Answer, error) {
+func (s *session) startQuery(ctx context.Context, q window.Query, now time.Time) (*mergeRun, func() window.Answer, error) {
 	began := time.Now()
 	t, err := s.resolve(ctx, q, now)
 	if err != nil {
@@ -41,7 +36,7 @@ func (s *session) startQuery(
 
 	req := t.request(dmtv1.ReadRequest_PARTIALS)
 	req.Partials = new(dmtv1.PartialsOptions)
-	o := evaluate.Options{Query: t.query, InParts: inParts}
+	o := evaluate.Options{Query: t.query}
 	r, err := s.startMerge(ctx, t.clusters, req, o, nil)
 	if err != nil {
 		return nil, nil, err
@@ -64,7 +59,7 @@ func (s *session) startQuery(
 }
 
 func (s *session) Query(ctx context.Context, q window.Query, now time.Time) (window.Answer, error) {
-	r, answer, err := s.startQuery(ctx, q, now, false)
+	r, answer, err := s.startQuery(ctx, q, now)
 	if err != nil {
 		return window.Answer{}, err
 	}
@@ -83,7 +78,7 @@ func (s *session) QueryStream(
 	now time.Time,
 	send func(window.Query, window.Answer) error,
 ) error {
-	r, answer, err := s.startQuery(ctx, q, now, q.ByNode)
+	r, answer, err := s.startQuery(ctx, q, now)
 	if err != nil {
 		return err
 	}
@@ -154,7 +149,7 @@ func (s *session) rankNodes(
 	valid.Top = max(valid.Top, minTop)
 
 	q.ByNode = true
-	r, answer, err := s.startQuery(ctx, q.Query, now, true)
+	r, answer, err := s.startQuery(ctx, q.Query, now)
 	if err != nil {
 		return window.Outliers{}, err
 	}
@@ -209,7 +204,6 @@ func (s *session) startWindows(
 	o := evaluate.Options{
 		Query:      q.Query,
 		Numbers:    n,
-		InParts:    true,
 		CountsOnly: q.Query.Estimates() == 0 && !needsExtremes,
 	}
 	o.Query.Metric = window.Metric(q.Name + "{*}")
@@ -379,8 +373,9 @@ func (r *mergeRun) evaluateGaps(onGap func(*window.Result) error) error {
 		}
 
 		if !r.options.CountsOnly {
-			if i, err := r.evaluator.Describe(&result, sketches); err != nil {
-				return r.RowError(gaps[i].row(), err)
+			invalid := func(i int, cause error) error { return r.RowError(gaps[i].row(), cause) }
+			if err := r.evaluator.Describe(&result, sketches, invalid); err != nil {
+				return err
 			}
 		}
 		if err := onGap(&result); err != nil {

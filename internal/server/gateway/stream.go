@@ -39,6 +39,7 @@ type stream struct {
 	rows          []*dmtv1.Row // unread
 	began         time.Time
 	receivedBytes int
+	gapBytes      int
 	heldBytes     int
 	err           error
 }
@@ -245,7 +246,10 @@ func (st *stream) receive() error {
 		r.Node = previous.GetNode()
 	}
 
-	held := size + decodedRowBytes*(len(st.rows)+len(st.gaps))
+	for _, gap := range m.GetGaps() {
+		st.gapBytes += decodedRowBytes + proto.Size(gap)
+	}
+	held := size + decodedRowBytes*len(st.rows) + st.gapBytes
 	f := st.fanOut
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -341,7 +341,7 @@ func unknownKindError(req *dmtv1.ReadRequest) error {
 }
 
 func (s *Service) readPartials(ctx context.Context, req *dmtv1.ReadRequest, q window.Query, w *responseWriter) error {
-	f, _, err := filterFromProto(req.GetFilter())
+	f, _, err := filterFromProto(ctx, req.GetFilter())
 	if err != nil {
 		return err
 	}
@@ -448,7 +448,7 @@ func (s *Service) listMetrics(ctx context.Context, req *dmtv1.ReadRequest, w *re
 
 // list serves the kinds of read that have only a filter.
 func (s *Service) list(ctx context.Context, req *dmtv1.ReadRequest, w *responseWriter) error {
-	f, conditions, err := filterFromProto(req.GetFilter())
+	f, conditions, err := filterFromProto(ctx, req.GetFilter())
 	if err != nil {
 		return err
 	}

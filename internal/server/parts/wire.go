@@ -1,6 +1,7 @@
 package parts
 
 import (
+	"context"
 	"errors"
 	"slices"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -117,7 +119,7 @@ func FilterToProto(f storage.Filter) (*dmtv1.SeriesFilter, error) {
 }
 
 // filterFromProto also returns the conditions of the filter with their own type.
-func filterFromProto(m *dmtv1.SeriesFilter) (storage.Filter, []match.Condition, error) {
+func filterFromProto(ctx context.Context, m *dmtv1.SeriesFilter) (storage.Filter, []match.Condition, error) {
 	f := storage.Filter{
 		Span:         SpanFromProto(m.GetSpan()),
 		PendingSince: clampTime(m.GetPendingSince()),
@@ -136,7 +138,11 @@ func filterFromProto(m *dmtv1.SeriesFilter) (storage.Filter, []match.Condition, 
 			Negated: c.GetNegated(),
 		}
 	})
-	if err := promql.CompilePatterns(conditions); err != nil {
+	err := promql.CompilePatterns(ctx, conditions)
+	if errors.As(err, new(*querymem.TooLargeError)) {
+		return f, nil, err
+	}
+	if err != nil {
 		return f, nil, &window.InputError{
 			Field:   "filter",
 			Reason:  window.ReasonBadPattern,

@@ -17,6 +17,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/promql/spelling"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -26,6 +27,12 @@ import (
 // maxListEntries limits the lists of labels, values and series. It equals the limit that Grafana
 // requests.
 const maxListEntries = 40_000
+
+// These sizes estimate the memory of the entries that the selectors of a request have found, with their copies.
+const (
+	unitedEntryBytes = 40  // a label name or value, without its text
+	matchedNameBytes = 140 // a matchedMetricName, with its place in a filter
+)
 
 func (p *apiRequest) listLimit() int {
 	if p.resultLimit > 0 {
@@ -79,6 +86,9 @@ func (p *apiRequest) collectPerFilter(list func(*selectorWithFilter, storage.Fil
 				return nil, err
 			}
 			all = append(all, found...)
+			if err := querymem.From(p.ctx).Need(querymem.Union, len(all), unitedEntryBytes); err != nil {
+				return nil, err
+			}
 		}
 	}
 	return all, nil

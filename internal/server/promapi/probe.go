@@ -18,6 +18,7 @@ import (
 	prom "github.com/prometheus/prometheus/promql"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
@@ -171,6 +172,11 @@ func probeTimeout(r *http.Request) (time.Duration, error) {
 // The records share a source, and thus one wait for the leader. Only a record that uses the cluster
 // label gets its own, because that use changes the clusters and labels of a gateway's source.
 func (h *handler) openSources(r *http.Request, records []record) error {
+	expressions := lists.Map(records, func(rec record) string { return rec.expression })
+	if err := promql.ReserveForUsage(r.Context(), api.ClusterLabel, expressions...); err != nil {
+		return err
+	}
+
 	var shared *apiRequest
 	for i := range records {
 		selectors, groups := promql.UsageOf(api.ClusterLabel, records[i].expression)
@@ -207,6 +213,9 @@ func (rec record) evaluate(ctx context.Context, now time.Time) (_ prom.Vector, w
 	}
 	evaluator, err := p.newEvaluator(now, prometheus)
 	if err != nil {
+		return nil, nil, err
+	}
+	if err := promql.DeclareParsing(ctx, rec.expression); err != nil {
 		return nil, nil, err
 	}
 	result, err := evaluator.Eval(ctx, rec.expression, promql.Instants{From: now.UnixMilli(), To: now.UnixMilli()})

@@ -289,7 +289,7 @@ func TestProbeTimeout_EndsBeforeTheScrape(t *testing.T) {
 func TestExposition_LimitsAllRecordsTogether(t *testing.T) {
 	f := func(numSeries, valueBytes int, want string) {
 		t.Helper()
-		budget := querymem.New(0, nil)
+		budget := querymem.New(querymem.Limits{}, nil)
 		_, account := budget.Open(t.Context())
 		e := newExposition(expfmt.FmtText, account)
 		samples := make(prom.Vector, numSeries)

@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"sync"
 	"time"
 
@@ -184,6 +185,9 @@ func (h *handler) callEndpoint(r *http.Request, e endpointFunc) (dataWriter, pro
 	if r.Form.Has("query") {
 		expressions = r.Form["query"]
 	}
+	if err := promql.ReserveForUsage(r.Context(), api.ClusterLabel, expressions...); err != nil {
+		return nil, promql.Notes{}, err
+	}
 	selectors, groups := promql.UsageOf(api.ClusterLabel, expressions...)
 	// Results show the cluster only on request, so that they equal those of one cluster.
 	usage := query.Request{Partial: partial, Selectors: selectors, HidesClusterLabel: r.Form.Has("query") && !groups}
@@ -214,6 +218,9 @@ func (h *handler) callEndpoint(r *http.Request, e endpointFunc) (dataWriter, pro
 	write, err := querymem.Run(p.ctx, func(ctx context.Context) (dataWriter, error) {
 		*p = initial
 		p.ctx = ctx
+		if err := promql.DeclareParsing(ctx, slices.Concat(r.Form["query"], r.Form["match[]"])...); err != nil {
+			return nil, err
+		}
 		return e(p)
 	})
 	if text := notices.MissingText(); text != "" && (readsSeries || !p.isUpstreamOnly) {

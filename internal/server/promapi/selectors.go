@@ -9,6 +9,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/promql/spelling"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -138,6 +139,9 @@ func (p *apiRequest) metricNamesMatchedByAny(branches []*selectorWithFilter, onl
 			return nil, err
 		}
 		all = append(all, slices.DeleteFunc(names, func(n matchedMetricName) bool { return onlyName != "" && n.promQLName != onlyName })...)
+		if err := querymem.From(p.ctx).Need(querymem.Union, len(all), matchedNameBytes); err != nil {
+			return nil, err
+		}
 	}
 	return all, nil
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
@@ -31,6 +32,7 @@ const (
 
 	// examinationBytes estimates the memory of an examination after its steps have been dropped.
 	examinationBytes = 600
+	conditionBytes   = 100 // a condition of its selector, without its text
 )
 
 // serviceLabels divide a name into services. Prometheus and OTLP set the first. The second tells apart the services
@@ -115,6 +117,7 @@ func listSelectors(ctx context.Context, source Source, q window.ChangesQuery) ([
 	}
 
 	var selectors []window.Selector
+	sizeBytes := 0
 	for _, patterns := range patternsByConditions {
 		matcher, matcherErr := window.ChangesQuery{Names: patterns, Exclude: q.Exclude}.Matcher()
 		conditions, conditionsErr := translate.PatternConditions(patterns[0])
@@ -127,7 +130,9 @@ func listSelectors(ctx context.Context, source Source, q window.ChangesQuery) ([
 			return nil, err
 		}
 		maps.DeleteFunc(names, func(name string, _ []string) bool { return !matcher.Match(name) })
-		if err := querymem.From(ctx).Need(querymem.List, len(selectors)+len(names), examinationBytes); err != nil {
+
+		sizeBytes += len(names) * (examinationBytes + sizeOfConditions(conditions))
+		if err := querymem.From(ctx).Need(querymem.Union, 1, sizeBytes); err != nil {
 			return nil, err
 		}
 
@@ -144,6 +149,18 @@ func listSelectors(ctx context.Context, source Source, q window.ChangesQuery) ([
 		return cmp.Or(strings.Compare(a.Name(), b.Name()), strings.Compare(a.String(), b.String()))
 	})
 	return slices.CompactFunc(selectors, func(a, b window.Selector) bool { return a.String() == b.String() }), nil
+}
+
+// sizeOfConditions estimates the memory that some conditions take in each selector, which compiles them anew.
+func sizeOfConditions(conditions []window.Condition) (sizeBytes int) {
+	for _, c := range conditions {
+		text := c.String()
+		sizeBytes += conditionBytes + 2*len(text)
+		if operator, _, _ := strings.Cut(text, `"`); strings.HasSuffix(operator, "~") {
+			sizeBytes += promql.RegexpBytes(text)
+		}
+	}
+	return sizeBytes
 }
 
 // newSelector selects the metrics of a name that meet some conditions, and have some labels.

@@ -3,6 +3,8 @@ package query
 import (
 	"context"
 	"sync"
+
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 )
 
 // Concurrency implements Source. A member reads one metric at a time, which leaves its other cores to ingestion.
@@ -21,7 +23,8 @@ func ReadEach(ctx context.Context, source Source, count int, read func(ctx conte
 	close(indexes)
 
 	var readers sync.WaitGroup
-	for range source.Concurrency() {
+	for worker := range source.Concurrency() {
+		ctx := querymem.ForWorker(ctx, worker)
 		readers.Go(func() {
 			for i := range indexes {
 				if ctx.Err() != nil {

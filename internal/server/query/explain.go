@@ -56,7 +56,7 @@ func Explain(ctx context.Context, source Source, q window.ExplainQuery, now time
 func readComparedWindows(
 	ctx context.Context, source Source, q window.ExplainQuery, now time.Time,
 ) (base, current explain.Window, warnings []string, err error) {
-	sizeBytes := 0
+	sizeBytes, textBytes := 0, 0
 	read := func(q window.Query) (w explain.Window, err error) {
 		q.Vote = window.PerValue
 		q.MaxShare = 0
@@ -69,8 +69,15 @@ func readComparedWindows(
 					Message: fmt.Sprintf("the series of both windows take more than %d MiB: narrow the selector or the nodes", maxExplainedBytes>>20),
 				}
 			}
+
+			// The nodes of a metric share its text, of which the search makes a further copy.
+			if n := len(w.Series); n > 0 && w.Series[n-1].Metric == s.Metric {
+				s.Metric = w.Series[n-1].Metric
+			} else {
+				textBytes += 2 * len(s.Metric)
+			}
 			w.Series = append(w.Series, s)
-			return querymem.From(ctx).Need(querymem.Points, 1, sizeBytes)
+			return querymem.From(ctx).Need(querymem.Points, 1, sizeBytes+textBytes)
 		})
 
 		w.ComparedWindow = window.ComparedWindow{Metric: a.Metric, Asked: a.Asked, Span: a.Span, Unmatched: a.Unmatched}

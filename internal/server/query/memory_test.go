@@ -3,6 +3,7 @@ package query
 import (
 	"context"
 	"io"
+	"log/slog"
 	"net/http"
 	"testing"
 	"testing/synctest"
@@ -30,7 +31,7 @@ func TestWithBudget_AbortsASlowReaderOnlyIfOthersWait(t *testing.T) {
 			t.Fatal(err)
 		}
 		routes := []route.Route{{Pattern: "/q", Permission: route.Read, Handler: respond}}
-		srv := &http.Server{Handler: route.NewMux(routes, http.NotFound, WithBudget(querymem.New(1, nil)))}
+		srv := &http.Server{Handler: route.NewMux(routes, http.NotFound, WithBudget(querymem.New(querymem.Limits{SharedBytes: 1}, nil), slog.New(slog.DiscardHandler)))}
 		go srv.Serve(port)
 		defer srv.Close()
 		client := http.Client{Transport: &http.Transport{DialContext: memnet.Shared.DialContext}}

@@ -227,6 +227,8 @@ func (c *Client) roundTrip(ctx context.Context, creds *credentials, path string,
 	}
 	body, err := io.ReadAll(&accountedReader{from: io.LimitReader(res.Body, limit), memory: querymem.From(ctx)})
 	switch {
+	case errors.As(err, new(*querymem.TooLargeError)):
+		return Response{}, err // the upstream is not at fault
 	case err != nil:
 		return Response{}, describeTransportError(err, creds.redactSecrets)
 	case len(body) > maxResponseBytes:

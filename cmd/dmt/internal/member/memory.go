@@ -41,7 +41,7 @@ const (
 	connectionsPercent = 30
 
 	// queryBudgetsPerLimit sets the default budget of queries likewise: that memory divided by this
-	// number. One query can exceed the budget.
+	// number. One query can exceed the budget, up to a part of server.Options.ProcessMemoryBytes.
 	queryBudgetsPerLimit = 4
 )
 
@@ -51,8 +51,10 @@ func LimitMemory(o *server.Options) { limitMemory(o, memlimit.FromCgroup, memlim
 
 func limitMemory(o *server.Options, cgroupLimit, machineMemory func() (uint64, error)) {
 	limit := debug.SetMemoryLimit(-1) // a negative argument reads the limit without changing it
+	hardLimit := uint64(math.MaxUint64)
 	switch cgroup, err := cgroupLimit(); {
 	case err == nil:
+		hardLimit = cgroup
 		limit = int64(min(uint64(limit), cgroup))
 		if os.Getenv("GOMEMLIMIT") == "" {
 			debug.SetMemoryLimit(limit / 100 * softLimitPercent)
@@ -60,10 +62,11 @@ func limitMemory(o *server.Options, cgroupLimit, machineMemory func() (uint64, e
 	case !errors.Is(err, memlimit.ErrNoLimit) && !errors.Is(err, memlimit.ErrNoCgroup) && !errors.Is(err, memlimit.ErrCgroupsNotSupported):
 		o.Logger.Warn("cannot read the memory limit of the cgroup; set GOMEMLIMIT if there is one", "error", err)
 	}
-	available := uint64(limit)
 	if total, err := machineMemory(); err == nil { // it fails only on systems that do not state their memory
-		available = min(available, total)
+		hardLimit = min(hardLimit, total)
 	}
+
+	available := min(uint64(limit), hardLimit)
 	if available < math.MaxInt64 {
 		o.AssemblyBytes = int(min(max(available, minMemoryBytes/2)/assembliesPerLimit, math.MaxInt/4))
 		if available >= 3*fullAssemblyBytes {
@@ -71,6 +74,7 @@ func limitMemory(o *server.Options, cgroupLimit, machineMemory func() (uint64, e
 		}
 		o.ConnectionBytes = int64(available / 100 * connectionsPercent)
 		o.QueryMemoryBytes = cmp.Or(o.QueryMemoryBytes, int64(available/queryBudgetsPerLimit))
+		o.ProcessMemoryBytes = int64(min(uint64(limit), hardLimit/100*softLimitPercent))
 	}
 	if limit == math.MaxInt64 {
 		return

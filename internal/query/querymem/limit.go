@@ -1,0 +1,156 @@
+package querymem
+
+import (
+	"fmt"
+	"math"
+	"runtime"
+	"runtime/metrics"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// These are parts of Limits.ProcessBytes.
+const (
+	// maxQueryPercent limits one query, and all large ones together. The rest is for cheap queries, writes and
+	// garbage. A lower value would reject queries that use less than two thirds of a container.
+	maxQueryPercent = 75
+
+	// maxHeapPercent limits the large queries together with all that is no query, such as the index of series. With
+	// a higher value, the garbage collector would run without pause.
+	maxHeapPercent = 90
+
+	// unmeasuredPercent is the size up to which a query runs however full the heap is. A higher value endangers a
+	// process with a large index, and with a lower one such a process would reject ordinary graphs.
+	unmeasuredPercent = 12
+)
+
+// processLimit derives the limit of a query from the memory of the process.
+type processLimit struct {
+	maxQueryBytes, maxHeapBytes, unmeasuredBytes int64
+
+	// liveHeapBytes returns the live heap that the last garbage collection found. Tests replace both functions.
+	liveHeapBytes  func() int64
+	collectGarbage func()
+}
+
+func newProcessLimit(processBytes int64) processLimit {
+	if processBytes <= 0 {
+		return processLimit{maxQueryBytes: math.MaxInt64, unmeasuredBytes: math.MaxInt64}
+	}
+	return processLimit{
+		maxQueryBytes:   processBytes / 100 * maxQueryPercent,
+		maxHeapBytes:    processBytes / 100 * maxHeapPercent,
+		unmeasuredBytes: processBytes / 100 * unmeasuredPercent,
+		liveHeapBytes:   readLiveHeap,
+		collectGarbage:  collectGarbage,
+	}
+}
+
+func collectGarbage() {
+	runtime.GC()
+	runtime.GC() // a sync.Pool keeps its contents for one more collection
+}
+
+func readLiveHeap() int64 {
+	sample := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
+	metrics.Read(sample)
+	return int64(sample[0].Value.Uint64())
+}
+
+// mustMeasure reports whether the attempt is about to grow to a size for which the heap may be too full. The last
+// collection cannot decide that, because it may have seen a query that has ended since. Budget.mu is held.
+func (r *request) mustMeasure(bytes int64) bool {
+	p := &r.budget.process
+	bytes = min(bytes, p.maxQueryBytes) // a larger query fails anyway, but its error should name the real limit
+	if r.hasMeasured || bytes <= p.unmeasuredBytes || !r.budget.hasRoom(r, bytes) {
+		return false
+	}
+	return p.liveHeapBytes()+bytes > p.maxHeapBytes
+}
+
+// measureLimit lowers the limit of the attempt if the rest of the process leaves less than the maximum. Budget.mu
+// is held, but is released meanwhile.
+func (r *request) measureLimit() {
+	b := r.budget
+	p := &b.process
+	r.hasMeasured = true
+
+	// Other queries may begin or end during the collection, so look at them before and after it.
+	othersBefore, largeBefore := r.bytesOfOthers()
+	b.mu.Unlock()
+	p.collectGarbage()
+	live := p.liveHeapBytes()
+	b.mu.Lock()
+	othersAfter, largeAfter := r.bytesOfOthers()
+
+	rest := live - r.neededBytes - max(othersBefore, othersAfter)
+	r.limitBytes = max(p.unmeasuredBytes, min(p.maxQueryBytes, p.maxHeapBytes-rest))
+
+	// The garbage of another large query may have counted as live. Instead of being rejected for that, this one
+	// waits until it is alone, and measures again.
+	r.isLimitFinal = largeBefore == 0 && largeAfter == 0
+}
+
+// bytesOfOthers returns the memory that all other requests hold, and the part of the large ones. Budget.mu is held.
+func (r *request) bytesOfOthers() (all, large int64) {
+	b := r.budget
+	c := b.classes[len(b.classes)-1]
+	large = c.UsedBytes
+	if r.class == c {
+		large -= r.heldBytes
+	}
+	return b.usedBytes() - r.heldBytes, large
+}
+
+// TooLargeError reports that a query would not fit into the process even on its own. It wraps a *window.InputError
+// with the reason window.ReasonTooMany.
+type TooLargeError struct {
+	LimitBytes int64
+	// Fraction is the part of the rejected need that would have fitted.
+	Fraction float64
+	// Advice says how to make the query smaller. A caller that knows more may replace it.
+	Advice string
+}
+
+func (e *TooLargeError) Error() string { return e.Unwrap().Error() }
+
+func (e *TooLargeError) Unwrap() error {
+	return &window.InputError{
+		Field: "query", Reason: window.ReasonTooMany, Limit: fmt.Sprint(e.LimitBytes),
+		Message: fmt.Sprintf("it needs more than the %d MiB of memory that this server has for one query: %s; "+
+			"or give the server more memory, and raise GOMEMLIMIT if that is set", e.LimitBytes>>20, e.Advice),
+	}
+}
+
+// tooLargeError returns the error for a need that exceeds the limit. Budget.mu is held.
+func (a *Account) tooLargeError(use Use, bytes int64) *TooLargeError {
+	limit := a.budget.process.maxQueryBytes
+	if a.isLimitFinal {
+		limit = a.limitBytes
+	}
+	room := limit - a.neededBytes + a.peaks[use].Load()
+
+	// The need that crosses the limit may be a small one.
+	largest, largestBytes := use, bytes
+	for other := range useCount {
+		if peak := a.peaks[other].Load(); peak > largestBytes {
+			largest, largestBytes = other, peak
+		}
+	}
+	return &TooLargeError{LimitBytes: limit, Fraction: max(0, float64(room)/float64(bytes)), Advice: largest.advice()}
+}
+
+// advice says how a query needs less memory for a use.
+func (u Use) advice() string {
+	switch u {
+	case Patterns:
+		return "use fewer or shorter regular expressions"
+	case Plan, Cover:
+		return "ask for a longer step, a shorter window, or fewer hours and exceptions"
+	case Nodes, Scan, LabelSets, List, Union:
+		return "narrow the selector, or ask for a shorter window"
+	case Rows, Sketches:
+		return "ask for a longer step, a shorter range or fewer nodes"
+	}
+	return "ask for a longer step, a shorter window or fewer series"
+}
