@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"encoding/binary"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
@@ -22,7 +23,7 @@ type deleteHistory []Deletion
 // withDelete returns the history with one more delete. If the history is full, the deletes of that
 // name and those nodes become one entry for all label sets. If that is not enough, the oldest go.
 func (h deleteHistory) withDelete(d Deletion) deleteHistory {
-	if next := append(slices.Clip(h), d); len(next.append(nil)) <= maxDeleteHistoryBytes {
+	if next := append(slices.Clip(h), d); next.encodedBytes() <= maxDeleteHistoryBytes {
 		return next
 	}
 	name := window.Metric(d.Metric).Name()
@@ -35,10 +36,29 @@ func (h deleteHistory) withDelete(d Deletion) deleteHistory {
 		}
 	}
 	next = append(next, d)
-	for size := len(next.append(nil)); size > maxDeleteHistoryBytes; next = next[1:] {
-		size -= len(next[0].append(nil))
+	for size := next.encodedBytes(); size > maxDeleteHistoryBytes; next = next[1:] {
+		size -= next[:1].encodedBytes()
 	}
 	return next
+}
+
+// encodedBytes returns the length of the encoding, without building it.
+func (h deleteHistory) encodedBytes() (size int) {
+	var scratch [binary.MaxVarintLen64]byte
+	uvarintBytes := func(n uint64) int { return binary.PutUvarint(scratch[:], n) }
+	textBytes := func(text string) int { return uvarintBytes(uint64(len(text))) + len(text) }
+
+	for i := range h {
+		d := &h[i]
+		size += textBytes(d.Metric)
+		size += binary.PutVarint(scratch[:], d.Span.From)
+		size += uvarintBytes(uint64(d.Span.To - d.Span.From))
+		size += uvarintBytes(uint64(len(d.Nodes)))
+		for _, pattern := range d.Nodes {
+			size += textBytes(pattern)
+		}
+	}
+	return size
 }
 
 func (h deleteHistory) append(b []byte) []byte {

@@ -53,3 +53,18 @@ func TestDeleteHistory_WidensBeforeItForgets(t *testing.T) {
 		t.Errorf("the history has %d bytes and ends with %v, want at most %d and the last delete", size, h[len(h)-1], maxDeleteHistoryBytes)
 	}
 }
+
+func TestDeleteHistory_KnowsItsEncodedLength(t *testing.T) {
+	var h deleteHistory
+	for _, d := range []Deletion{
+		{Metric: "m", Span: spanOf(0, 10)},
+		{Metric: strings.Repeat("m", 128), Span: allTime},
+		{Metric: "m", Nodes: []string{"x", strings.Repeat("y", 200)}, Span: spanOf(64, 192)},
+		{Metric: "m", Nodes: slices.Repeat([]string{"x"}, 128), Span: spanOf(-65, 0)},
+	} {
+		h = append(h, d)
+		if got, want := h.encodedBytes(), len(h.append(nil)); got != want {
+			t.Errorf("encodedBytes of %d deletes = %d, want %d", len(h), got, want)
+		}
+	}
+}
