@@ -121,10 +121,11 @@ func commandWithoutAddr(cmd *cobra.Command, args []string) string {
 	return shell.Join(slices.Concat(strings.Fields(cmd.CommandPath()), args, flags)...)
 }
 
+// connectionFlags choose the cluster or the credentials. Help lists them in this order.
+var connectionFlags = []string{"addr", "token-file", "ca", "cert", "key"}
+
 // IsConnectionFlag reports whether a flag chooses the cluster or the credentials.
-func IsConnectionFlag(name string) bool {
-	return slices.Contains([]string{"addr", "ca", "cert", "key", "token-file"}, name)
-}
+func IsConnectionFlag(name string) bool { return slices.Contains(connectionFlags, name) }
 
 // GivenFlags returns the flags on the command line of cmd whose names meet a condition, as arguments.
 func GivenFlags(cmd *cobra.Command, includes func(name string) bool) (words []string) {

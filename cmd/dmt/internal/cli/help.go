@@ -15,7 +15,7 @@ var sharedFlagSections = []struct {
 	names         []string
 }{
 	{"Window flags", "from", []string{"last", "from", "to", "period", "step", "range", "offset", "hours", "except", "tz", "align"}},
-	{"Connection flags", "token-file", []string{"addr", "timeout", "token-file", "ca", "cert", "key", "read", "max-staleness", "partial", "no-discovery"}},
+	{"Connection flags", "token-file", slices.Concat(connectionFlags, []string{"timeout", "read", "max-staleness", "partial", "no-discovery"})},
 }
 
 // FlagHelp describes a command's own flags, then those of its window, and then those of its connection.
