@@ -1,6 +1,9 @@
 package cli
 
-import "testing"
+import (
+	"strings"
+	"testing"
+)
 
 func TestPrintable_EscapesControlCharacters(t *testing.T) {
 	f := func(in, want string) {
@@ -19,5 +22,16 @@ func TestPrintable_EscapesControlCharacters(t *testing.T) {
 	f("real \ufffd", "real \ufffd")
 	if got := Cell("a\nb"); got != `a\nb` {
 		t.Errorf("cell of two lines = %q", got)
+	}
+}
+
+// A comparison allocates for each byte of the text, which makes its cost visible without a clock.
+func TestSimilarNames_SkipsMuchShorterNames(t *testing.T) {
+	typed := strings.Repeat("x", 10_000)
+	if got := testing.AllocsPerRun(1, func() { SimilarNames(typed, []string{"addr"}) }); got > 1000 {
+		t.Errorf("SimilarNames of %d bytes allocates %v times, want no comparison", len(typed), got)
+	}
+	if got := SimilarNames("timeoutxx", []string{"timeout"}); len(got) != 1 {
+		t.Errorf("SimilarNames(timeoutxx) = %q, want timeout", got)
 	}
 }
