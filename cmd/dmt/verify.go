@@ -40,9 +40,10 @@ intact or removed. If a member does not respond for 5 seconds, or makes no progr
 --stall-timeout, it is reported as not verified and the exit code is 4. While it checks its
 pages, before the first record, that limit is at least 30 minutes.
 
-To repair a member while the majority is intact, run "dmt remove ID", stop the member,
-delete its directory, and restart it with --join. It then copies all data from the
-others.
+A member that differs may have the only copy of some values. Stop it, and run "dmt
+salvage DIR" first. Once that has succeeded, and if the majority is intact, run "dmt
+remove ID", delete its directory, and restart the member with --join. It then copies all
+data from the others.
 
 With --dir, verify checks the directory of a stopped member instead: every page, record
 and log entry, and the consistency checks that "dmt serve" runs at startup.
