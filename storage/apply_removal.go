@@ -173,6 +173,7 @@ func (sm *stateMachine) prepareMove(r *removal, source *metric, index uint64) {
 
 	target.lastChangeLogIndex = index
 	target.nodeSetIncomplete = true
+	target.isDeletedWhole = false
 	target.addGapSpans(source.gapSpans...)
 	if !source.valueSpan.Empty() { // a moved row keeps the start of its bucket, which may be in any tier
 		target.extendValueSpan(source.valueSpan.Outward(sm.cluster.Tiers[len(sm.cluster.Tiers)-1].Width).Intersect(r.span))

@@ -117,6 +117,9 @@ type metric struct {
 	// mayBeEmptied is true if a delete or quarantine has removed values since the metric became
 	// resident. Only its counters then tell whether any are left.
 	mayBeEmptied bool
+	// isDeletedWhole is true from dropSeries until a release moves values to the metric. Meanwhile it has no values
+	// unless it has series, which spares listings its counters.
+	isDeletedWhole bool
 
 	// recentSeries holds the metric's recently written series, as part of catalogue.recentSeries.
 	recentSeries metricRecentSeries
@@ -260,6 +263,7 @@ func (m *metric) dropSeries() {
 	m.unlistedNodes = archive.Range{}
 	m.nodeSetIncomplete = true
 	m.hasCorruptSeries = false
+	m.isDeletedWhole = true
 }
 
 // metricFamily holds the resident metrics and the totals of one name. The quarantined values of a name form

@@ -181,7 +181,7 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 }
 
 // deselectEmptyMetrics removes the metrics without unexpired values from the selection. It reads only
-// the counters of those that have lost values to a delete or quarantine.
+// the counters of those that a delete, quarantine or release has changed.
 func (l *familyLister) deselectEmptyMetrics() error {
 	retained := l.snapshotState.retainedSpan(fleetRows)
 	resident, _ := l.sets.(*residentSets)
@@ -196,10 +196,11 @@ func (l *familyLister) deselectEmptyMetrics() error {
 		}
 
 		m := resident.metrics[position]
-		if !m.hasSeries() && !m.hasCorruptSeries {
+		mayHaveMovedValues := m.nodeSetIncomplete && !m.isDeletedWhole
+		if !m.hasSeries() && !m.hasCorruptSeries && !mayHaveMovedValues {
 			return false
 		}
-		if m.mayBeEmptied {
+		if m.mayBeEmptied || mayHaveMovedValues {
 			uncertain = append(uncertain, position)
 		}
 		return true

@@ -22,3 +22,23 @@ func TestFirstMetrics_SkipsEmptiedLabelSets(t *testing.T) {
 		t.Errorf("FirstMetrics = %v of %v, %v, want only the metric partly", first, all, err)
 	}
 }
+
+func TestFirstMetrics_ListsAMetricThatHasOnlyReleasedValues(t *testing.T) {
+	t.Parallel()
+	db := newStepsDB(t, 0)
+	for _, e := range []*Entry{
+		deletion(0, 0, "n", allTime),
+		quarantine(0, 0, false, "n", allTime),
+		marked(0, 0, Marked{Deltas: []Delta{newDelta("n", "a", epoch.Unix(), 1)}}),
+		quarantine(0, 0, true, "n", allTime),
+	} {
+		db.apply(e)
+		if err := db.Settled(ctx, "n"); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	if first, all, err := db.FirstMetrics(ctx, 5); len(first) != 1 || all["n"] != 1 || err != nil {
+		t.Errorf("FirstMetrics = %v, %v, %v, want n", first, all, err)
+	}
+}
