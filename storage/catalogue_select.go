@@ -12,6 +12,7 @@ import (
 type metricVisibility struct {
 	isVisible               func(window.Metric) bool // nil allows all metrics
 	dependsOnlyOnMetricName bool                     // isVisible depends only on the metric name, not on labels
+	hiddenNames             []string                 // hidden whatever isVisible says
 }
 
 type metricVisibilityContextKey struct{}
@@ -43,7 +44,13 @@ func (s metricVisibility) includes(m *metric) bool {
 
 // hidesName reports whether it is certain that the caller may see no metric of a name.
 func (s metricVisibility) hidesName(name string) bool {
-	return s.dependsOnlyOnMetricName && s.isVisible != nil && !s.isVisible(window.Metric(name))
+	return slices.Contains(s.hiddenNames, name) || s.dependsOnlyOnMetricName && s.isVisible != nil && !s.isVisible(window.Metric(name))
+}
+
+// withoutNames returns s with some names hidden from every familyReader.
+func (s metricVisibility) withoutNames(names []string) metricVisibility {
+	s.hiddenNames = names
+	return s
 }
 
 // LabelCondition is a condition on one label. window.Condition implements it, and

@@ -693,13 +693,7 @@ func (l *familyLister) selectsNode(node uint32) bool {
 // withListingEvaluator opens a snapshot and calls fn with an evaluator of the filter for that
 // snapshot.
 func (db *DB) withListingEvaluator(ctx context.Context, f Filter, fn func(*listingEvaluator) error) error {
-	var concerned *metricSelection
-	if len(f.Names) == 1 { // avoid waiting for deletes of other names
-		if sel, err := window.ParseSelector(f.Names[0] + "{*}"); err == nil {
-			concerned = &metricSelection{selector: sel}
-		}
-	}
-	v, err := db.openView(ctx, concerned)
+	v, omitted, err := db.openListingView(ctx, f.Names)
 	if err != nil {
 		return err
 	}
@@ -711,7 +705,7 @@ func (db *DB) withListingEvaluator(ctx context.Context, f Filter, fn func(*listi
 	if f.Labels, onNode = splitConditions(f.Labels, f.Node); onNode != nil {
 		f.Node = onNode.match
 	}
-	l := &listingEvaluator{scanner: newScanner(ctx, v, db.queryLimits.withoutRowLimit()), filter: f, metricVisibility: metricVisibilityOf(ctx)}
+	l := &listingEvaluator{scanner: newScanner(ctx, v, db.queryLimits.withoutRowLimit()), filter: f, metricVisibility: metricVisibilityOf(ctx).withoutNames(omitted)}
 	return v.guard(func() error { return fn(l) })
 }
 

@@ -326,7 +326,6 @@ func (v *view) eachOfSelector(ctx context.Context, sel window.Selector, visit vi
 //  2. Begin the read transaction.
 //  3. Drop each head that a flush has committed in between, because the transaction has its data.
 func (db *DB) openView(ctx context.Context, c *metricSelection) (*view, error) {
-	isUnaffected := func(db *DB) bool { return !db.appliedState.unfinishedRemovals.mayAffect(c) }
 	for {
 		v, err := db.openViewAndCapture(ctx, c, func() {})
 		if err != nil || !v.snapshotState.unfinishedRemovals.mayAffect(c) {
@@ -338,13 +337,21 @@ func (db *DB) openView(ctx context.Context, c *metricSelection) (*view, error) {
 		}
 		v.close()
 
-		if db.readOnly {
-			return nil, fmt.Errorf("%w: %w", errRemovalUnfinished, ErrReadOnly)
-		}
-		if err := db.waitUntil(ctx, isUnaffected); err != nil {
-			return nil, fmt.Errorf("%w: %w", errRemovalUnfinished, err)
+		if err := db.awaitSteps(ctx, func(l unfinishedRemovalList) bool { return l.mayAffect(c) }); err != nil {
+			return nil, err
 		}
 	}
+}
+
+// awaitSteps waits until the unfinished commands no longer affect a reader.
+func (db *DB) awaitSteps(ctx context.Context, affects func(unfinishedRemovalList) bool) error {
+	if db.readOnly {
+		return fmt.Errorf("%w: %w", errRemovalUnfinished, ErrReadOnly)
+	}
+	if err := db.waitUntil(ctx, func(db *DB) bool { return !affects(db.appliedState.unfinishedRemovals) }); err != nil {
+		return fmt.Errorf("%w: %w", errRemovalUnfinished, err)
+	}
+	return nil
 }
 
 // openViewAndCapture is openView without the wait for further steps, so the view may show a command half

@@ -1,0 +1,161 @@
+package storage
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// A listing must not show a delete, quarantine or release half done. It therefore waits for the commands of the
+// names that it selects, or omits those names if its context permits that; see package removalwait.
+
+// RemovalsInProgress returns the metric name of each delete, quarantine and release that readers must wait
+// for, by the log index of the command.
+func (db *DB) RemovalsInProgress() map[uint64]string {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.removalsInProgress()
+}
+
+// removalsInProgress is RemovalsInProgress with DB.mu held.
+func (db *DB) removalsInProgress() namesByCommand {
+	names := make(namesByCommand)
+	names.addUnfinished(db.appliedState.unfinishedRemovals)
+	names.addPending(db.catalogue, db.flushedState.pendingRemovals)
+
+	for _, h := range []*head{db.frozenHead, db.currentHead} {
+		if h == nil {
+			continue
+		}
+		for i := range h.segmentsBeforeRemovals {
+			names.addPending(db.catalogue, h.segmentsBeforeRemovals[i].removals)
+		}
+	}
+	return names
+}
+
+// namesByCommand holds the metric names of commands, by their log index.
+type namesByCommand map[uint64]string
+
+func (n namesByCommand) addUnfinished(list unfinishedRemovalList) {
+	for i := range list {
+		n[list[i].index] = list[i].name()
+	}
+}
+
+func (n namesByCommand) addPending(c *catalogue, list []removal) {
+	for i := range list {
+		if n[list[i].logIndex] != "" {
+			continue
+		}
+
+		// The metric is nil if the removal has ended, and the metric was then archived.
+		if m := c.metricByNumber(list[i].metric); m != nil {
+			n[list[i].logIndex] = m.nameWithLabels().Name()
+		}
+	}
+}
+
+func (n namesByCommand) sortedNames() []string { return slices.Compact(slices.Sorted(maps.Values(n))) }
+
+// openListingView opens a snapshot for the listing of some names, or of all if names is nil. The listing must
+// skip the omitted names, because the snapshot may show their commands half done.
+func (db *DB) openListingView(ctx context.Context, names []string) (_ *view, omitted []string, _ error) {
+	// No step will follow in a backup, and a list of several names must not fail because of one.
+	if db.readOnly && len(names) != 1 {
+		v, err := db.openView(ctx, nil)
+		return v, nil, err
+	}
+
+	for {
+		var inProgress namesByCommand
+		v, err := db.openViewAndCapture(ctx, new(metricSelection), func() { inProgress = db.removalsInProgress() })
+		if err != nil {
+			return nil, nil, err
+		}
+
+		// The file may have commands that were not yet known when the heads were captured.
+		inProgress.addUnfinished(v.snapshotState.unfinishedRemovals)
+		inProgress.addPending(v.catalogue, v.fileState.pendingRemovals)
+
+		selected := slices.DeleteFunc(inProgress.sortedNames(), func(name string) bool {
+			return names != nil && !slices.Contains(names, name) || metricVisibilityOf(ctx).hidesName(name)
+		})
+		needed, err := v.findNeededName(ctx, selected)
+		if err == nil && needed == "" {
+			return v, selected, nil
+		}
+
+		v.close()
+		if err == nil {
+			err = db.awaitRemovalOf(ctx, needed, v.snapshotState.unfinishedRemovals)
+		}
+		if err != nil {
+			return nil, nil, err
+		}
+	}
+}
+
+// findNeededName returns the first of some names that the context does not let a listing omit, or "".
+func (v *view) findNeededName(ctx context.Context, names []string) (string, error) {
+	for _, name := range names {
+		described := removalwait.Name{Name: name}
+		if err := v.guard(func() error { return v.addLabelsAndUnits(ctx, &described) }); err != nil {
+			return "", err
+		}
+		if removalwait.IsNeeded(ctx, described) {
+			return name, nil
+		}
+	}
+	return "", nil
+}
+
+// addLabelsAndUnits reads only the indexes, which also have the deleted metrics. It includes the shadows,
+// whose values a release may bring back.
+func (v *view) addLabelsAndUnits(ctx context.Context, n *removalwait.Name) error {
+	for _, prefix := range []string{"", rows.ShadowMark} {
+		r, err := v.readFamily(ctx, prefix+n.Name, seesAllMetrics)
+		if err != nil {
+			return err
+		}
+		if r.archived != nil {
+			n.Labels = append(n.Labels, r.archived.Labels...)
+			n.Units = append(n.Units, r.archived.Units...)
+		}
+
+		labels, err := r.resident.namePostings(nil)
+		if err != nil {
+			return err
+		}
+		for _, p := range labels {
+			n.Labels = append(n.Labels, p.key)
+		}
+
+		units, err := r.resident.valuePostings(window.UnitLabel, 0)
+		if err != nil {
+			return err
+		}
+		for _, p := range units {
+			n.Units = append(n.Units, p.key)
+		}
+	}
+	return nil
+}
+
+// awaitRemovalOf waits for the last step if a name has one of the unfinished commands. Otherwise only rows are left
+// to rewrite, and it flushes once.
+func (db *DB) awaitRemovalOf(ctx context.Context, name string, unfinished unfinishedRemovalList) error {
+	if unfinished.ofName(name) >= 0 {
+		return db.awaitSteps(ctx, func(l unfinishedRemovalList) bool { return l.ofName(name) >= 0 })
+	}
+
+	if err := db.Flush(ctx); err != nil {
+		return fmt.Errorf("wait for a delete: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,97 @@
+package storage
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
+	"github.com/distributed-median-tracker/dmt/internal/removalstep"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+func TestListings_WaitOnlyForTheNamesThatTheyNeed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := newStepsDB(t, 3)
+		defer db.Close()
+		db.begin(deletion(0, 0, "m{*}", allTime))
+
+		f := func(desc string, ctx context.Context, names []string, wantWait bool) {
+			t.Helper()
+			ctx, cancel := context.WithTimeout(ctx, time.Second)
+			defer cancel()
+
+			got, err := db.Names(ctx, Filter{Names: names})
+			if _, hasN := got["n"]; errors.Is(err, errRemovalUnfinished) != wantWait || !wantWait && (!hasN || len(got) != 1) {
+				t.Errorf("Names of %s = %v, %v, want a wait: %v, and otherwise only n", desc, got, err, wantWait)
+			}
+		}
+		f("all names", ctx, nil, true)
+		f("both names", ctx, []string{"n", "m"}, true)
+		f("other names", ctx, []string{"n", "o"}, false)
+		f("a scope without m", VisibleNames(ctx, func(name string) bool { return name != "m" }), nil, false)
+		f("a caller that needs m", removalwait.OnlyIf(ctx, func(n removalwait.Name) bool { return n.Name == "m" }), nil, true)
+		f("a caller that needs none", removalwait.Never(ctx), nil, false)
+
+		// The last step leaves rows to rewrite.
+		db.finish(func(*removalstep.Step) {})
+		if got := slices.Collect(maps.Values(db.RemovalsInProgress())); !slices.Equal(got, []string{"m"}) {
+			t.Errorf("RemovalsInProgress after the last step has %q, want m", got)
+		}
+		f("other names after the steps", ctx, []string{"n", "o"}, false)
+		if db.Removing() == 0 {
+			t.Error("a listing of other names has flushed")
+		}
+		f("all names after the steps", ctx, nil, false)
+		if got := db.RemovalsInProgress(); len(got) > 0 {
+			t.Errorf("RemovalsInProgress at the end = %v, want none", got)
+		}
+	})
+}
+
+func TestListings_DescribeAnOmittedNameWithAllItsMetrics(t *testing.T) {
+	t.Parallel()
+	db := newStepsDB(t, 0)
+	db.apply(quarantine(0, 0, false, `m{hidden!=""}`, allTime))
+	db.apply(marked(0, 0, Marked{Deltas: []Delta{
+		newDelta(`m{__res_unit="s"}`, "a", epoch.Unix(), 1),
+		newDelta(`m{__res_unit="By",hidden="1"}`, "a", epoch.Unix(), 1),
+	}}))
+	db.begin(quarantine(0, 0, true, "m{*}", allTime))
+
+	if got := describeOmittedName(t, db.DB); !slices.Contains(got.Units, "s") || !slices.Contains(got.Units, "By") || !slices.Contains(got.Labels, "hidden") {
+		t.Errorf("the omitted name is %+v, want the units s and By, and the label hidden", got)
+	}
+}
+
+func TestListings_DescribeAnOmittedNameWithItsArchivedMetrics(t *testing.T) {
+	t.Parallel()
+	f := ageFleetAtFormat9(t, window.StandardTiers(), 1, 3)
+	want, err := f.db.LabelNames(ctx, Filter{Names: []string{"lat"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	e := deletion(0, 0, "lat{*}", allTime)
+	e.InSteps = true
+	f.apply(e)
+	if got := slices.Compact(slices.Sorted(slices.Values(describeOmittedName(t, f.db).Labels))); !slices.Equal(got, want) {
+		t.Errorf("the omitted name has the labels %q, want %q", got, want)
+	}
+}
+
+func describeOmittedName(t *testing.T, db *DB) (omitted removalwait.Name) {
+	t.Helper()
+	record := removalwait.OnlyIf(ctx, func(n removalwait.Name) bool {
+		omitted = n
+		return false
+	})
+	if _, err := db.Names(record, Filter{}); err != nil {
+		t.Fatal(err)
+	}
+	return omitted
+}
