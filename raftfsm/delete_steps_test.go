@@ -3,6 +3,8 @@ package raftfsm
 import (
 	"context"
 	"fmt"
+	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -149,6 +151,44 @@ func TestCommandCache_EarlierCommandDoesNotCoverARetryWhileTheLogClockIsAhead(t 
 			if _, got := cache.findCoveringAttempt(Repeated(t.Context(), since), deleteCacheKey(d), d.Span, time.Now()); got != want {
 				t.Errorf("a delete of 30s ago covers one that began %v ago: %v, want %v", since, got, want)
 			}
+		}
+	})
+}
+
+func TestDelete_RaisesAnAlarmAfterAMinute(t *testing.T) {
+	flushByDefault := func(o *Options) { o.Storage.FlushEvery = 0 }
+	inBubble(t, 3, flushByDefault, func(t *testing.T, c *testCluster) {
+		c.ingest(testBatch(t, 1, 1, "n", 5))
+		n := c.leader().running()
+		release := holdSteps(n)
+		if _, err := n.Delete(t.Context(), Delete{Metric: "m"}); err != nil {
+			t.Fatal(err)
+		}
+
+		f := func(after time.Duration, want int) {
+			t.Helper()
+			time.Sleep(after)
+			got := slices.DeleteFunc(n.Status().AlarmDetails, func(a Alarm) bool { return a.Name != alarmSlowRemoval })
+			if len(got) != want || want > 0 && !strings.Contains(got[0].Text, "of m has") {
+				t.Errorf("after %v more, the alarms are %v, want %d for the name m", after, got, want)
+			}
+		}
+		f(50*time.Second, 0)
+		f(15*time.Second, 1)
+		release()
+		f(10*time.Second, 0)
+	})
+}
+
+func TestRemovalTracker_TimesEachCommandOnItsOwn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var tracker removalTracker
+		for index := range uint64(3) {
+			tracker.observe(map[uint64]string{index: "m"})
+			time.Sleep(slowRemovalThreshold / 2)
+		}
+		if got := tracker.alarms(); len(got) > 0 {
+			t.Errorf("alarms after three short commands = %v, want none", got)
 		}
 	})
 }

@@ -24,6 +24,7 @@ func (n *Node) monitorMembers() {
 		// configuration of an installed snapshot.
 		n.signalIfReady()
 		n.forgetFormerMembers()
+		n.removalTracker.observe(n.db.RemovalsInProgress())
 		wait := healthCheckInterval
 		now := raftRole{hasNoLeader: !n.hasLeader()}
 		if n.raft.State() == raft.Leader {

@@ -123,6 +123,7 @@ func (n *Node) Stats() Stats {
 //   - disk_stalled: a member's log append is hanging, so it cannot lead;
 //   - commit_stalled: the leader has completed no write for 15 s, or a member has just
 //     given up its leadership for that reason;
+//   - slow_removal: a delete, quarantine or release has kept reads waiting for over a minute;
 //   - clock_skew: a member's clock is more than a minute off;
 //   - clock_held: the log clock has jumped, and expiry is suspended until the jump is
 //     accepted;
@@ -154,14 +155,14 @@ func AlarmNames() []string {
 	return []string{
 		alarmDiskFull, "disk_stalled", "clock_skew", "clock_held", "cutoff_ahead", alarmDiffer, alarmDamaged, alarmMissing, "old_member", "no_leader",
 		"removed", "unreachable", "wrong_directory", "round_trip", "behind", "certificate", "limit", "expiry", alarmNeedsUpgrade,
-		alarmHalted, alarmCommitStalled, alarmSplitCluster,
+		alarmHalted, alarmCommitStalled, alarmSplitCluster, alarmSlowRemoval,
 	}
 }
 
 // ownAlarms returns the alarms that this member reports about itself in health checks.
 func (n *Node) ownAlarms() []Alarm {
 	member := n.id + " at " + n.o.Address
-	return slices.Concat(n.repairer.alarms(), n.stall.alarms(member), n.diskAlarms(member), n.epochAlarms())
+	return slices.Concat(n.repairer.alarms(), n.stall.alarms(member), n.removalTracker.alarms(), n.diskAlarms(member), n.epochAlarms())
 }
 
 // clockSkewAlarmThreshold is how far a member's wall clock may be from the median of a quorum

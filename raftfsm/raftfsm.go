@@ -126,6 +126,7 @@ type Node struct {
 type membership struct {
 	memberHealth           memberHealthTable
 	stall                  stallTracker
+	removalTracker         removalTracker
 	peerFormats            atomic.Pointer[supportedFormatsByMember] // formats that the peers support; updated only during an upgrade
 	membershipChangeSem    chan struct{}                            // semaphore for changes of membership; see lockMembershipChanges
 	divergence             divergenceDetector
