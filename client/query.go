@@ -12,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
+	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -131,7 +132,12 @@ func (c *Client) MetricsOf(ctx context.Context, selector string, read window.Rea
 // MetricNames lists the names of all metrics without their labels, in sorted order. Unlike Metrics, it
 // stays cheap as past label sets accumulate. It is a stale read.
 func (c *Client) MetricNames(ctx context.Context) ([]string, error) {
-	infos, err := c.listMetrics(ctx, &dmtv1.MetricsRequest{Read: window.Stale.String(), NamesOnly: new(true)})
+	request := &dmtv1.MetricsRequest{Read: window.Stale.String(), NamesOnly: new(true)}
+	if removalwait.MayOmit(ctx) { // a command only wants names to suggest
+		request.OmitRemoving = new(true)
+	}
+
+	infos, err := c.listMetrics(ctx, request)
 	var names []string
 	for _, info := range infos { // a member before 0.5.0 lists every label set
 		names = append(names, info.Metric.Name())

@@ -16,6 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/hint"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
@@ -403,6 +404,10 @@ func (s *readService) Metrics(ctx context.Context, req *connect.Request[dmtv1.Me
 		selector = &sel
 	}
 	return runRead(ctx, s, requestOf(req.Msg), func(ctx context.Context, source query.Source) (*dmtv1.MetricsResponse, error) {
+		if member, isMember := source.(*query.Reader); isMember && req.Msg.GetCountMatchesOf() != "" {
+			return countMatches(ctx, member, fresh, req.Msg.GetCountMatchesOf())
+		}
+
 		infos, index, err := source.Metrics(ctx, fresh, selector)
 		if err != nil {
 			return nil, err
@@ -432,11 +437,27 @@ func (s *readService) Metrics(ctx context.Context, req *connect.Request[dmtv1.Me
 	})
 }
 
+func countMatches(ctx context.Context, member *query.Reader, fresh query.Freshness, selector string) (*dmtv1.MetricsResponse, error) {
+	sel, err := api.SelectorFromProto(selector)
+	if err != nil {
+		return nil, err
+	}
+
+	match, err := member.MatchLabelSets(ctx, fresh, sel)
+	if err != nil {
+		return nil, err
+	}
+	return &dmtv1.MetricsResponse{Match: api.LabelSetMatchToProto(match)}, nil
+}
+
 func (s *readService) listMetricNames(
 	ctx context.Context, req *dmtv1.MetricsRequest, isJSON bool,
 ) (*connect.Response[dmtv1.MetricsResponse], error) {
 	if req.GetSelector() != "" {
 		return nil, s.errors.Map(&window.InputError{Field: "selector", Reason: window.ReasonConflict, Message: "names_only lists all names, and takes no selector"})
+	}
+	if req.GetOmitRemoving() {
+		ctx = removalwait.Never(ctx)
 	}
 
 	return runRead(ctx, s, requestOf(req), func(ctx context.Context, source query.Source) (*dmtv1.MetricsResponse, error) {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -65,11 +66,20 @@ func (s *Search) matches(m window.Metric) bool {
 	return !slices.ContainsFunc(s.Words, func(w string) bool { return !strings.Contains(text, w) })
 }
 
+func (s *Search) mayMatchName(name string) bool {
+	return (s.Name == "" || name == s.Name) && (s.Selector == nil || name == s.Selector.Name())
+}
+
 // hideOthers returns a context in which storage sees only the matches.
 func (s *Search) hideOthers(ctx context.Context) context.Context {
 	// The new filter replaces that of the context, which hides the metrics outside the caller's scope.
 	c := auth.CallerOf(ctx)
 	matches := func(m window.Metric) bool { return (!c.Scoped || c.CanSee(m)) && s.matches(m) }
+
+	// Storage cannot tell from a filter on whole metrics which names it hides.
+	ctx = removalwait.OnlyIf(ctx, func(n removalwait.Name) bool {
+		return (!c.Scoped || c.CanSee(window.Metric(n.Name))) && s.mayMatchName(n.Name)
+	})
 
 	if s.Selector == nil && len(s.Words) == 0 { // storage then loads no past label set to test it
 		return storage.VisibleNames(ctx, func(name string) bool { return matches(window.Metric(name)) })
@@ -171,6 +181,16 @@ func (r *Reader) Quarantines(ctx context.Context, f Freshness) (rules []storage.
 func (r *Reader) MatchNodes(ctx context.Context, sel window.Selector, syntax window.NodeSyntax, texts []string) ([]window.NodeMatch, error) {
 	return runRead(ctx, r, func(ctx context.Context) ([]window.NodeMatch, error) {
 		return r.raftNode.MatchNodes(ctx, sel, syntax, texts)
+	})
+}
+
+// MatchLabelSets previews which label sets a delete or quarantine would select.
+func (r *Reader) MatchLabelSets(ctx context.Context, f Freshness, sel window.Selector) (window.LabelSetMatch, error) {
+	if err := r.Await(ctx, f); err != nil {
+		return window.LabelSetMatch{}, err
+	}
+	return runRead(ctx, r, func(ctx context.Context) (window.LabelSetMatch, error) {
+		return r.raftNode.Store().MatchLabelSets(ctx, sel)
 	})
 }
 

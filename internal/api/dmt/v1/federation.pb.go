@@ -715,7 +715,10 @@ type ReadRequest struct {
 	// With arrivals: the gateway infers the senders' cycles itself. One of 0.5.0 does not.
 	InfersCycles bool `protobuf:"varint,15,opt,name=infers_cycles,json=infersCycles,proto3" json:"infers_cycles,omitempty"`
 	// With NAMES, asks for DB.ExpiredNames instead. A member of 0.5.0 ignores this field, and so sets no Row.expired.
-	Expired       bool `protobuf:"varint,16,opt,name=expired,proto3" json:"expired,omitempty"`
+	Expired bool `protobuf:"varint,16,opt,name=expired,proto3" json:"expired,omitempty"`
+	// If present, a listing waits only for the deletes and quarantines of these names, and reports the others in
+	// ReadHead.omitted. A member of 0.6.0 ignores this field, and waits for all.
+	AwaitedNames  *Texts `protobuf:"bytes,17,opt,name=awaited_names,json=awaitedNames,proto3" json:"awaited_names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -860,6 +863,13 @@ func (x *ReadRequest) GetExpired() bool {
 		return x.Expired
 	}
 	return false
+}
+
+func (x *ReadRequest) GetAwaitedNames() *Texts {
+	if x != nil {
+		return x.AwaitedNames
+	}
+	return nil
 }
 
 type SeriesFilter struct {
@@ -1258,8 +1268,10 @@ type ReadHead struct {
 	AppliedCalendar bool `protobuf:"varint,17,opt,name=applied_calendar,json=appliedCalendar,proto3" json:"applied_calendar,omitempty"`
 	// As Calendar.widened.
 	WidenedCalendar bool `protobuf:"varint,18,opt,name=widened_calendar,json=widenedCalendar,proto3" json:"widened_calendar,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The names that the listing omits because of awaited_names, in text, with their units.
+	Omitted       []*Row `protobuf:"bytes,19,rep,name=omitted,proto3" json:"omitted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReadHead) Reset() {
@@ -1423,6 +1435,13 @@ func (x *ReadHead) GetWidenedCalendar() bool {
 		return x.WidenedCalendar
 	}
 	return false
+}
+
+func (x *ReadHead) GetOmitted() []*Row {
+	if x != nil {
+		return x.Omitted
+	}
+	return nil
 }
 
 type AlignedWindow struct {
@@ -2004,7 +2023,7 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\x04wide\x18\x03 \x03(\v2\x10.dmt.v1.WideSpanR\x04wide\"I\n" +
 	"\bWideSpan\x12$\n" +
 	"\x04span\x18\x01 \x01(\v2\x10.dmt.v1.TimeSpanR\x04span\x12\x17\n" +
-	"\awidth_s\x18\x02 \x01(\x03R\x06widthS\"\xd6\x06\n" +
+	"\awidth_s\x18\x02 \x01(\x03R\x06widthS\"\x8a\a\n" +
 	"\vReadRequest\x12,\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x18.dmt.v1.ReadRequest.KindR\x04kind\x12\x1d\n" +
 	"\n" +
@@ -2023,7 +2042,8 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\x04time\x18\r \x01(\x12R\x04time\x12\x1a\n" +
 	"\barrivals\x18\x0e \x01(\bR\barrivals\x12#\n" +
 	"\rinfers_cycles\x18\x0f \x01(\bR\finfersCycles\x12\x18\n" +
-	"\aexpired\x18\x10 \x01(\bR\aexpired\"\xa9\x02\n" +
+	"\aexpired\x18\x10 \x01(\bR\aexpired\x122\n" +
+	"\rawaited_names\x18\x11 \x01(\v2\r.dmt.v1.TextsR\fawaitedNames\"\xa9\x02\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\f\n" +
 	"\bPARTIALS\x10\x01\x12\f\n" +
@@ -2075,7 +2095,7 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\x04head\x18\x01 \x01(\v2\x10.dmt.v1.ReadHeadR\x04head\x12\x1f\n" +
 	"\x04rows\x18\x02 \x03(\v2\v.dmt.v1.RowR\x04rows\x12\x1f\n" +
 	"\x04gaps\x18\x03 \x03(\v2\v.dmt.v1.RowR\x04gaps\x12!\n" +
-	"\x03end\x18\x04 \x01(\v2\x0f.dmt.v1.ReadEndR\x03end\"\xf3\x06\n" +
+	"\x03end\x18\x04 \x01(\v2\x0f.dmt.v1.ReadEndR\x03end\"\x9a\a\n" +
 	"\bReadHead\x12\x18\n" +
 	"\aunknown\x18\x01 \x01(\tR\aunknown\x12,\n" +
 	"\x0fall_quarantined\x18F \x01(\bH\x00R\x0eallQuarantined\x88\x01\x01\x12#\n" +
@@ -2098,7 +2118,8 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\x05notes\x18\x0f \x03(\v2\x1b.dmt.v1.ReadHead.NotesEntryR\x05notes\x12*\n" +
 	"\x0eexpired_before\x18\x10 \x01(\x12H\x01R\rexpiredBefore\x88\x01\x01\x12)\n" +
 	"\x10applied_calendar\x18\x11 \x01(\bR\x0fappliedCalendar\x12)\n" +
-	"\x10widened_calendar\x18\x12 \x01(\bR\x0fwidenedCalendar\x1aK\n" +
+	"\x10widened_calendar\x18\x12 \x01(\bR\x0fwidenedCalendar\x12%\n" +
+	"\aomitted\x18\x13 \x03(\v2\v.dmt.v1.RowR\aomitted\x1aK\n" +
 	"\n" +
 	"NotesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12'\n" +
@@ -2220,45 +2241,47 @@ var file_dmt_v1_federation_proto_depIdxs = []int32{
 	11, // 9: dmt.v1.ReadRequest.filter:type_name -> dmt.v1.SeriesFilter
 	14, // 10: dmt.v1.ReadRequest.partials:type_name -> dmt.v1.PartialsOptions
 	13, // 11: dmt.v1.ReadRequest.search:type_name -> dmt.v1.MetricSearch
-	6,  // 12: dmt.v1.SeriesFilter.names:type_name -> dmt.v1.Texts
-	12, // 13: dmt.v1.SeriesFilter.conditions:type_name -> dmt.v1.LabelCondition
-	7,  // 14: dmt.v1.SeriesFilter.span:type_name -> dmt.v1.TimeSpan
-	7,  // 15: dmt.v1.PartialsOptions.windows:type_name -> dmt.v1.TimeSpan
-	7,  // 16: dmt.v1.PartialsOptions.all_time:type_name -> dmt.v1.TimeSpan
-	16, // 17: dmt.v1.ReadResponse.head:type_name -> dmt.v1.ReadHead
-	18, // 18: dmt.v1.ReadResponse.rows:type_name -> dmt.v1.Row
-	18, // 19: dmt.v1.ReadResponse.gaps:type_name -> dmt.v1.Row
-	20, // 20: dmt.v1.ReadResponse.end:type_name -> dmt.v1.ReadEnd
-	8,  // 21: dmt.v1.ReadHead.grid:type_name -> dmt.v1.Grid
-	7,  // 22: dmt.v1.ReadHead.span:type_name -> dmt.v1.TimeSpan
-	7,  // 23: dmt.v1.ReadHead.result_span:type_name -> dmt.v1.TimeSpan
-	7,  // 24: dmt.v1.ReadHead.examined:type_name -> dmt.v1.TimeSpan
-	7,  // 25: dmt.v1.ReadHead.values:type_name -> dmt.v1.TimeSpan
-	17, // 26: dmt.v1.ReadHead.windows:type_name -> dmt.v1.AlignedWindow
-	18, // 27: dmt.v1.ReadHead.units:type_name -> dmt.v1.Row
-	27, // 28: dmt.v1.ReadHead.unmatched:type_name -> dmt.v1.NodeMatches
-	24, // 29: dmt.v1.ReadHead.notes:type_name -> dmt.v1.ReadHead.NotesEntry
-	7,  // 30: dmt.v1.AlignedWindow.outer:type_name -> dmt.v1.TimeSpan
-	7,  // 31: dmt.v1.AlignedWindow.inner:type_name -> dmt.v1.TimeSpan
-	7,  // 32: dmt.v1.Row.live:type_name -> dmt.v1.TimeSpan
-	19, // 33: dmt.v1.Row.arrivals:type_name -> dmt.v1.Arrivals
-	21, // 34: dmt.v1.ReadEnd.absence:type_name -> dmt.v1.Absence
-	7,  // 35: dmt.v1.Absence.before:type_name -> dmt.v1.TimeSpan
-	18, // 36: dmt.v1.Absence.silent:type_name -> dmt.v1.Row
-	28, // 37: dmt.v1.NameNotes.exclusions:type_name -> dmt.v1.QuarantineInfo
-	6,  // 38: dmt.v1.BeginResponse.SpellingsEntry.value:type_name -> dmt.v1.Texts
-	22, // 39: dmt.v1.ReadHead.NotesEntry.value:type_name -> dmt.v1.NameNotes
-	2,  // 40: dmt.v1.Federation.Identify:input_type -> dmt.v1.IdentifyRequest
-	4,  // 41: dmt.v1.Federation.Begin:input_type -> dmt.v1.BeginRequest
-	10, // 42: dmt.v1.Federation.Read:input_type -> dmt.v1.ReadRequest
-	3,  // 43: dmt.v1.Federation.Identify:output_type -> dmt.v1.IdentifyResponse
-	5,  // 44: dmt.v1.Federation.Begin:output_type -> dmt.v1.BeginResponse
-	15, // 45: dmt.v1.Federation.Read:output_type -> dmt.v1.ReadResponse
-	43, // [43:46] is the sub-list for method output_type
-	40, // [40:43] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	6,  // 12: dmt.v1.ReadRequest.awaited_names:type_name -> dmt.v1.Texts
+	6,  // 13: dmt.v1.SeriesFilter.names:type_name -> dmt.v1.Texts
+	12, // 14: dmt.v1.SeriesFilter.conditions:type_name -> dmt.v1.LabelCondition
+	7,  // 15: dmt.v1.SeriesFilter.span:type_name -> dmt.v1.TimeSpan
+	7,  // 16: dmt.v1.PartialsOptions.windows:type_name -> dmt.v1.TimeSpan
+	7,  // 17: dmt.v1.PartialsOptions.all_time:type_name -> dmt.v1.TimeSpan
+	16, // 18: dmt.v1.ReadResponse.head:type_name -> dmt.v1.ReadHead
+	18, // 19: dmt.v1.ReadResponse.rows:type_name -> dmt.v1.Row
+	18, // 20: dmt.v1.ReadResponse.gaps:type_name -> dmt.v1.Row
+	20, // 21: dmt.v1.ReadResponse.end:type_name -> dmt.v1.ReadEnd
+	8,  // 22: dmt.v1.ReadHead.grid:type_name -> dmt.v1.Grid
+	7,  // 23: dmt.v1.ReadHead.span:type_name -> dmt.v1.TimeSpan
+	7,  // 24: dmt.v1.ReadHead.result_span:type_name -> dmt.v1.TimeSpan
+	7,  // 25: dmt.v1.ReadHead.examined:type_name -> dmt.v1.TimeSpan
+	7,  // 26: dmt.v1.ReadHead.values:type_name -> dmt.v1.TimeSpan
+	17, // 27: dmt.v1.ReadHead.windows:type_name -> dmt.v1.AlignedWindow
+	18, // 28: dmt.v1.ReadHead.units:type_name -> dmt.v1.Row
+	27, // 29: dmt.v1.ReadHead.unmatched:type_name -> dmt.v1.NodeMatches
+	24, // 30: dmt.v1.ReadHead.notes:type_name -> dmt.v1.ReadHead.NotesEntry
+	18, // 31: dmt.v1.ReadHead.omitted:type_name -> dmt.v1.Row
+	7,  // 32: dmt.v1.AlignedWindow.outer:type_name -> dmt.v1.TimeSpan
+	7,  // 33: dmt.v1.AlignedWindow.inner:type_name -> dmt.v1.TimeSpan
+	7,  // 34: dmt.v1.Row.live:type_name -> dmt.v1.TimeSpan
+	19, // 35: dmt.v1.Row.arrivals:type_name -> dmt.v1.Arrivals
+	21, // 36: dmt.v1.ReadEnd.absence:type_name -> dmt.v1.Absence
+	7,  // 37: dmt.v1.Absence.before:type_name -> dmt.v1.TimeSpan
+	18, // 38: dmt.v1.Absence.silent:type_name -> dmt.v1.Row
+	28, // 39: dmt.v1.NameNotes.exclusions:type_name -> dmt.v1.QuarantineInfo
+	6,  // 40: dmt.v1.BeginResponse.SpellingsEntry.value:type_name -> dmt.v1.Texts
+	22, // 41: dmt.v1.ReadHead.NotesEntry.value:type_name -> dmt.v1.NameNotes
+	2,  // 42: dmt.v1.Federation.Identify:input_type -> dmt.v1.IdentifyRequest
+	4,  // 43: dmt.v1.Federation.Begin:input_type -> dmt.v1.BeginRequest
+	10, // 44: dmt.v1.Federation.Read:input_type -> dmt.v1.ReadRequest
+	3,  // 45: dmt.v1.Federation.Identify:output_type -> dmt.v1.IdentifyResponse
+	5,  // 46: dmt.v1.Federation.Begin:output_type -> dmt.v1.BeginResponse
+	15, // 47: dmt.v1.Federation.Read:output_type -> dmt.v1.ReadResponse
+	45, // [45:48] is the sub-list for method output_type
+	42, // [42:45] is the sub-list for method input_type
+	42, // [42:42] is the sub-list for extension type_name
+	42, // [42:42] is the sub-list for extension extendee
+	0,  // [0:42] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_federation_proto_init() }
