@@ -114,7 +114,7 @@ func (c Catalogue) ForUnknown(ctx context.Context, sel window.Selector) (Hint, b
 
 		h.Query = c.omitUnmetConditions(ctx, h.Query.ResolveNodes(labels))
 		h.Reason = UnmetConditions
-		h.Message = fmt.Sprintf("%s exists, and has %s", h.Query.Name, describeLabels(labels))
+		h.Message = fmt.Sprintf("%s exists, and has %s", h.Query.Name, DescribeLabels(labels))
 		return h, len(h.Query.Omitted) > 0 && ctx.Err() == nil
 	}
 	return Hint{}, false
@@ -246,7 +246,8 @@ func excludesLabel(sel window.Selector, label string) bool {
 // maxListedLabels limits the label names in a hint, to keep it readable.
 const maxListedLabels = 20
 
-func describeLabels(stored []string) string {
+// DescribeLabels returns a phrase such as "the labels job, route" for some stored label names.
+func DescribeLabels(stored []string) string {
 	var labels []string
 	for _, label := range stored {
 		labels = append(labels, strings.TrimPrefix(label, window.ResourcePrefix))

@@ -11,6 +11,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -23,9 +24,11 @@ type Lister interface {
 	LabelNames(context.Context, storage.Filter) ([]string, error)
 }
 
-// CatalogueOf returns the catalogue of a member, a gateway or a backup.
+// CatalogueOf returns the catalogue of a member, a gateway or a backup. Hints are optional, so it lacks the names
+// with a delete or quarantine in progress instead of waiting for them.
 func CatalogueOf(l Lister) Catalogue {
 	return func(ctx context.Context, open window.Selector, span window.Span) ([]string, bool, error) {
+		ctx = removalwait.Never(ctx)
 		f := storage.Filter{Names: []string{open.Name()}, Span: span}
 		f.Labels = lists.Map(open.Conditions(), func(c window.Condition) storage.LabelCondition { return c })
 
@@ -170,7 +173,7 @@ func (c Catalogue) warnOfUnusedGroups(ctx context.Context, q window.Query, now t
 		case translate.IsNodeLabel(label):
 			warnings = append(warnings, text+"for one result per node, use --by node (by=node in the API)")
 		default:
-			warnings = append(warnings, text+shell.Quote(open.Selector())+" has "+describeLabels(labels))
+			warnings = append(warnings, text+shell.Quote(open.Selector())+" has "+DescribeLabels(labels))
 		}
 	}
 	return warnings

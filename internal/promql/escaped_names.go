@@ -91,7 +91,7 @@ func (s Selector) WithStoredNames(ctx context.Context, r *spelling.Resolver) (Se
 	}
 	var resolved Selector
 	for _, m := range s.matchers {
-		stored, err := r.Label(ctx, s.StoredNames(), m.Name)
+		stored, err := r.Label(s.AwaitOnlyMatches(ctx), s.StoredNames(), m.Name)
 		if err != nil {
 			return s, err
 		}

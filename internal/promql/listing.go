@@ -1,12 +1,14 @@
 package promql
 
 import (
+	"context"
 	"slices"
 	"strings"
 
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
+	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -64,6 +66,18 @@ func (s Selector) matchesName(name string) bool {
 // candidates are x, x_bucket, x_count and x_sum.
 func (s Selector) MatchNames(base string) []string {
 	return slices.DeleteFunc([]string{base, base + "_bucket", base + "_count", base + "_sum"}, func(name string) bool { return !s.matchesName(name) })
+}
+
+// AwaitOnlyMatches returns a context in which a listing waits for the delete or quarantine of a stored name only
+// if s matches that name, with or without the suffix of one of its units.
+func (s Selector) AwaitOnlyMatches(ctx context.Context) context.Context {
+	return removalwait.OnlyIf(ctx, func(n removalwait.Name) bool {
+		matchesWithUnit := func(unit string) bool {
+			withUnit := NameWithUnit(n.Name, unit)
+			return withUnit != "" && len(s.MatchNames(withUnit)) > 0
+		}
+		return len(s.MatchNames(n.Name)) > 0 || slices.ContainsFunc(n.Units, matchesWithUnit)
+	})
 }
 
 // Branch is one way to translate a Selector into conditions on stored labels. A Selector has

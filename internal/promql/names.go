@@ -1,12 +1,14 @@
 package promql
 
 import (
+	"context"
 	"slices"
 	"strings"
 
 	"github.com/prometheus/otlptranslator"
 
 	"github.com/distributed-median-tracker/dmt/internal/promql/spelling"
+	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -93,17 +95,12 @@ func (v *evaluation) resolveName(s *resolvedSelector, spellings *spelling.Resolv
 	s.nameAsWritten = exactMetricName(matchers.matchers)
 	name := s.nameAsWritten
 	if name == "" {
-		all, err := v.Source.Names(v.ctx, storage.Filter{})
+		found, err := v.matchNamePattern(matchers)
 		if err != nil {
 			return err
 		}
-		var found []string
-		for stored := range all {
-			found = append(found, matchers.MatchNames(stored)...)
-		}
-		// A name pattern must match exactly one metric. With an upstream Prometheus that cannot be
-		// ensured, because the upstream may have further matches.
-		if s.isAmbiguous = len(found) > 1 || len(found) == 1 && v.Upstream != nil; len(found) == 1 && !s.isAmbiguous {
+		s.isAmbiguous = v.isAmbiguousMatch(found)
+		if len(found) == 1 && !s.isAmbiguous {
 			name, s.nameAsWritten = found[0], found[0]
 		}
 	}
@@ -115,10 +112,38 @@ func (v *evaluation) resolveName(s *resolvedSelector, spellings *spelling.Resolv
 	return err
 }
 
+// isAmbiguousMatch reports whether a name pattern with these matches may select several metrics. An upstream
+// Prometheus may always have further matches.
+func (v *evaluation) isAmbiguousMatch(found []string) bool {
+	return len(found) > 1 || len(found) == 1 && v.Upstream != nil
+}
+
+// matchNamePattern returns the names that a selector without an exact name matches. It waits for a delete or
+// quarantine of one of them, unless the others already make the selector ambiguous.
+func (v *evaluation) matchNamePattern(s Selector) ([]string, error) {
+	list := func(ctx context.Context) (found []string, _ error) {
+		all, err := v.Source.Names(s.AwaitOnlyMatches(ctx), storage.Filter{})
+		for stored := range all {
+			found = append(found, s.MatchNames(stored)...)
+		}
+		return found, err
+	}
+
+	hasOmitted := false
+	found, err := list(removalwait.OnlyIf(v.ctx, func(removalwait.Name) bool {
+		hasOmitted = true
+		return false
+	}))
+	if err != nil || !hasOmitted || v.isAmbiguousMatch(found) {
+		return found, err
+	}
+	return list(v.ctx)
+}
+
 // lookupMetric returns the stored metric that name refers to. An exact match takes precedence over
 // a match with a unit suffix. If both exist, a warning names the metric that was not chosen.
 func (v *evaluation) lookupMetric(name string) (resolvedName, error) {
-	units, err := v.Source.Names(v.ctx, storage.Filter{Names: candidateStoredNames(name)})
+	units, err := v.listCandidates(name)
 	if err != nil {
 		return resolvedName{}, err
 	}
@@ -148,4 +173,37 @@ func (v *evaluation) lookupMetric(name string) (resolvedName, error) {
 		}
 	}
 	return found[0], nil
+}
+
+// listCandidates returns the stored names that a name may refer to, with their units. It waits for a delete or
+// quarantine of a candidate only if lookupMetric could choose that one, or warn of it.
+func (v *evaluation) listCandidates(name string) (map[string][]string, error) {
+	forms := nameCandidates(name)
+	candidates := storage.Filter{Names: candidateStoredNames(name)}
+
+	// If x_count is a metric of its own, it hides x. So wait for x only once x_count has not been found. But
+	// sourceWithExclusions would take the omission of x for a reason to list a deleted x_count.
+	base := forms[len(forms)-1].name
+	awaitsBase := v.Coverage != nil
+	hasOmittedBase := false
+
+	ctx := removalwait.OnlyIf(v.ctx, func(n removalwait.Name) bool {
+		isFormWithUnit := func(unit string) bool {
+			return slices.ContainsFunc(forms, func(form resolvedName) bool { return form.name == NameWithUnit(n.Name, unit) })
+		}
+		if n.Name == name || n.Name == base && awaitsBase || slices.ContainsFunc(n.Units, isFormWithUnit) {
+			return true
+		}
+
+		hasOmittedBase = hasOmittedBase || n.Name == base
+		return false
+	})
+
+	units, err := v.Source.Names(ctx, candidates)
+	if _, isStored := units[name]; err != nil || isStored || !hasOmittedBase {
+		return units, err
+	}
+
+	awaitsBase = true
+	return v.Source.Names(ctx, candidates)
 }

@@ -1,9 +1,13 @@
 package promql
 
 import (
+	"context"
 	"fmt"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
+	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -76,4 +80,21 @@ func TestEval_Units(t *testing.T) {
 	f(`increase(size_bytes_count[1m])`, "size mixes", `{instance="n"} 24`)
 	f(`increase(mass_grams_count[1m])`, "", `{instance="n",unit="crate"} 128`)
 	f(`increase(wait_seconds_count[1m])`, `write wait_count{unit="s"}`, `{instance="n"} 64`)
+}
+
+// sourceDuringDelete has the name x, with a delete in progress, and lists x_count if it may omit x.
+type sourceDuringDelete struct{ Source }
+
+func (sourceDuringDelete) Names(ctx context.Context, _ storage.Filter) (map[string][]string, error) {
+	if removalwait.IsNeeded(ctx, removalwait.Name{Name: "x"}) {
+		return map[string][]string{"x": nil}, nil
+	}
+	return map[string][]string{"x_count": nil}, nil
+}
+
+func TestLookupMetric_WithAnUpstreamAlwaysWaitsForTheHistogram(t *testing.T) {
+	v := &evaluation{Evaluator: Evaluator{Source: sourceDuringDelete{}, Coverage: new(coverage.Cache)}, ctx: t.Context()}
+	if got, err := v.lookupMetric("x_count"); got.name != "x" || err != nil {
+		t.Errorf("lookupMetric(x_count) = %+v, %v, want x", got, err)
+	}
 }

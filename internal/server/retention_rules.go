@@ -10,6 +10,7 @@ import (
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
@@ -98,13 +99,19 @@ func (s *Server) describeRetentionRules(ctx context.Context, change *retention.R
 		return res, nil
 	}
 
-	isQuarantined, err := s.listStoredNames(ctx)
+	isShown := func(name string) bool {
+		if change != nil {
+			return change.Matches(name)
+		}
+		return before.MaxAgeSeconds(name) != 0
+	}
+	isQuarantined, err := s.listStoredNames(removalwait.OnlyIf(ctx, func(n removalwait.Name) bool { return isShown(n.Name) }))
 	if err != nil {
 		return nil, err
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(isQuarantined)) {
-		if change == nil && before.MaxAgeSeconds(name) == 0 || change != nil && !change.Matches(name) {
+		if !isShown(name) {
 			continue
 		}
 

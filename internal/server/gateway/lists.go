@@ -18,6 +18,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
+	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/internal/server/parts"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -33,13 +34,50 @@ func (s *session) collect(
 	req *dmtv1.ReadRequest,
 	visit func(*stream, *dmtv1.Row),
 ) (*fanOut, error) {
-	f, err := s.read(ctx, clusters, req)
+	f, err := s.readNeededNames(ctx, clusters, req)
 	if err != nil {
 		return nil, err
 	}
 	defer f.close()
 
 	return f, f.eachRow(math.MaxInt, visit)
+}
+
+// readNeededNames is read for a listing that may omit names; see package removalwait. Only this process can tell
+// which names it needs. So the members first omit all that they would wait for, and the read is repeated if one
+// of those is needed.
+func (s *session) readNeededNames(ctx context.Context, clusters []*participant, req *dmtv1.ReadRequest) (*fanOut, error) {
+	if !removalwait.MayOmit(ctx) {
+		return s.read(ctx, clusters, req)
+	}
+
+	req.AwaitedNames = new(dmtv1.Texts)
+	for {
+		f, err := s.read(ctx, clusters, req)
+		if err != nil {
+			return nil, err
+		}
+
+		var needed []string
+		for _, r := range f.omittedNames() {
+			if removalwait.IsNeeded(ctx, removalwait.Name{Name: r.GetText(), Units: r.GetUnits()}) {
+				needed = append(needed, r.GetText())
+			}
+		}
+		if len(needed) == 0 {
+			return f, nil
+		}
+
+		f.close()
+		req.AwaitedNames.Texts = append(req.AwaitedNames.Texts, needed...)
+	}
+}
+
+func (f *fanOut) omittedNames() (rows []*dmtv1.Row) {
+	for _, st := range f.streams {
+		rows = append(rows, st.head.GetOmitted()...)
+	}
+	return rows
 }
 
 // list is collect for the clusters and series of a filter.
@@ -106,7 +144,9 @@ func (s *session) Names(ctx context.Context, f storage.Filter) (map[string][]str
 	for _, name := range f.Names {
 		s.notes[name] = read.notesOn(name)
 	}
-	s.names[key] = names
+	if len(read.omittedNames()) == 0 { // the next caller may need them
+		s.names[key] = names
+	}
 	return maps.Clone(names), nil
 }
 

@@ -19,6 +19,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
+	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
@@ -110,6 +111,13 @@ func (s *Service) visibleSpellings(ctx context.Context) (map[string]*dmtv1.Texts
 	// A limited token must not learn the names of other metrics and their labels.
 	isHidden := func(string) bool { return false }
 	if len(all) > 0 && auth.CallerOf(ctx).Scoped {
+		// Every read begins here, so do not wait for a delete. Its name is in the token's scope.
+		var ofRemovals []string
+		ctx := removalwait.OnlyIf(ctx, func(n removalwait.Name) bool {
+			ofRemovals = append(append(ofRemovals, n.Name), n.Labels...)
+			return false
+		})
+
 		labels, err := store.LabelNames(ctx, storage.Filter{})
 		if err != nil {
 			return nil, err
@@ -119,11 +127,12 @@ func (s *Service) visibleSpellings(ctx context.Context) (map[string]*dmtv1.Texts
 			return nil, err
 		}
 
+		known := slices.Concat(labels, ofRemovals)
 		isHidden = func(name string) bool {
 			if _, isMetric := names[name]; isMetric {
 				return false
 			}
-			return !slices.Contains(labels, name) && !slices.Contains(labels, window.ResourcePrefix+name)
+			return !slices.Contains(known, name) && !slices.Contains(known, window.ResourcePrefix+name)
 		}
 	}
 
@@ -150,6 +159,9 @@ func (s *Service) Read(ctx context.Context, req *dmtv1.ReadRequest, send func(*d
 		end:  new(dmtv1.ReadEnd),
 	}
 	w.head.AppliedIndex, _ = s.Node.Store().Applied()
+	if awaited := req.GetAwaitedNames(); awaited != nil {
+		ctx = awaitOnly(ctx, awaited.GetTexts(), w.head)
+	}
 
 	switch {
 	case req.GetQuery() != nil:
@@ -163,6 +175,19 @@ func (s *Service) Read(ctx context.Context, req *dmtv1.ReadRequest, send func(*d
 		return err
 	}
 	return w.finish()
+}
+
+// awaitOnly returns a context in which a listing waits for the deletes and quarantines of only some names. It
+// adds the others to head, which is sent after the listing has opened its snapshot.
+func awaitOnly(ctx context.Context, names []string, head *dmtv1.ReadHead) context.Context {
+	return removalwait.OnlyIf(ctx, func(n removalwait.Name) bool {
+		if slices.Contains(names, n.Name) {
+			return true
+		}
+
+		head.Omitted = append(head.Omitted, &dmtv1.Row{Text: n.Name, Units: n.Units})
+		return false
+	})
 }
 
 // prepare checks that this member can continue the read that Begin has started, and applies its grid.

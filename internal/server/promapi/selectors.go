@@ -131,14 +131,15 @@ func (p *apiRequest) metricNamesMatchedByAny(branches []*selectorWithFilter, onl
 		if s.isUpSelector {
 			continue
 		}
-		if onlyName != "" && s.storageFilter.Names == nil {
-			s.storageFilter.Names = s.WithName(onlyName).StoredNames()
+		if onlyName != "" {
+			s.Selector = s.WithName(onlyName)
+			s.storageFilter.Names = s.StoredNames()
 		}
 		names, err := p.metricNamesMatchedBy(s)
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, slices.DeleteFunc(names, func(n matchedMetricName) bool { return onlyName != "" && n.promQLName != onlyName })...)
+		all = append(all, names...)
 		if err := querymem.From(p.ctx).Need(querymem.Union, len(all), matchedNameBytes); err != nil {
 			return nil, err
 		}
@@ -150,7 +151,7 @@ func (p *apiRequest) metricNamesMatchedByAny(branches []*selectorWithFilter, onl
 // either a stored metric of that name, or the metric x with the unit seconds. If both exist, the
 // stored name wins, as it does in PromQL expressions.
 func (p *apiRequest) metricNamesMatchedBy(s *selectorWithFilter) ([]matchedMetricName, error) {
-	units, err := p.reader.Names(p.ctx, s.storageFilter)
+	units, err := p.reader.Names(s.AwaitOnlyMatches(p.ctx), s.storageFilter)
 	if err != nil {
 		return nil, err
 	}

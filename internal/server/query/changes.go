@@ -13,6 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
@@ -125,7 +126,7 @@ func listSelectors(ctx context.Context, source Source, q window.ChangesQuery) ([
 			return nil, err
 		}
 
-		names, err := source.Names(ctx, storage.Filter{Span: q.Span, Labels: labelConditions(conditions)})
+		names, err := source.Names(awaitOnlyMatches(ctx, matcher), storage.Filter{Span: q.Span, Labels: labelConditions(conditions)})
 		if err != nil {
 			return nil, err
 		}
@@ -163,6 +164,11 @@ func sizeOfConditions(conditions []window.Condition) (sizeBytes int) {
 	return sizeBytes
 }
 
+// awaitOnlyMatches returns a context in which a listing of all names waits only for the deletes of the matches.
+func awaitOnlyMatches(ctx context.Context, names window.NodeMatcher) context.Context {
+	return removalwait.OnlyIf(ctx, func(n removalwait.Name) bool { return names.Match(n.Name) })
+}
+
 // newSelector selects the metrics of a name that meet some conditions, and have some labels.
 func newSelector(name string, conditions []window.Condition, labels ...window.Label) (window.Selector, error) {
 	parts := lists.Map(conditions, window.Condition.String)
@@ -182,7 +188,7 @@ func (e examiner) findExpiredNames(ctx context.Context, q window.ChangesQuery, l
 	if err != nil {
 		return nil, err
 	}
-	names, err := e.source.ExpiredNames(ctx, e.searched)
+	names, err := e.source.ExpiredNames(awaitOnlyMatches(ctx, matcher), e.searched)
 	if err != nil {
 		return nil, err
 	}

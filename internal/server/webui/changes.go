@@ -16,6 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -141,6 +142,15 @@ func (ui *UI) fillChanges(ctx context.Context, v *changesView, form url.Values) 
 		return err
 	}
 
+	// The panel of the first page, which sets top, omits the same names as the rest of that page.
+	var omitted omittedNames
+	if form.Get("top") != "" && len(q.Names) == 0 {
+		if _, err := ui.Reader.Names(omitted.collect(ctx), storage.Filter{}); err != nil {
+			return err
+		}
+		q.Exclude = omitted
+	}
+
 	now := ui.Reader.Now()
 	found, err := query.Changes(ctx, ui.Reader, q, now)
 	if err != nil {
@@ -151,6 +161,9 @@ func (ui *UI) fillChanges(ctx context.Context, v *changesView, form url.Values) 
 		v.Summary = "No name with values in this window matches. A pattern must match the whole name."
 	}
 	v.Warnings = found.Warnings
+	if note := omitted.note(); note != "" {
+		v.Warnings = append(v.Warnings, note)
+	}
 
 	if found.Omitted > 0 {
 		v.More = &pageLink{Text: strconv.Itoa(found.Omitted) + " more"}

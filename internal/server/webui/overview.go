@@ -41,8 +41,9 @@ type overviewView struct {
 	Problem       string // error message if the search is invalid
 	Columns       []columnHeader
 	Metrics       []metricTableRow
-	Omitted       int  // number of matching rows that are not listed
-	CountsOmitted bool // the rows have no counts, because there are too many label sets to add up
+	Omitted       int    // number of matching rows that are not listed
+	CountsOmitted bool   // the rows have no counts, because there are too many label sets to add up
+	RemovalNote   string // names the metrics that are omitted during a delete or quarantine
 
 	Total            int       // number of matching rows
 	Suggestion       *pageLink // the selector that a search without matches probably meant
@@ -94,7 +95,9 @@ func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*renderedPage,
 	form.Del(figuresParam)
 	v.AllNames = "./?" + withParams(form, "name", "").Encode()
 
-	rows, total, err := ui.findMetrics(ctx, v.Search, v.Name, v.Sort)
+	var omitted omittedNames
+	rows, total, err := ui.findMetrics(ctx, v.Search, v.Name, v.Sort, &omitted)
+	v.RemovalNote = omitted.note()
 	var input *window.InputError
 	if err != nil && !errors.As(err, &input) && connect.CodeOf(err) != connect.CodeInvalidArgument {
 		return nil, err
@@ -164,7 +167,7 @@ func parseSearch(text, name string) (query.Search, error) {
 // findMetrics returns the rows that match a search, and their total number, which may exceed the
 // number returned. There is one row per metric name. If name is set or the search is a selector,
 // there is one row per label set instead.
-func (ui *UI) findMetrics(ctx context.Context, text, name, order string) (rows []metricSummary, total int, err error) {
+func (ui *UI) findMetrics(ctx context.Context, text, name, order string, omitted *omittedNames) (rows []metricSummary, total int, err error) {
 	search, err := parseSearch(text, name)
 	if err != nil {
 		return nil, 0, err
@@ -174,12 +177,12 @@ func (ui *UI) findMetrics(ctx context.Context, text, name, order string) (rows [
 	if order != "" && (!byName || !isFigureColumn(order)) {
 		limit = 0
 	}
-	list, sets, err := ui.Reader.SearchMetrics(ctx, search, limit)
+	list, sets, err := ui.searchMetrics(ctx, search, limit, omitted)
 	for _, n := range sets {
 		total += n
 	}
 	if err == nil && byName && len(list) < total && total <= maxSummedMetrics {
-		list, sets, err = ui.Reader.SearchMetrics(ctx, search, 0)
+		list, sets, err = ui.searchMetrics(ctx, search, 0, omitted)
 		total = len(list)
 	}
 	switch {
@@ -194,6 +197,16 @@ func (ui *UI) findMetrics(ctx context.Context, text, name, order string) (rows [
 		rows = append(rows, metricSummary{MetricInfo: m, labelSetCount: 1})
 	}
 	return rows, total, nil
+}
+
+// searchMetrics is Source.SearchMetrics without the names that it would have to wait for.
+func (ui *UI) searchMetrics(ctx context.Context, search query.Search, limit int, omitted *omittedNames) ([]query.MetricInfo, map[string]int, error) {
+	list, sets, err := ui.Reader.SearchMetrics(omitted.collect(ctx), search, limit)
+
+	// On a gateway, other clusters may have listed their part of such a name.
+	list = slices.DeleteFunc(list, func(m query.MetricInfo) bool { return omitted.has(m.Metric.Name()) })
+	maps.DeleteFunc(sets, func(name string, _ int) bool { return omitted.has(name) })
+	return list, sets, err
 }
 
 // sumCountsByMetricName adds up the value counts of the label sets of each metric name. It returns

@@ -60,7 +60,7 @@ func TestFindMetrics_SumsAllLabelSetsOrNone(t *testing.T) {
 	f := func(sets int, order string, want uint64) {
 		t.Helper()
 		ui := &UI{Reader: manyLabelSetsReader{sets: sets}}
-		rows, total, err := ui.findMetrics(t.Context(), "", "", order)
+		rows, total, err := ui.findMetrics(t.Context(), "", "", order, new(omittedNames))
 		if err != nil || total != 1 || len(rows) != 1 || rows[0].Metric != "lat" || rows[0].labelSetCount != sets || rows[0].Count != want {
 			t.Errorf("findMetrics of %d label sets by %q = %v, %d, %v, want one row with %d values", sets, order, rows, total, err, want)
 		}
