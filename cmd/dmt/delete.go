@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -36,7 +37,9 @@ behave as if those values had never been sent. Values that arrive later are inge
 usual.
 
 --node and the window flags limit the deletion; without them the whole metric is
-deleted. A selector such as 'paths_us{*}' applies it to every matching metric.
+deleted. A selector such as 'paths_us{*}' applies it to every matching metric. The prompt
+and --dry-run show how many label sets of the name match, with examples. A missing label
+counts as empty, so env!="prod" matches every metric that has no label env.
 
 A time without a zone is in UTC, unless --tz names a zone; "dmt load" reads such times as
 local. The prompt and --dry-run show the window in local time too.
@@ -89,7 +92,8 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 	if !a.canConfirm(s) {
 		return cli.Usagef("no terminal for confirmation: pass --yes to delete")
 	}
-	if proceed, err := a.confirm(ctx, s, &a.RequestFlags, d, deletePrompt(&a.Times, d)); !proceed {
+	taken := takenValues{visible: true, quarantined: true}
+	if proceed, err := a.confirm(ctx, s, &a.RequestFlags, d, taken, deletePrompt(&a.Times, d)); !proceed {
 		return err
 	}
 	deletion := toClientDeletion(d)
@@ -163,8 +167,18 @@ func runRemoval(ctx context.Context, s cli.Streams, c *client.Client, timeout ti
 		return request(ctx)
 	})
 
-	if cli.IsStall(err) {
-		return fmt.Errorf("%w; the command may still take effect, and can be repeated", err)
+	return explainAbandonedRemoval(err)
+}
+
+// explainAbandonedRemoval adds advice to the error of a stall or an interrupt. Neither cancels a command that the
+// cluster has received.
+func explainAbandonedRemoval(err error) error {
+	const advice = "the command may still take effect, and can be repeated"
+	switch {
+	case cli.IsStall(err):
+		return fmt.Errorf("%w; %s", err, advice)
+	case errors.Is(err, context.Canceled):
+		return cli.Failuref("interrupted; %s", advice)
 	}
 	return err
 }
@@ -242,7 +256,7 @@ func (a *deleteArgs) deleteOneByOne(ctx context.Context, s cli.Streams, c *clien
 	cli.Notef(s.Err, "deleted from %d of %d metrics matching %s", deleted, len(texts), d.Metric)
 	if ctx.Err() != nil {
 		querycmd.NoteMatches(s.Err, "--node", sum.Matches)
-		return context.Cause(ctx)
+		return explainAbandonedRemoval(context.Cause(ctx))
 	}
 	m := &dmtv1.DeleteResponse{
 		From: timeToProtoOrNil(sum.From), To: timeToProtoOrNil(sum.To), Values: sum.Values, Rows: sum.Rows, Nodes: int32(sum.Nodes),
@@ -325,8 +339,14 @@ func printAffectedCounts(s cli.Streams, o *cli.Output, verb, metric string, done
 	for _, l := range done.Lost {
 		cli.Notef(s.Err, "from %s to %s, fleet-wide data now has a resolution of %s", o.Time(l.From.Unix()), o.Time(l.To.Unix()), l.Width)
 	}
+
+	counts := []string{fmt.Sprint(done.Nodes), fmt.Sprint(done.Rows), fmt.Sprint(done.Values)}
+	if done.Uncounted && o.Format == "table" { // programs expect numbers in CSV
+		counts = []string{"-", "-", "-"}
+	}
+
 	t := cli.Table{Header: []string{"metric", "from", "to", "nodes", "rows", "values"}}
-	t.Add(metric, o.End(done.From), o.End(done.To), fmt.Sprint(done.Nodes), fmt.Sprint(done.Rows), fmt.Sprint(done.Values))
+	t.Add(append([]string{metric, o.End(done.From), o.End(done.To)}, counts...)...)
 	return o.Write(s.Out, t, m)
 }
 

@@ -32,13 +32,15 @@ type confirmFlags struct {
 
 func (c *confirmFlags) addFlags(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&c.yes, "yes", false, "skip the confirmation prompt")
-	cmd.Flags().BoolVar(&c.dryRun, "dry-run", false, "show the selected nodes without changing anything")
+	cmd.Flags().BoolVar(&c.dryRun, "dry-run", false, "show the selected label sets and nodes without changing anything")
 }
 
-// confirm asks the user whether to proceed with the operation d. It first lists the nodes that the
-// --node patterns match. With --yes it returns true without asking. With --dry-run it prints the
+// confirm asks the user whether to proceed with the operation d. It first shows the label sets and
+// nodes that d matches. With --yes it returns true without asking. With --dry-run it prints the
 // matches and returns false.
-func (c *confirmFlags) confirm(ctx context.Context, s cli.Streams, a *cli.RequestFlags, d api.Deletion, prompt string) (bool, error) {
+func (c *confirmFlags) confirm(
+	ctx context.Context, s cli.Streams, a *cli.RequestFlags, d api.Deletion, taken takenValues, prompt string,
+) (bool, error) {
 	err := a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		ctx, cancel := context.WithTimeout(ctx, min(a.Timeout, labelSetCheckTimeout))
 		defer cancel()
@@ -46,6 +48,10 @@ func (c *confirmFlags) confirm(ctx context.Context, s cli.Streams, a *cli.Reques
 		warnOfPromQLMeaning(ctx, s, c, d.Metric)
 		return nil
 	})
+	if err == nil {
+		err = c.previewLabelSets(ctx, s, a, d.Metric, taken)
+	}
+
 	switch {
 	case err != nil:
 		return false, err
@@ -70,7 +76,7 @@ func (c *confirmFlags) confirm(ctx context.Context, s cli.Streams, a *cli.Reques
 	return err == nil, err
 }
 
-// labelSetCheckTimeout limits the delay that warnOfOtherLabelSets adds to a command. With a smaller value,
+// labelSetCheckTimeout limits the delay that a check for a warning adds to a command. With a smaller value,
 // it gives up on names with fewer label sets.
 const labelSetCheckTimeout = 3 * time.Second
 

@@ -2,13 +2,25 @@ package main
 
 import (
 	"context"
+	"errors"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"connectrpc.com/connect"
+
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 )
 
 func TestDelete_PromptsForConfirmation(t *testing.T) {
@@ -32,6 +44,7 @@ func TestDelete_PromptsForConfirmation(t *testing.T) {
 	}
 	ask("", cli.ExitFailure, "nothing was changed", "m")
 	ask("no\n", cli.ExitFailure, "Delete the whole metric m? [y/N]", "m")
+	ask("no\n", cli.ExitFailure, "matches 1 of 1 label sets of m:\n  m\nDelete the whole", "m")
 	ask("\n", cli.ExitFailure, "Delete m on a, b*, ", "m", "--node", "a", "--node", "b*")
 	ask("\n", cli.ExitFailure, "matches 1 node: a\nDelete m on [a-c], ", "m", "--node", "[a-c]")
 	ask("\n", cli.ExitFailure, "matches no node of this metric\nDelete m{*} on b*, ", "m{*}", "--node", "b*")
@@ -41,6 +54,51 @@ func TestDelete_PromptsForConfirmation(t *testing.T) {
 	ask("y\n", cli.ExitOK, " 1     1", "m")
 	if code, out := run(cli.Streams{}, "query", "m"); code != cli.ExitNoData {
 		t.Errorf("after yes: %d, %s", code, out)
+	}
+}
+
+// startMemberWithListing starts a member behind a proxy that replaces its RPC Metrics.
+func startMemberWithListing(
+	t *testing.T, list func(context.Context, *connect.Request[dmtv1.MetricsRequest]) (*connect.Response[dmtv1.MetricsResponse], error),
+) string {
+	addr, _ := startSkewedServer(t)
+	routes := http.NewServeMux()
+	routes.Handle("/", httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: addr}))
+	routes.Handle(dmtv1connect.TrackerMetricsProcedure, connect.NewUnaryHandler(dmtv1connect.TrackerMetricsProcedure, list,
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects)))
+
+	proxy := httptest.NewUnstartedServer(routes)
+	proxy.Config.Protocols = new(http.Protocols)
+	proxy.Config.Protocols.SetHTTP1(true)
+	proxy.Config.Protocols.SetUnencryptedHTTP2(true)
+	proxy.Start()
+	t.Cleanup(proxy.Close)
+	return proxy.Listener.Addr().String()
+}
+
+func TestDelete_WarnsAndContinuesIfLabelSetsCannotBeCounted(t *testing.T) {
+	t.Parallel()
+	addr := startMemberWithListing(t, func(context.Context, *connect.Request[dmtv1.MetricsRequest]) (*connect.Response[dmtv1.MetricsResponse], error) {
+		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("too many"))
+	})
+
+	code, _, stderr := runAt(t, addr, cli.Streams{}, "delete", `m{env!="prod"}`, "--dry-run")
+	if code != cli.ExitOK || !strings.Contains(stderr, "may match all of m") || strings.Contains(stderr, "0 of 0") {
+		t.Errorf("the dry run exits with %d:\n%s\nwant 0, and a warning instead of a count", code, stderr)
+	}
+}
+
+func TestQuery_SuggestsNamesWithoutWaitingForDeletes(t *testing.T) {
+	t.Parallel()
+	var omits atomic.Bool
+	list := func(_ context.Context, r *connect.Request[dmtv1.MetricsRequest]) (*connect.Response[dmtv1.MetricsResponse], error) {
+		omits.Store(r.Msg.GetOmitRemoving())
+		return connect.NewResponse(new(dmtv1.MetricsResponse)), nil
+	}
+	addr := startMemberWithListing(t, list)
+
+	if code, _, stderr := runAt(t, addr, cli.Streams{}, "query", "typo"); code != cli.ExitNoData || !omits.Load() {
+		t.Errorf("the query exits with %d, and sets omit_removing: %v, want %d and true:\n%s", code, omits.Load(), cli.ExitNoData, stderr)
 	}
 }
 
@@ -71,4 +129,45 @@ func TestTimeoutOfSelectorDelete_IsLongOnlyWithoutProgressReports(t *testing.T) 
 	f(time.Hour, client.Status{ClusterFormat: 8, LeaderID: "a"}, time.Hour)
 	f(time.Minute, client.Status{ClusterFormat: 8}, time.Minute)
 	f(time.Minute, client.Status{ClusterFormat: 9, LeaderID: "a"}, time.Minute)
+}
+
+func TestRunRemoval_SaysThatAnInterruptedCommandMayTakeEffect(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, interrupt := context.WithCancel(t.Context())
+		defer interrupt()
+		err := runRemoval(ctx, cli.Streams{}, nil, time.Minute, func(ctx context.Context) error {
+			interrupt()
+			return ctx.Err()
+		})
+
+		// run would replace the text of an error that wraps the cancellation.
+		if cli.ExitCode(err) != cli.ExitFailure || errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "may still take effect") {
+			t.Errorf("runRemoval = %v, want a failure that says that the command may still take effect", err)
+		}
+	})
+}
+
+func TestPrintAffectedCounts_ShowsNoUnknownCountAsZeroInATable(t *testing.T) {
+	for format, want := range map[string]string{"table": `- +- +-\n$`, "csv": `,0,0,0\n$`} {
+		var out strings.Builder
+		s := cli.Streams{Out: &out, Err: io.Discard}
+		err := printAffectedCounts(s, &cli.Output{Format: format}, "deleted", "m", &client.Deleted{Uncounted: true}, nil)
+		if err != nil || !regexp.MustCompile(want).MatchString(out.String()) {
+			t.Errorf("the %s is %q, %v, want it to match %q", format, &out, err, want)
+		}
+	}
+}
+
+func TestDelete_PreviewsFromTheListOfAnOlderMember(t *testing.T) {
+	t.Parallel()
+	addr := startMemberWithListing(t, func(context.Context, *connect.Request[dmtv1.MetricsRequest]) (*connect.Response[dmtv1.MetricsResponse], error) {
+		return connect.NewResponse(&dmtv1.MetricsResponse{Metrics: []*dmtv1.MetricInfo{{Metric: `m{environment="prod"}`}}}), nil
+	})
+
+	_, _, stderr := runAt(t, addr, cli.Streams{}, "delete", `m{env!="prod"}`, "--dry-run")
+	for _, want := range []string{"1 of 1 label sets", "cannot count the label sets with quarantined", `outside a quarantine has the label "env"`} {
+		if !strings.Contains(stderr, want) {
+			t.Errorf("the dry run prints:\n%s\nwant %q", stderr, want)
+		}
+	}
 }

@@ -35,7 +35,8 @@ func newQuarantineCmd(s cli.Streams) *cobra.Command {
 		Long: `Quarantine excludes values of METRIC from all queries, both stored values and those that
 arrive later, until "dmt release" restores them. To query the excluded values, use "dmt
 query --quarantined". A selector such as 'latency_us{*}' covers every matching label set,
-also those that appear later.
+also those that appear later. The prompt and --dry-run show how many match now, with
+examples.
 
 --node and the window flags select the values, as in "dmt delete". Without --to or
 --last, the quarantine stays open-ended. Without METRIC, the command lists the active
@@ -97,7 +98,8 @@ func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error 
 	if !a.canConfirm(s) {
 		return cli.Usagef("no terminal for confirmation: pass --yes to proceed")
 	}
-	if proceed, err := a.confirm(ctx, s, &a.RequestFlags, d, verb+" "+describeSelection(&a.Times, d)+"?"); !proceed {
+	taken := takenValues{visible: !r.GetRelease(), quarantined: r.GetRelease()}
+	if proceed, err := a.confirm(ctx, s, &a.RequestFlags, d, taken, verb+" "+describeSelection(&a.Times, d)+"?"); !proceed {
 		return err
 	}
 	// --by defaults to the name of the operating system's user, if that is available
