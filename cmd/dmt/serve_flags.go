@@ -51,7 +51,7 @@ func (a *serverFlags) addFlags(cmd *cobra.Command, defaultAddr string) {
 	f.IntVar(&a.maxConnectionsPerAddress, "max-connections-per-address", 0,
 		"maximum number of open `connections` from one address (default half of --max-connections)")
 	cli.AutoSizeVar(f, &a.queryMemory, "query-memory", "`size` of the memory that all queries share; auto is a quarter of the "+
-		"memory limit or of the machine, and 0 is no limit")
+		"memory limit or of the machine, and 0 is no limit. One query may exceed it, but is rejected if it cannot fit into the process")
 	a.logs.Flags(cmd, "info")
 	f.StringVar(&a.auditLog, "audit-log", "",
 		"`file` that records admin changes and denied requests, reopened on SIGHUP (default: the main log)")
