@@ -203,7 +203,7 @@ func (n *Node) alarmsExceptVoterHealth(s Status) []Alarm {
 		raise("clock_held", `compare "dmt clock" with a clock you trust, then "dmt clock accept" (first with --dry-run) or "dmt clock set"`)
 	}
 	if s.LeaderID == "" {
-		raise("no_leader", n.explainNoLeader(s))
+		raise("no_leader", n.explainNoLeader(s)+n.describeStrangers())
 	}
 	if n.removed.Load() {
 		raise("removed", "")

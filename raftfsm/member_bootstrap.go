@@ -196,8 +196,11 @@ func (n *Node) joinViaLeader(replies []Hello) string {
 	ours := n.ClusterID()
 	me := n.newHello()
 	history, leader := me.History, ""
+
+	// A member that has moved stays with its own leader, because a later epoch may be only a copy.
+	staysInEpoch := me.HoldsData && n.namesOwnLeader(replies)
 	for _, r := range replies {
-		if r.Empty || r.ClusterID == "" {
+		if r.Empty || r.ClusterID == "" || staysInEpoch && r.History != me.History {
 			continue
 		}
 		if ours == "" {

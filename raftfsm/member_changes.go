@@ -28,6 +28,9 @@ func (n *Node) lockMembershipChanges(ctx context.Context) (unlock func(), err er
 		<-n.membershipChangeSem
 		return nil, err
 	}
+
+	// After the change, an unconfirmed record could pass for an outdated one.
+	n.confirmRecords(ctx)
 	return func() { <-n.membershipChangeSem }, nil
 }
 
@@ -379,7 +382,7 @@ func (n *Node) Remove(ctx context.Context, id string) error {
 	if i < 0 {
 		// The member may have been restored again since its removal, or the previous leader may have
 		// removed it without undoing the restore.
-		if undone, err := n.undoEpochsOf(id); undone {
+		if undone, err := n.undoEpochsOf(id, n.fetchRecordsOfPeers()...); undone {
 			return err
 		}
 		return n.checkAlreadyRemoved(ctx, id)

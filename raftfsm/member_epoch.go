@@ -5,14 +5,12 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
-	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
@@ -27,6 +25,8 @@ import (
 //
 // Records come only from replies to this member's own Hello requests. A request from another server
 // can only prompt such a Hello.
+//
+// member_epoch_copy.go keeps a mere copy from stopping the cluster.
 
 const (
 	alarmSplitCluster = "split_cluster"
@@ -76,6 +76,23 @@ func (t *epochTable) add(records []LaterEpoch) bool {
 	return !slices.Equal(before, t.records)
 }
 
+// drop deletes the records that match, and returns them.
+func (t *epochTable) drop(matches func(LaterEpoch) bool) []LaterEpoch {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	var kept, dropped []LaterEpoch
+	for _, e := range t.records {
+		if matches(e) {
+			dropped = append(dropped, e)
+		} else {
+			kept = append(kept, e)
+		}
+	}
+	t.records = kept
+	return dropped
+}
+
 // save writes the records to member.json, unless they are already there.
 func (t *epochTable) save() error {
 	t.saveMu.Lock()
@@ -115,7 +132,16 @@ func mergeLaterEpochs(a, b []LaterEpoch) []LaterEpoch {
 	all := slices.Concat(a, b)
 	for i, e := range all {
 		all[i].Undone = isUndone(all, e.History)
-		all[i].Rejoined = slices.ContainsFunc(all, func(o LaterEpoch) bool { return o.Rejoined && o.History == e.History && o.Member == e.Member })
+		for _, o := range all {
+			if o.History != e.History || o.Member != e.Member {
+				continue
+			}
+			all[i].Rejoined = all[i].Rejoined || o.Rejoined
+			if o.Address == e.Address {
+				all[i].Confirmed = all[i].Confirmed || o.Confirmed
+				all[i].Outsider = all[i].Outsider || o.Outsider
+			}
+		}
 	}
 	slices.SortFunc(all, func(a, b LaterEpoch) int {
 		return cmp.Or(cmp.Compare(a.History, b.History), cmp.Compare(a.Member, b.Member), cmp.Compare(a.Address, b.Address))
@@ -133,9 +159,15 @@ func (n *Node) watchEpochs() {
 	if n.o.Peers == nil {
 		return
 	}
+	var leftAt map[string]time.Time
 	for {
 		changed := n.stateChanged.wait()
-		addrs := slices.Collect(maps.Keys(n.memberIDsByAddress()))
+		n.dropOutdatedRecords()
+
+		addrs := slices.Collect(maps.Keys(memberIDsByAddress(n.currentServers(), n.epochs.list())))
+		for _, e := range n.supersedingEpochs() {
+			addrs = append(addrs, e.Address) // its member may have moved
+		}
 		for _, s := range n.epochs.recentSightings() {
 			addrs = append(addrs, s.Address)
 		}
@@ -144,7 +176,10 @@ func (n *Node) watchEpochs() {
 		if n.Identity().History != "" && slices.Contains(n.o.Join, n.o.Address) {
 			addrs = append(addrs, n.o.Join...)
 		}
-		n.probeEpochs(addrs)
+		replies := n.probeEpochs(addrs)
+
+		n.confirmRecords(n.ctx)
+		leftAt = n.undoDepartedCopies(replies, leftAt)
 
 		n.saveEpochs() // an earlier attempt may have failed
 		if n.pause(n.ctx, healthCheckInterval, changed) != nil {
@@ -153,23 +188,24 @@ func (n *Node) watchEpochs() {
 	}
 }
 
-// probeEpochs sends a Hello that neither invites a server to join nor makes it compare logs.
-func (n *Node) probeEpochs(addrs []string) {
+// probeEpochs sends a Hello that neither invites a server to join nor makes it compare logs. It returns
+// the replies as sendHellos does.
+func (n *Node) probeEpochs(addrs []string) map[string]Hello {
 	me := n.newHello()
 	me.LeaderAddress = ""
 	me.Committed = EntryMark{}
-	if me.ClusterID != "" {
-		n.sendHellos(addrs, me)
+	if me.ClusterID == "" {
+		return nil
 	}
+	return n.sendHellos(addrs, me)
 }
 
-// memberIDsByAddress returns the addresses at which a later epoch supersedes this one. A member that was
-// removed to undo a restore keeps its address until it rejoins, because it may be restored again.
-func (n *Node) memberIDsByAddress() map[string]string {
-	servers := n.currentServers()
+// memberIDsByAddress returns the addresses at which a later epoch supersedes that of servers. A member that
+// was removed to undo a restore keeps its address until it rejoins, because it may be restored again.
+func memberIDsByAddress(servers []raft.Server, records []LaterEpoch) map[string]string {
 	ids := make(map[string]string)
-	for _, e := range n.epochs.list() {
-		if !e.Rejoined && roster.Index(servers, e.Member) < 0 {
+	for _, e := range records {
+		if e.isSettled() && !e.Rejoined && roster.Index(servers, e.Member) < 0 {
 			ids[e.Address] = e.Member
 		}
 	}
@@ -187,7 +223,7 @@ func (n *Node) learnEpochs(address string, r Hello) {
 	}
 
 	ours := n.Identity().History
-	member, isMemberAddress := n.memberIDsByAddress()[address]
+	member, isMemberAddress := memberIDsByAddress(n.currentServers(), n.epochs.list())[address]
 	var learned []LaterEpoch
 	switch {
 	case r.History < ours:
@@ -196,14 +232,18 @@ func (n *Node) learnEpochs(address string, r Hello) {
 		if isUndone(r.LaterEpochs, ours) {
 			learned = slices.DeleteFunc(slices.Clone(r.LaterEpochs), func(e LaterEpoch) bool { return e.History != ours })
 		}
-	case !isMemberAddress:
+	case r.History == ours && isMemberAddress:
 		n.epochs.dropSighting(address)
-	case r.History > ours:
+		learned = slices.Concat(n.withoutOutdated(r.LaterEpochs), n.markRejoined(r.ID))
+	case r.History == ours:
+		n.epochs.dropSighting(address)
+	case isMemberAddress:
 		n.epochs.addSighting(r)
-		learned = []LaterEpoch{{History: r.History, Member: member, Address: address}}
+		learned = []LaterEpoch{{History: r.History, Member: member, Address: address, Outsider: r.ID != member}}
+	case !n.hasLeader():
+		n.epochs.addSighting(r) // for describeStrangers
 	default:
 		n.epochs.dropSighting(address)
-		learned = slices.Concat(r.LaterEpochs, n.markRejoined(r.ID))
 	}
 
 	if n.epochs.add(learned) {
@@ -243,7 +283,7 @@ func (n *Node) noticeEpochs(h Hello) {
 	case h.History < ours && h.HoldsData:
 		isNews = n.epochs.addSighting(h) || isUndone(h.LaterEpochs, ours) && !isUndone(known, ours)
 	case h.History == ours:
-		isNews = slices.ContainsFunc(h.LaterEpochs, func(e LaterEpoch) bool { return !slices.Contains(known, e) && !isUndone(known, e.History) })
+		isNews = !slices.Equal(known, mergeLaterEpochs(known, n.withoutOutdated(h.LaterEpochs)))
 	}
 	if isNews {
 		n.stateChanged.fire()
@@ -287,16 +327,21 @@ func (n *Node) checkEpoch() error {
 	return nil
 }
 
-// undoEpochsOf marks the later epochs at a removed member's address as undone, and reports whether there
-// were any.
-func (n *Node) undoEpochsOf(member string) (bool, error) {
-	var undone []LaterEpoch
-	for _, e := range n.supersedingEpochs() {
-		if e.Member == member {
+// markUndone returns the matching records that are not undone yet, with that mark set.
+func markUndone(records []LaterEpoch, matches func(LaterEpoch) bool) (changed []LaterEpoch) {
+	for _, e := range records {
+		if !e.Undone && matches(e) {
 			e.Undone = true
-			undone = append(undone, e)
+			changed = append(changed, e)
 		}
 	}
+	return changed
+}
+
+// undoEpochsOf marks the later epochs at a removed member's address as undone, and reports whether there
+// were any. It looks for them in this member's records, and in those of its peers if they are given.
+func (n *Node) undoEpochsOf(member string, ofPeers ...LaterEpoch) (bool, error) {
+	undone := markUndone(slices.Concat(n.epochs.list(), ofPeers), func(e LaterEpoch) bool { return e.Member == member })
 	if !n.epochs.add(undone) {
 		return false, nil
 	}
@@ -306,57 +351,16 @@ func (n *Node) undoEpochsOf(member string) (bool, error) {
 	return true, n.epochs.save()
 }
 
-// epochAlarms returns the alarms about other epochs. The members of one side use the same text, so that
-// the leader's status shows it once.
-func (n *Node) epochAlarms() []Alarm {
-	ours, records := n.Identity().History, n.epochs.list()
-	if isUndone(records, ours) {
-		return []Alarm{{alarmSplitCluster, "the restore or recovery of this cluster was undone, so it rejects values: stop its members, " +
-			`run "dmt salvage DIR" against the old members, then delete the directory and start with --join; ` +
-			`to keep it after all, run "dmt backup" here and restore that backup`}}
+// fetchRecordsOfPeers returns the records of the other members, including those that this one rejects as
+// outdated. Version 0.6.0 keeps such a record, and rejects values until it is undone.
+func (n *Node) fetchRecordsOfPeers() (records []LaterEpoch) {
+	if n.o.Peers == nil {
+		return nil
 	}
-
-	var alarms []Alarm
-	raise := func(format string, args ...any) {
-		alarms = append(alarms, Alarm{alarmSplitCluster, fmt.Sprintf(format, args...)})
-	}
-
-	// The old side. Its alarm lasts while the restored member is absent.
-	for _, e := range n.supersedingEpochs() {
-		others := slices.DeleteFunc(n.currentServers(), func(s raft.Server) bool { return n.wasRestored(s.ID) })
-		addrs := lists.Map(others, func(s raft.Server) string { return string(s.Address) })
-		raise("%s at %s was restored or recovered (%s), so the old members reject values: %s",
-			e.Member, e.Address, describeEpoch(e.History), describeWaysOut(e.Member, e.Address, addrs))
-	}
-
-	// The restored side, and an undone epoch that has not learned of its end.
-	var oldAddrs []string
-	restored := LaterEpoch{Member: n.id, Address: n.o.Address}
-	for _, s := range n.epochs.recentSightings() {
-		switch {
-		case s.History < ours:
-			oldAddrs = append(oldAddrs, s.Address)
-			// The old members may know this address under another ID.
-			if i := slices.IndexFunc(s.LaterEpochs, func(e LaterEpoch) bool { return e.History == ours }); i >= 0 {
-				restored = s.LaterEpochs[i]
-			}
-		case isUndone(records, s.History) && !isUndone(s.LaterEpochs, s.History):
-			raise(`%s at %s still accepts values, although its restore or recovery was undone: stop it, run "dmt salvage DIR" on it, `+
-				"then delete its directory and start it with --join", s.ID, s.Address)
+	for _, r := range n.probeEpochs(n.PeerAddresses()) {
+		if roster.Contains(n.currentServers(), roster.ServerID(r.ID, r.UUID)) {
+			records = append(records, r.LaterEpochs...)
 		}
 	}
-	if len(oldAddrs) > 0 {
-		raise("members from before the restore or recovery still run at %s: %s",
-			strings.Join(oldAddrs, ", "), describeWaysOut(restored.Member, restored.Address, oldAddrs))
-	}
-	return alarms
-}
-
-// describeWaysOut tells the operator how to end a split. The commands name their addresses, because the
-// usual list of addresses reaches both sides.
-func describeWaysOut(restoredID, restoredAddress string, oldAddresses []string) string {
-	return fmt.Sprintf(`to keep the restore, stop the old members, delete their directories and start them with --join `+
-		`(before that, "dmt salvage DIR --addr %s" can resubmit their later values); `+
-		`to undo it, run "dmt remove %s --addr %s", and the old members resume`,
-		shell.Quote(restoredAddress), shell.Quote(restoredID), shell.Quote(strings.Join(oldAddresses, ",")))
+	return records
 }

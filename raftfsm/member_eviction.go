@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -18,7 +19,7 @@ import (
 //   - The member was removed: an earlier configuration includes it, but the latest
 //     does not.
 //   - The leader has a later epoch: the cluster was recovered or restored. See laterEpochError
-//     for the exception.
+//     for the exceptions.
 //   - The leader's log conflicts with entries committed here: one side has lost data.
 //
 // Without a quorum the member keeps running. Its directory is never changed.
@@ -63,7 +64,8 @@ func (n *Node) checkStillInCluster(addrs []string, silent bool) error {
 		return nil
 	}
 	contacted := make(map[string]bool)
-	for _, r := range n.repliesFromOthers(n.sendHellos(addrs, n.newHello())) {
+	byAddress := n.sendHellos(addrs, n.newHello())
+	for _, r := range n.repliesFromOthers(byAddress) {
 		if r.LeaderAddress == "" || r.LeaderAddress == n.o.Address || r.ClusterID != n.ClusterID() || contacted[r.LeaderAddress] {
 			continue
 		}
@@ -81,7 +83,7 @@ func (n *Node) checkStillInCluster(addrs []string, silent bool) error {
 		}
 		switch ours := n.Identity().History; {
 		case leader.History > ours:
-			if err := n.laterEpochError(leader.History); err != nil {
+			if err := n.laterEpochError(leader, byAddress); err != nil {
 				return err
 			}
 		case leader.History < ours:
@@ -112,18 +114,46 @@ func (n *Node) checkStillInCluster(addrs []string, silent bool) error {
 	return nil
 }
 
-// laterEpochError returns the error with which a member without a leader stops, once it has found the
-// leader of a later epoch. It returns nil if the member has been part of a working cluster since its
-// start, and already rejects values. The operator may yet undo the restore, which needs this member.
-func (n *Node) laterEpochError(epoch string) error {
-	err := &HistoryError{Ours: epoch, Theirs: n.Identity().History}
-	if len(n.supersedingEpochs()) == 0 {
-		return err
-	}
+// laterEpochError returns the error with which a member stops, once it has found the leader of a later
+// epoch through the given replies. It returns nil if the member should wait for its own quorum instead:
+// that epoch may be only a copy, or the operator may yet undo the restore, which needs this member.
+func (n *Node) laterEpochError(leader Hello, byAddress map[string]Hello) error {
 	select {
 	case <-n.ready:
-		return nil
+		return nil // it has been part of a working cluster since its start
 	default:
-		return fmt.Errorf(`%w; to undo the restore instead, stop the restored member, start the old ones, and see their "dmt status"`, err)
 	}
+	replies := n.repliesFromOthers(byAddress)
+	if n.namesOwnLeader(replies) {
+		return nil
+	}
+
+	// A join list often names the address of a former member, so that alone shows nothing. Either the
+	// epoch has taken over the ID of a member, or the operator has sent this member there.
+	servers := n.currentServers()
+	hasMemberID := slices.ContainsFunc(append(replies, leader), func(r Hello) bool {
+		return r.History == leader.History && roster.Index(servers, r.ID) >= 0
+	})
+	listsOwnCluster := len(n.o.Join) == 0 || slices.ContainsFunc(n.o.Join, func(address string) bool {
+		isOwnAlias := byAddress[address].UUID == n.uuid
+		return isOwnAlias || slices.ContainsFunc(servers, func(s raft.Server) bool { return string(s.Address) == address })
+	})
+	inviter := n.leaderAddressToJoin.Load()
+	isInvited := inviter != nil && *inviter == leader.Address
+	if !hasMemberID && listsOwnCluster && !isInvited {
+		return nil
+	}
+
+	err := &HistoryError{Ours: leader.History, Theirs: n.Identity().History}
+	if len(n.supersedingEpochs()) == 0 {
+		return fmt.Errorf("%w; but if %s at %s is only a copy, keep the directory: stop the copy, and start this member again", err, leader.ID, leader.Address)
+	}
+	return fmt.Errorf(`%w; to undo the restore instead, stop the restored member, start the old ones, and see their "dmt status"`, err)
+}
+
+// namesOwnLeader reports whether a reply from this member's cluster and epoch names a leader.
+func (n *Node) namesOwnLeader(replies []Hello) bool {
+	return slices.ContainsFunc(replies, func(r Hello) bool {
+		return r.ClusterID == n.ClusterID() && r.History == n.Identity().History && r.LeaderAddress != ""
+	})
 }

@@ -22,9 +22,9 @@ import (
 // HandleHello responds to another member's Hello.
 func (n *Node) HandleHello(h Hello) Hello {
 	me := n.newHello()
-	// If the Hello comes from a leader and this directory is empty, an operator has run "dmt join"
-	// for this server. Remember the leader, in order to send it a join request.
-	if h.ClusterID != "" && h.LeaderAddress == h.Address && me.Empty {
+	// If the Hello comes from a leader and this directory is empty or of an earlier epoch, an operator
+	// has run "dmt join" for this server. Remember the leader, in order to send it a join request, or to stop.
+	if h.ClusterID != "" && h.LeaderAddress == h.Address && (me.Empty || h.ClusterID == me.ClusterID && h.History > me.History) {
 		n.leaderAddressToJoin.Store(&h.Address)
 	}
 	if h.ClusterID == "" || h.ClusterID != me.ClusterID {

@@ -70,8 +70,12 @@ type Hello struct {
 type LaterEpoch struct {
 	History         string // the epoch of the restored cluster
 	Member, Address string // the member that it has replaced, as the earlier epoch knows it
-	Undone          bool   // an operator has decided to continue with the earlier epoch
+	Undone          bool   // the cluster continues with the earlier epoch
 	Rejoined        bool   // after that decision, the member has returned to the earlier epoch
+
+	// Versions up to 0.6.0 set neither of these marks.
+	Confirmed bool // the record is known not to rest on an outdated configuration
+	Outsider  bool // the server that responded was not the member of that address
 }
 
 // Heartbeat is a member's response to the health check that the leader sends every two seconds.

@@ -22,14 +22,20 @@ func FingerprintFromProto(m *dmtv1.EntryMark) raftfsm.EntryMark {
 // LaterEpochsToProto converts the records of restores and recoveries to their messages.
 func LaterEpochsToProto(list []raftfsm.LaterEpoch) []*dmtv1.LaterEpoch {
 	return lists.Map(list, func(e raftfsm.LaterEpoch) *dmtv1.LaterEpoch {
-		return &dmtv1.LaterEpoch{History: e.History, Member: e.Member, Address: e.Address, Undone: e.Undone, Rejoined: e.Rejoined}
+		return &dmtv1.LaterEpoch{
+			History: e.History, Member: e.Member, Address: e.Address,
+			Undone: e.Undone, Rejoined: e.Rejoined, Confirmed: e.Confirmed, Outsider: e.Outsider,
+		}
 	})
 }
 
 // LaterEpochsFromProto is the inverse of LaterEpochsToProto.
 func LaterEpochsFromProto(list []*dmtv1.LaterEpoch) []raftfsm.LaterEpoch {
 	return lists.Map(list, func(e *dmtv1.LaterEpoch) raftfsm.LaterEpoch {
-		return raftfsm.LaterEpoch{History: e.GetHistory(), Member: e.GetMember(), Address: e.GetAddress(), Undone: e.GetUndone(), Rejoined: e.GetRejoined()}
+		return raftfsm.LaterEpoch{
+			History: e.GetHistory(), Member: e.GetMember(), Address: e.GetAddress(),
+			Undone: e.GetUndone(), Rejoined: e.GetRejoined(), Confirmed: e.GetConfirmed(), Outsider: e.GetOutsider(),
+		}
 	})
 }
 

@@ -54,6 +54,9 @@ type LaterEpoch struct {
 	Address  string `json:"address"`
 	Undone   bool   `json:"undone,omitempty"`
 	Rejoined bool   `json:"rejoined,omitempty"`
+
+	Confirmed bool `json:"confirmed,omitempty"`
+	Outsider  bool `json:"outsider,omitempty"`
 }
 
 // logBase repeats the facts about a flushed state that Raft needs to continue with the log. A member

@@ -11640,10 +11640,14 @@ type LaterEpoch struct {
 	// The ID and address of the member that it has replaced.
 	Member  string `protobuf:"bytes,2,opt,name=member,proto3" json:"member,omitempty"`
 	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
-	// An operator has decided to continue with the earlier epoch.
+	// The cluster continues with the earlier epoch.
 	Undone bool `protobuf:"varint,4,opt,name=undone,proto3" json:"undone,omitempty"`
 	// After that decision, the member has returned to the earlier epoch.
-	Rejoined      bool `protobuf:"varint,5,opt,name=rejoined,proto3" json:"rejoined,omitempty"`
+	Rejoined bool `protobuf:"varint,5,opt,name=rejoined,proto3" json:"rejoined,omitempty"`
+	// The record is known not to rest on an outdated configuration.
+	Confirmed bool `protobuf:"varint,6,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
+	// The server that responded was not the member of that address.
+	Outsider      bool `protobuf:"varint,7,opt,name=outsider,proto3" json:"outsider,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -11709,6 +11713,20 @@ func (x *LaterEpoch) GetUndone() bool {
 func (x *LaterEpoch) GetRejoined() bool {
 	if x != nil {
 		return x.Rejoined
+	}
+	return false
+}
+
+func (x *LaterEpoch) GetConfirmed() bool {
+	if x != nil {
+		return x.Confirmed
+	}
+	return false
+}
+
+func (x *LaterEpoch) GetOutsider() bool {
+	if x != nil {
+		return x.Outsider
 	}
 	return false
 }
@@ -14506,14 +14524,16 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\tcommitted\x18\x16 \x01(\v2\x11.dmt.v1.EntryMarkR\tcommitted\x12\x1d\n" +
 	"\n" +
 	"holds_data\x18\x17 \x01(\bR\tholdsData\x125\n" +
-	"\flater_epochs\x18\x18 \x03(\v2\x12.dmt.v1.LaterEpochR\vlaterEpochs\"\x8c\x01\n" +
+	"\flater_epochs\x18\x18 \x03(\v2\x12.dmt.v1.LaterEpochR\vlaterEpochs\"\xc6\x01\n" +
 	"\n" +
 	"LaterEpoch\x12\x18\n" +
 	"\ahistory\x18\x01 \x01(\tR\ahistory\x12\x16\n" +
 	"\x06member\x18\x02 \x01(\tR\x06member\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06undone\x18\x04 \x01(\bR\x06undone\x12\x1a\n" +
-	"\brejoined\x18\x05 \x01(\bR\brejoined\"G\n" +
+	"\brejoined\x18\x05 \x01(\bR\brejoined\x12\x1c\n" +
+	"\tconfirmed\x18\x06 \x01(\bR\tconfirmed\x12\x1a\n" +
+	"\boutsider\x18\a \x01(\bR\boutsider\"G\n" +
 	"\tEntryMark\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x10\n" +

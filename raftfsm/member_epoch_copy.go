@@ -1,0 +1,135 @@
+package raftfsm
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// A copy that was restored without a new cluster ID looks like a real restore. Two rules keep it from
+// stopping a healthy cluster:
+//
+//   - The address in a record may come from an outdated configuration. Until a member with the current
+//     configuration has confirmed the record, it exists only on members that list that address too.
+//   - If the server was not the member of that address, the leader undoes its epoch once the server has
+//     left and the member is back with its own directory.
+
+// minCopyAbsence is how long a copy must be gone, and the member back, before the cluster resumes. With
+// a smaller value, a few lost messages undo an epoch that still runs. A larger one prolongs the outage.
+const minCopyAbsence = 2 * healthCheckInterval
+
+// isSettled reports whether the record holds in any configuration.
+func (e LaterEpoch) isSettled() bool { return e.Confirmed || e.Undone }
+
+// isBackedBy reports whether a member with the given configuration and records would make this record.
+func (e LaterEpoch) isBackedBy(servers []raft.Server, records []LaterEpoch) bool {
+	return memberIDsByAddress(servers, records)[e.Address] == e.Member
+}
+
+// outdatedFilter returns a test for the records that this member must neither keep nor adopt. If its own
+// configuration is the outdated one, it adopts them once it has caught up.
+func (n *Node) outdatedFilter() func(LaterEpoch) bool {
+	stored, current := n.storedServers(), n.currentServers()
+	known := n.epochs.list()
+	return func(e LaterEpoch) bool {
+		return !e.isSettled() && !e.isBackedBy(stored, known) && !e.isBackedBy(current, known)
+	}
+}
+
+// withoutOutdated returns the records of a peer that this member may adopt.
+func (n *Node) withoutOutdated(records []LaterEpoch) []LaterEpoch {
+	return slices.DeleteFunc(slices.Clone(records), n.outdatedFilter())
+}
+
+func (n *Node) dropOutdatedRecords() {
+	if dropped := n.epochs.drop(n.outdatedFilter()); len(dropped) > 0 {
+		n.log.Info("later epoch is not at a member's address after all", "epochs", dropped)
+		n.saveEpochs()
+		n.stateChanged.fire()
+	}
+}
+
+// confirmRecords confirms the records that the cluster's current configuration backs. It does nothing
+// without a leader, and contacts the leader only if there is an unconfirmed record.
+func (n *Node) confirmRecords(ctx context.Context) {
+	known := n.epochs.list()
+	pending := slices.DeleteFunc(slices.Clone(known), LaterEpoch.isSettled)
+	if len(pending) == 0 || !n.hasLeader() {
+		return
+	}
+
+	// After the barrier, the applied configuration includes every change from before these records.
+	ctx, cancel := context.WithTimeout(ctx, n.o.quorumRPCTimeout())
+	defer cancel()
+	if err := n.CatchUp(ctx, window.Linearizable); err != nil {
+		n.log.Debug("cannot confirm a later epoch, will retry", "error", err)
+		return
+	}
+	servers := roster.Decode(n.db.Configuration())
+
+	var confirmed []LaterEpoch
+	for _, e := range pending {
+		if e.isBackedBy(servers, known) {
+			e.Confirmed = true
+			confirmed = append(confirmed, e)
+		}
+	}
+	if n.epochs.add(confirmed) {
+		n.saveEpochs()
+		n.stateChanged.fire()
+	}
+}
+
+// undoDepartedCopies makes a leader undo each epoch that has counted as a departed copy in all rounds
+// of replies for minCopyAbsence. It returns since when each epoch counts as such, for the next call.
+func (n *Node) undoDepartedCopies(replies map[string]Hello, previous map[string]time.Time) map[string]time.Time {
+	if n.raft.State() != raft.Leader {
+		return nil
+	}
+
+	// An epoch may have been found at several addresses. One that is no departed copy keeps it in force.
+	records := n.supersedingEpochs()
+	inForce := make(map[string]bool)
+	for _, e := range records {
+		hasLeft := replies[e.Address].History != e.History
+		if !e.Confirmed || !e.Outsider || !hasLeft || !n.isBack(e.Member, replies) {
+			inForce[e.History] = true
+		}
+	}
+
+	leftAt := make(map[string]time.Time)
+	var undone []LaterEpoch
+	for _, e := range records {
+		since, known := previous[e.History]
+		switch {
+		case inForce[e.History]:
+		case !known:
+			leftAt[e.History] = time.Now()
+		case time.Since(since) < minCopyAbsence:
+			leftAt[e.History] = since
+		default:
+			e.Undone, e.Rejoined = true, true
+			undone = append(undone, e)
+		}
+	}
+
+	if n.epochs.add(undone) {
+		n.log.Warn("restored copy has left and the member is back, resuming", "epochs", undone)
+		n.saveEpochs()
+		n.stateChanged.fire()
+	}
+	return leftAt
+}
+
+// isBack reports whether a member is this one, or has replied with the directory that the configuration lists.
+func (n *Node) isBack(member string, replies map[string]Hello) bool {
+	servers := n.currentServers()
+	return member == n.id || slices.ContainsFunc(n.repliesFromOthers(replies), func(r Hello) bool {
+		return r.ID == member && roster.Contains(servers, roster.ServerID(r.ID, r.UUID))
+	})
+}
