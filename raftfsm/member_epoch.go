@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -26,7 +27,8 @@ import (
 // Records come only from replies to this member's own Hello requests. A request from another server
 // can only prompt such a Hello.
 //
-// member_epoch_copy.go keeps a mere copy from stopping the cluster.
+// member_epoch_copy.go keeps a mere copy from stopping the cluster, and member_epoch_rival.go extends
+// step 1 to members that were restored side by side.
 
 const (
 	alarmSplitCluster = "split_cluster"
@@ -43,6 +45,8 @@ const (
 type epochTable struct {
 	memberFile *datadir.MemberFile
 	saveMu     sync.Mutex // serialises save; acquired before mu
+
+	ownAlias atomic.Pointer[string] // the name under which the join list has this member, if findOwnAlias found one
 
 	mu        sync.Mutex          // guards the fields below
 	records   []LaterEpoch        // sorted; a change replaces the slice
@@ -153,6 +157,10 @@ func isUndone(records []LaterEpoch, epoch string) bool {
 	return slices.ContainsFunc(records, func(e LaterEpoch) bool { return e.Undone && e.History == epoch })
 }
 
+func isRecorded(records []LaterEpoch, epoch string) bool {
+	return slices.ContainsFunc(records, func(e LaterEpoch) bool { return e.History == epoch })
+}
+
 // watchEpochs exchanges Hellos with the servers that may belong to another epoch, or know of one.
 // Followers do so too, because health checks inform only the leader.
 func (n *Node) watchEpochs() {
@@ -163,6 +171,8 @@ func (n *Node) watchEpochs() {
 	for {
 		changed := n.stateChanged.wait()
 		n.dropOutdatedRecords()
+		n.forgetFormerVoters()
+		n.findOwnAlias()
 
 		addrs := slices.Collect(maps.Keys(memberIDsByAddress(n.currentServers(), n.epochs.list())))
 		for _, e := range n.supersedingEpochs() {
@@ -171,11 +181,7 @@ func (n *Node) watchEpochs() {
 		for _, s := range n.epochs.recentSightings() {
 			addrs = append(addrs, s.Address)
 		}
-		// A restored member knows its former peers only from its join list, and those of version 0.5.0
-		// do not call it. A rehearsal is not on that list, and must leave them alone.
-		if n.Identity().History != "" && slices.Contains(n.o.Join, n.o.Address) {
-			addrs = append(addrs, n.o.Join...)
-		}
+		addrs = append(addrs, n.formerPeerAddresses()...)
 		replies := n.probeEpochs(addrs)
 
 		n.confirmRecords(n.ctx)
@@ -237,9 +243,17 @@ func (n *Node) learnEpochs(address string, r Hello) {
 		learned = slices.Concat(n.withoutOutdated(r.LaterEpochs), n.markRejoined(r.ID))
 	case r.History == ours:
 		n.epochs.dropSighting(address)
-	case isMemberAddress:
+	case isMemberAddress || n.isRival(address, r):
 		n.epochs.addSighting(r)
-		learned = []LaterEpoch{{History: r.History, Member: member, Address: address, Outsider: r.ID != member}}
+		record := LaterEpoch{History: r.History, Member: member, Address: address, Outsider: r.ID != member}
+		if !isMemberAddress {
+			record = n.newRivalRecord(address, r)
+		}
+		// Among three epochs, the operator may have undone the last one in the second.
+		learned = markUndone(n.epochs.list(), func(e LaterEpoch) bool { return isUndone(r.LaterEpochs, e.History) })
+		if !isUndone(r.LaterEpochs, r.History) {
+			learned = append(learned, record)
+		}
 	case !n.hasLeader():
 		n.epochs.addSighting(r) // for describeStrangers
 	default:
@@ -253,14 +267,17 @@ func (n *Node) learnEpochs(address string, r Hello) {
 	}
 }
 
-// markRejoined returns the changed records of a member that has replied from this member's epoch.
+// markRejoined returns the changed records of a member that has replied from this member's epoch. It may
+// have returned to its address under a new ID.
 func (n *Node) markRejoined(member string) (changed []LaterEpoch) {
-	if roster.Index(n.currentServers(), member) < 0 {
+	servers := n.currentServers()
+	i := roster.Index(servers, member)
+	if i < 0 {
 		return nil // it was removed, and runs on its old directory
 	}
 
 	for _, e := range n.epochs.list() {
-		if e.Undone && e.Member == member {
+		if e.Undone && (e.Member == member || e.Address == string(servers[i].Address)) {
 			e.Rejoined = true
 			changed = append(changed, e)
 		}
@@ -284,6 +301,8 @@ func (n *Node) noticeEpochs(h Hello) {
 		isNews = n.epochs.addSighting(h) || isUndone(h.LaterEpochs, ours) && !isUndone(known, ours)
 	case h.History == ours:
 		isNews = !slices.Equal(known, mergeLaterEpochs(known, n.withoutOutdated(h.LaterEpochs)))
+	case h.History > ours:
+		isNews = n.isRegrowing() && !isRecorded(known, h.History)
 	}
 	if isNews {
 		n.stateChanged.fire()

@@ -118,8 +118,7 @@ func (n *Node) describeStrangers() string {
 	ours, records := n.Identity().History, n.epochs.list()
 	var strangers []string
 	for _, s := range n.epochs.recentSightings() {
-		isRecorded := slices.ContainsFunc(records, func(e LaterEpoch) bool { return e.History == s.History })
-		if s.History > ours && !isRecorded {
+		if s.History > ours && !isRecorded(records, s.History) {
 			strangers = append(strangers, s.ID+" at "+s.Address)
 		}
 	}

@@ -97,7 +97,7 @@ func (n *Node) undoDepartedCopies(replies map[string]Hello, previous map[string]
 	inForce := make(map[string]bool)
 	for _, e := range records {
 		hasLeft := replies[e.Address].History != e.History
-		if !e.Confirmed || !e.Outsider || !hasLeft || !n.isBack(e.Member, replies) {
+		if !e.Confirmed || !e.Outsider || !hasLeft || !n.isMemberBack(e, replies) {
 			inForce[e.History] = true
 		}
 	}
@@ -126,10 +126,13 @@ func (n *Node) undoDepartedCopies(replies map[string]Hello, previous map[string]
 	return leftAt
 }
 
-// isBack reports whether a member is this one, or has replied with the directory that the configuration lists.
-func (n *Node) isBack(member string, replies map[string]Hello) bool {
+// isMemberBack reports whether the member of a record is this one, or has replied with the directory that the
+// configuration lists. A rival has no such directory, and may join at its address under any ID.
+func (n *Node) isMemberBack(e LaterEpoch, replies map[string]Hello) bool {
 	servers := n.currentServers()
-	return member == n.id || slices.ContainsFunc(n.repliesFromOthers(replies), func(r Hello) bool {
-		return r.ID == member && roster.Contains(servers, roster.ServerID(r.ID, r.UUID))
-	})
+	isMember := func(r Hello) bool { return roster.Contains(servers, roster.ServerID(r.ID, r.UUID)) }
+	if roster.Index(servers, e.Member) < 0 {
+		return isMember(replies[e.Address]) || e.Address == n.o.Address
+	}
+	return e.Member == n.id || slices.ContainsFunc(n.repliesFromOthers(replies), func(r Hello) bool { return r.ID == e.Member && isMember(r) })
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -45,6 +46,9 @@ type memberFile struct {
 	Differing []string    `json:"differing_members,omitempty"` // IDs of the members whose content is known to differ
 
 	LaterEpochs []LaterEpoch `json:"later_histories,omitempty"`
+
+	// FormerVoters has the addresses of the voters before a restore or recovery, by ID.
+	FormerVoters map[string]string `json:"former_voters,omitempty"`
 }
 
 // LaterEpoch is documented at raftfsm.LaterEpoch.
@@ -210,6 +214,29 @@ func (f *MemberFile) SetLaterEpochs(list []LaterEpoch) error {
 // LaterEpochs returns the list passed to SetLaterEpochs.
 func (f *MemberFile) LaterEpochs() []LaterEpoch { return f.content.Load().LaterEpochs }
 
+// FormerVoters returns the addresses of the voters before the restore or recovery of this directory, by ID.
+// It is empty if there was only one. The caller must not change it.
+func (f *MemberFile) FormerVoters() map[string]string { return f.content.Load().FormerVoters }
+
+// ForgetFormerVoters makes FormerVoters empty for good.
+func (f *MemberFile) ForgetFormerVoters() error {
+	return f.update(func(m *memberFile) { m.FormerVoters = nil })
+}
+
+// formerVotersOf returns the value of memberFile.FormerVoters for a configuration.
+func formerVotersOf(servers []raft.Server) map[string]string {
+	voters := make(map[string]string)
+	for _, s := range servers {
+		if s.Suffrage == raft.Voter {
+			voters[roster.MemberID(s.ID)] = string(s.Address)
+		}
+	}
+	if len(voters) < 2 {
+		return nil
+	}
+	return voters
+}
+
 // update changes member.json, unless change has no effect.
 func (f *MemberFile) update(change func(*memberFile)) error {
 	f.saveMu.Lock()
@@ -219,7 +246,7 @@ func (f *MemberFile) update(change func(*memberFile)) error {
 	change(&m)
 	if m.Identity == old.Identity && (m.LogEnds == nil) == (old.LogEnds == nil) && slices.Equal(m.LogEnds, old.LogEnds) &&
 		m.LogBase == old.LogBase && slices.Equal(m.Repairs, old.Repairs) && slices.Equal(m.Differing, old.Differing) &&
-		slices.Equal(m.LaterEpochs, old.LaterEpochs) {
+		slices.Equal(m.LaterEpochs, old.LaterEpochs) && maps.Equal(m.FormerVoters, old.FormerVoters) {
 		return nil
 	}
 	if err := m.save(f.dir); err != nil {

@@ -77,12 +77,18 @@ func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error
 	}
 	ident.UUID = roster.RandomHex(16)
 	ident.ClusterID, ident.History = r.ClusterID, newEpoch(ident.History)
+
+	former := append(slices.Clone(r.Others), raft.Server{Suffrage: raft.Voter, ID: ident.ServerID(), Address: raft.ServerAddress(r.Address)})
+	if len(r.Others) == 0 {
+		former = roster.Decode(report.File.State.Configuration) // an interrupted recovery may have replaced that of the log
+	}
+
 	if err := appendConfiguration(GroupDir(dir), &r, ident); err != nil {
 		return r, err
 	}
 	// A crash before this save is safe. The log then has the new UUID, but member.json has the old
 	// one. So the member cannot become the leader until the recovery is repeated. The next start sets LogEnds.
-	return r, memberFile{Identity: ident}.save(dir)
+	return r, memberFile{Identity: ident, FormerVoters: formerVotersOf(former)}.save(dir)
 }
 
 // planRecovery derives the recovery from a directory report.

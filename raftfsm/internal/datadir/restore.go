@@ -331,7 +331,7 @@ func (r *restoreJob) writeRaftFiles(path string) (err error) {
 	if err := errors.Join(os.Remove(filepath.Join(r.stagingDir(), restoreLockName)), fileops.SyncDir(r.stagingDir())); err != nil {
 		return err
 	}
-	return memberFile{Identity: ident}.save(r.stagingDir())
+	return memberFile{Identity: ident, FormerVoters: formerVotersOf(roster.Decode(r.State.Configuration))}.save(r.stagingDir())
 }
 
 // clearStagingDir removes the files of an interrupted restore, starting with member.json.
