@@ -140,7 +140,7 @@ func (n *Node) Stats() Stats {
 //   - unreachable: a voter does not respond;
 //   - wrong_directory: a voter runs on a different data directory than it joined with,
 //     for example after losing its disk;
-//   - split_cluster: a restored or recovered cluster and the members from before it have met;
+//   - split_cluster: a restored or recovered cluster has met the members from before it, or another one;
 //   - round_trip: the round-trip time to a voter exceeds the configured maximum;
 //   - behind: a voter has not applied entries that were committed 30 s ago.
 //

@@ -200,7 +200,7 @@ func (n *Node) joinViaLeader(replies []Hello) string {
 	// A member that has moved stays with its own leader, because a later epoch may be only a copy.
 	staysInEpoch := me.HoldsData && n.namesOwnLeader(replies)
 	for _, r := range replies {
-		if r.Empty || r.ClusterID == "" || staysInEpoch && r.History != me.History {
+		if r.Empty || r.ClusterID == "" || staysInEpoch && r.History != me.History || isCopyAtFormerAddress(r, replies) {
 			continue
 		}
 		if ours == "" {

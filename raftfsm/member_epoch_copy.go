@@ -11,13 +11,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A copy that was restored without a new cluster ID looks like a real restore. Two rules keep it from
+// A copy that was restored without a new cluster ID looks like a real restore. Three rules keep it from
 // stopping a healthy cluster:
 //
 //   - The address in a record may come from an outdated configuration. Until a member with the current
 //     configuration has confirmed the record, it exists only on members that list that address too.
 //   - If the server was not the member of that address, the leader undoes its epoch once the server has
 //     left and the member is back with its own directory.
+//   - A later epoch that is merely in a join list neither stops a member (laterEpochError), nor draws
+//     a joining server away from a working cluster.
 
 // minCopyAbsence is how long a copy must be gone, and the member back, before the cluster resumes. With
 // a smaller value, a few lost messages undo an epoch that still runs. A larger one prolongs the outage.
@@ -135,4 +137,15 @@ func (n *Node) isMemberBack(e LaterEpoch, replies map[string]Hello) bool {
 		return isMember(replies[e.Address]) || e.Address == n.o.Address
 	}
 	return e.Member == n.id || slices.ContainsFunc(n.repliesFromOthers(replies), func(r Hello) bool { return r.ID == e.Member && isMember(r) })
+}
+
+// isCopyAtFormerAddress reports whether a joining server should ignore the reply r. That is so if a working
+// cluster of an earlier epoch has the address in its join list, yet does not count r as its successor. A
+// real restore would name that cluster's members in turn.
+func isCopyAtFormerAddress(r Hello, replies []Hello) bool {
+	return slices.ContainsFunc(replies, func(o Hello) bool {
+		isWorking := o.LeaderAddress != "" && !slices.ContainsFunc(o.LaterEpochs, func(e LaterEpoch) bool { return !e.Undone })
+		return o.ClusterID == r.ClusterID && o.History < r.History && isWorking &&
+			slices.Contains(o.JoinList, r.Address) && !slices.Contains(r.JoinList, o.Address)
+	})
 }

@@ -274,6 +274,38 @@ func TestCopy_MemberWithoutAQuorumWaits(t *testing.T) {
 	})
 }
 
+func TestCopy_NewServerJoinsTheWorkingCluster(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startSplitCluster(t, nil)
+		c.replaceRestored()
+		c.startCopy(c.restored, "copy")
+		n := c.add("e").start(func(o *Options) { o.BootstrapExpect = 0 })
+		c.ready()
+		if got := n.Identity().History; got != "" {
+			t.Errorf("the new server is in the epoch %q, want the first", got)
+		}
+	})
+}
+
+func TestIsCopyAtFormerAddress(t *testing.T) {
+	f := func(desc string, change func(earlier, later *Hello), want bool) {
+		t.Helper()
+		earlier := Hello{Address: "a:1", LeaderAddress: "a:1", JoinList: []string{"a:1", "b:1"}}
+		later := Hello{Address: "b:1", History: "later"}
+		change(&earlier, &later)
+		if got := isCopyAtFormerAddress(later, []Hello{earlier, later}); got != want {
+			t.Errorf("%s: isCopyAtFormerAddress = %v, want %v", desc, got, want)
+		}
+	}
+	f("a copy", func(_, _ *Hello) {}, true)
+	f("no leader", func(earlier, _ *Hello) { earlier.LeaderAddress = "" }, false)
+	f("a recorded restore", func(earlier, _ *Hello) { earlier.LaterEpochs = []LaterEpoch{{History: "later"}} }, false)
+	f("a restore at a new address", func(_, later *Hello) { later.Address = "c:1" }, false)
+	f("a restore with the usual settings", func(earlier, later *Hello) { later.JoinList = earlier.JoinList }, false)
+	f("the same epoch", func(_, later *Hello) { later.History = "" }, false)
+	f("another cluster", func(_, later *Hello) { later.ClusterID = "other" }, false)
+}
+
 func TestLaterEpochError(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startSplitCluster(t, nil)
