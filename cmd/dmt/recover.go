@@ -54,7 +54,8 @@ Procedure:
 
 Members restarted with their old directories may still form a second cluster. It rejects
 values once it reaches the recovered member at its old address, and both sides raise the
-alarm split_cluster. If it cannot reach that member, it serves queries and writes.
+alarm split_cluster. If it cannot reach that member, it serves queries and writes. If
+several survivors were recovered and reach each other, only the latest accepts values.
 
 Recover first probes the other members, and fails if a quorum responds; use "dmt remove"
 in that case. It also verifies every page, record and log entry, and fails on corruption

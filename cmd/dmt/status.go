@@ -34,8 +34,8 @@ Alarms:
   unreachable      a voter does not respond
   wrong_directory  a voter is not using its original data directory: its disk was lost,
                    or it was started on the wrong one
-  split_cluster    a restored or recovered member and the old members form two clusters;
-                   the text says how to keep the restore, or undo it
+  split_cluster    a restored or recovered member has met the old members, or another
+                   restored one; the text says how to keep the restore, or undo it
   round_trip       a voter's round-trip time exceeds "dmt serve --max-round-trip", so
                    leadership may be unstable
   certificate      a member needs new certificate or secret files, or accepts plain text
