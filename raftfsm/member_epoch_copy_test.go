@@ -100,10 +100,11 @@ func TestCopy_ClusterWaitsUntilTheCopyHasLeft(t *testing.T) {
 
 		// The join list names the copy, which must not keep the member from reporting its address.
 		c.restored.start()
-		time.Sleep(maxSightingAge + resumeTime)
+		time.Sleep(evictionCheckAfter - time.Second)
 		if s, _ := c.old[0].running().storedServer(c.restored.running().localID); string(s.Address) != c.restored.addr {
 			t.Errorf("the member has the address %s, want %s", s.Address, c.restored.addr)
 		}
+		time.Sleep(resumeTime)
 		c.wantSplit("while the copy runs", true, members...)
 
 		former.kill()
@@ -153,6 +154,33 @@ func TestCopy_OnlyTheLeaderResumes(t *testing.T) {
 		n.epochs.add([]LaterEpoch{{History: "later", Member: n.id, Address: "former:1", Confirmed: true, Outsider: true}})
 		n.undoDepartedCopies(nil, map[string]time.Time{"later": {}})
 		c.wantSplit("on a follower", true, c.old[1])
+	})
+}
+
+// The mark is permanent and stops the copy, so it must not rest on an outdated configuration.
+func TestCopy_UnconfirmedRecordIsNotUndone(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		n := startCluster(t, 1, nil).members[0].running()
+		n.epochs.add([]LaterEpoch{{History: "later", Member: n.id, Address: "former:1", Outsider: true}})
+		n.undoDepartedCopies(nil, map[string]time.Time{"later": {}})
+		if got := n.epochs.list(); isUndone(got, "later") {
+			t.Errorf("records %+v, want none undone", got)
+		}
+	})
+}
+
+// Until a leader commits a move, either address may turn out to be the member's.
+func TestCopy_BothAddressesOfAMovingMemberCount(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startSplitCluster(t, nil)
+		n, moving := c.old[1].running(), c.restored.running().localID
+		c.old[1].stop() // ends the background loop, which would drop the override
+		n.addresses.overrideAddress(moving, "new:1")
+		for address, want := range map[string]bool{c.restored.addr: false, "new:1": false, "other:1": true} {
+			if got := n.outdatedFilter()(LaterEpoch{History: "later", Member: c.restored.id, Address: address}); got != want {
+				t.Errorf("a record at %s is outdated: %v, want %v", address, got, want)
+			}
+		}
 	})
 }
 
@@ -242,6 +270,13 @@ func TestCopy_RemoveUndoesARecordThatOnlyAPeerHas(t *testing.T) {
 		}
 		time.Sleep(healthCheckInterval)
 		c.wantSplit("after the removal", false, c.members...)
+
+		// The records of a server that is no member do not count.
+		c.startCopy(c.restored, "copy")
+		c.restored.running().epochs.add([]LaterEpoch{{History: "latest", Member: "stranger", Confirmed: true}})
+		if err := c.old[0].running().Remove(t.Context(), "stranger"); !errors.Is(err, ErrUnknownMember) {
+			t.Errorf("Remove(stranger) = %v, want ErrUnknownMember", err)
+		}
 	})
 }
 

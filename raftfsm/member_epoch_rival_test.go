@@ -13,6 +13,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // restoreEach stops all members, and restores the given ones within one second. It returns them sorted
@@ -84,7 +85,7 @@ func newID(m *testMember) string { return "new-" + m.id }
 
 func TestRivals_OnlyTheLatestAcceptsValues(t *testing.T) {
 	t.Parallel()
-	for _, how := range []string{"no join list", "new IDs", "new IDs and aliases", "new addresses", "recover"} {
+	for _, how := range []string{"no join list", "new IDs", "new IDs and aliases", "new addresses", "backup of one member", "recover"} {
 		t.Run(how, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
 				c := startSplitCluster(t, nil)
@@ -108,6 +109,9 @@ func TestRivals_OnlyTheLatestAcceptsValues(t *testing.T) {
 					for _, m := range rivals {
 						m.move()
 					}
+				case "backup of one member":
+					c.backup, _ = startCluster(t, 1, nil).members[0].backup(window.Linearizable)
+					rivals = c.restoreEach(nil, c.members...)
 				case "recover":
 					c.killAll()
 					for _, m := range c.old {
