@@ -18,7 +18,8 @@ import (
 // corrupt record. Memory use depends on the size of the result, not on the rows read.
 func (db *DB) Query(ctx context.Context, q window.Query) (window.Answer, error) {
 	return db.runQuery(ctx, queryRequest{query: q}, func(r *queryRun) error {
-		return r.evaluate(math.MaxInt, func() error { return nil })
+		err := r.evaluate(math.MaxInt, func() error { return nil })
+		return r.evaluator.AdviseOnSteps(err, r.plan.countSeries(), r.plan.span)
 	})
 }
 

@@ -68,6 +68,17 @@ type queryPlan struct {
 	valuesSpan    window.Span
 }
 
+// countSeries returns how many results a window can have.
+func (p *queryPlan) countSeries() (series int) {
+	if !p.query.ByNode {
+		return len(p.groups)
+	}
+	for i := range p.groups {
+		series += len(p.groups[i].nodes)
+	}
+	return series
+}
+
 // metricGroup holds the metrics that share the values of the query's GroupBy labels, and so are
 // merged together.
 type metricGroup struct {

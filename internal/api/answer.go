@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"math"
-	"slices"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/structpb"
@@ -23,7 +22,7 @@ func AnswerToProto(a window.Answer) *dmtv1.QueryResponse {
 		Read:          a.Read.String(),
 		AppliedIndex:  a.AppliedIndex,
 		BucketsMerged: int32(min(a.BucketsMerged, math.MaxInt32)),
-		Results:       resultsToProto(a.Results),
+		Results:       ResultsToProto(a.Results),
 		Units:         StringsToProto(a.Units),
 		Warnings:      StringsToProto(a.Warnings),
 		Unmatched:     NodeMatchesToProto(a.Unmatched),
@@ -88,36 +87,21 @@ func listFromProto[M, T any](field string, messages []M, convert func(M) (T, err
 	return list, nil
 }
 
-// resultsToProto converts results. Those of one group share the messages of their labels and units, which may
-// be larger than all the rest.
-func resultsToProto(results []window.Result) (list []*dmtv1.Result) {
-	list = slices.Grow(list, len(results))
-	for i := range results {
-		r := &results[i]
-		m := valuesToProto(*r)
-		if i > 0 && isSameGroup(r, &results[i-1]) {
-			m.Labels, m.Units = list[i-1].GetLabels(), list[i-1].GetUnits()
-		} else {
-			m.Labels, m.Units = labelsToProto(r.Labels), StringsToProto(r.Units)
-		}
-		list = append(list, m)
-	}
-	return list
+// ResultsToProto converts the results of a query.
+func ResultsToProto(results []window.Result) []*dmtv1.Result {
+	return lists.Map(results, resultToProto)
 }
 
-func isSameGroup(a, b *window.Result) bool {
-	return slices.Equal(a.Labels, b.Labels) && slices.Equal(a.Units, b.Units)
-}
-
-// valuesToProto converts a result without its labels and units.
-func valuesToProto(r window.Result) *dmtv1.Result {
+func resultToProto(r window.Result) *dmtv1.Result {
 	m := &dmtv1.Result{
 		Node:      r.Node,
 		Count:     r.Count,
+		Units:     StringsToProto(r.Units),
 		Min:       numberToProto(r.Min),
 		Max:       numberToProto(r.Max),
 		Nodes:     int32(min(r.Nodes, math.MaxInt32)),
 		Estimates: lists.Map(r.Estimates, estimateToProto),
+		Labels:    labelsToProto(r.Labels),
 		Shape:     distributionResultToProto(r),
 		Votes:     votesToProto(r.Votes),
 

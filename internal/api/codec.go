@@ -19,13 +19,6 @@ import (
 // whitespace, and default values for all fields except absent messages. The unbounded end of an
 // interval is written as "inf" or "-inf". Equal messages give equal bytes.
 func MarshalJSON(m proto.Message) ([]byte, error) {
-	if list, ok := findLongList(m); ok {
-		return list.marshalJSONOf(m)
-	}
-	return marshalWholeJSON(m)
-}
-
-func marshalWholeJSON(m proto.Message) ([]byte, error) {
 	loose, err := protojson.MarshalOptions{UseProtoNames: true, EmitDefaultValues: true}.Marshal(withJSONOpenEnds(m))
 	if err != nil {
 		return nil, fmt.Errorf("encode %s as JSON: %w", m.ProtoReflect().Descriptor().Name(), err)

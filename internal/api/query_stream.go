@@ -21,7 +21,7 @@ func PartToProto(part window.Answer, estimates int, send func(*dmtv1.QueryStream
 		return send(&dmtv1.QueryStreamResponse{Head: AnswerToProto(part)})
 	}
 	for chunk := range slices.Chunk(part.Results, ResultsPerMessage(estimates)) {
-		if err := send(&dmtv1.QueryStreamResponse{Results: resultsToProto(chunk)}); err != nil {
+		if err := send(&dmtv1.QueryStreamResponse{Results: ResultsToProto(chunk)}); err != nil {
 			return err
 		}
 	}

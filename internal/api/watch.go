@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	"google.golang.org/protobuf/encoding/protodelim"
 	"google.golang.org/protobuf/proto"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -48,24 +47,15 @@ func CheckWatchEvery(every time.Duration) error {
 // AnswerDigest identifies the content of a response, so that a watch need not keep its last one.
 type AnswerDigest [sha256.Size]byte
 
-// DigestAnswer returns the digest of a response. It ignores the applied log index, the number of merged buckets,
-// and the time span of the response as a whole.
+// DigestAnswer returns the digest of a response, which it modifies until it returns. It ignores the
+// applied log index, the number of merged buckets, and the time span of the response as a whole.
 func DigestAnswer(r *dmtv1.QueryResponse) (AnswerDigest, error) {
-	// The results are too large to copy, or to encode at once.
-	results := r.ProtoReflect().Descriptor().Fields().ByName("results")
-	head := withoutField(r.ProtoReflect(), results).Interface().(*dmtv1.QueryResponse)
-	head.AppliedIndex, head.BucketsMerged = 0, 0
-	head.From, head.To, head.AskedFrom, head.AskedTo = nil, nil, nil, nil
-
-	hash := sha256.New()
-	encoder := protodelim.MarshalOptions{MarshalOptions: proto.MarshalOptions{Deterministic: true}}
-	if _, err := encoder.MarshalTo(hash, head); err != nil {
-		return AnswerDigest{}, err
-	}
-	for _, result := range r.GetResults() {
-		if _, err := encoder.MarshalTo(hash, result); err != nil {
-			return AnswerDigest{}, err
-		}
-	}
-	return AnswerDigest(hash.Sum(nil)), nil
+	results := r.GetResults()
+	r.Results = nil // they are too large to clone
+	c := proto.CloneOf(r)
+	r.Results, c.Results = results, results
+	c.AppliedIndex, c.BucketsMerged = 0, 0
+	c.From, c.To, c.AskedFrom, c.AskedTo = nil, nil, nil, nil
+	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(c)
+	return sha256.Sum256(b), err
 }

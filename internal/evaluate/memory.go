@@ -1,6 +1,9 @@
 package evaluate
 
 import (
+	"errors"
+	"fmt"
+	"time"
 	"unsafe"
 
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
@@ -28,17 +31,21 @@ const (
 
 // Expect declares the memory for a number of results, and for the rows that they are merged from.
 func (e *Evaluator) Expect(results, rows int) error {
-	q, m := &e.query, e.merger
+	m := e.merger
+	if err := m.memory.Need(querymem.Results, 1, results*e.contentBytes()+max(results, e.resultSlots)*resultBytes); err != nil {
+		return err
+	}
+	return m.needRows(min(rows, m.batching.NodeRows))
+}
+
+// contentBytes returns the memory that a result refers to.
+func (e *Evaluator) contentBytes() int {
+	q := &e.query
 	quantiles := len(q.Quantiles)
 	if q.Weighs() {
 		quantiles *= 2 // each is also given without weights
 	}
-	size := detailBytes + estimateBytes*quantiles + measureBytes*(len(q.Counts)+len(q.Stats)) + edgeBytes*max(len(q.Edges), q.Bins)
-
-	if err := m.memory.Need(querymem.Results, 1, results*size+max(results, e.resultSlots)*resultBytes); err != nil {
-		return err
-	}
-	return m.needRows(min(rows, m.batching.NodeRows))
+	return detailBytes + estimateBytes*quantiles + measureBytes*(len(q.Counts)+len(q.Stats)) + edgeBytes*max(len(q.Edges), q.Bins)
 }
 
 // growResults makes room for n more results, and declares their memory.
@@ -56,6 +63,31 @@ func (e *Evaluator) growResults(n int) error {
 	}
 	e.Results = append(make([]window.Result, 0, capacity), e.Results...)
 	return nil
+}
+
+// AdviseOnSteps returns err. If that says that the results of some series in a span do not fit into memory, it first
+// adds a step and a window with which they do. Zero series mean that their number is unknown.
+func (e *Evaluator) AdviseOnSteps(err error, series int, span window.Span) error {
+	tooLarge, ok := errors.AsType[*querymem.TooLargeError](err)
+	if !ok || tooLarge.Use != querymem.Results || e.query.Step == 0 || series == 0 {
+		return err
+	}
+
+	// A growing array has up to three slots for each result. A third of the room is left for the response.
+	fitting := tooLarge.RoomBytes / 3 * 2 / int64(3*resultBytes+e.contentBytes())
+
+	// Each series may have a result in every step, and a window may begin and end within a step.
+	steps := time.Duration(fitting/int64(series) - 2)
+	if steps < 1 {
+		tooLarge.Advice = "ask for fewer groups, nodes or quantiles"
+		return err
+	}
+
+	step := e.query.Step
+	factor := span.Seconds()/int64(steps*step/time.Second) + 1
+	tooLarge.Advice = fmt.Sprintf("ask for a step of at least %s, a window of at most %s, or fewer than the %d series",
+		window.FormatDuration(time.Duration(factor)*step), window.FormatDuration(steps*step), series)
+	return err
 }
 
 func (m *merger) meanRowBytes() int { return m.bytesAdded / max(1, m.rowsAdded) }

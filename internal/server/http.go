@@ -21,6 +21,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/admission"
 	"github.com/distributed-median-tracker/dmt/internal/server/httpjson"
 	"github.com/distributed-median-tracker/dmt/internal/server/listener"
+	"github.com/distributed-median-tracker/dmt/internal/server/longlist"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
@@ -132,7 +133,7 @@ func (f *frontend) handlerOptions(audit ...connect.Interceptor) connect.HandlerO
 func (f *frontend) newHTTPServer(o Options, routes []route.Route, authorize route.Middleware) *http.Server {
 	mux := route.NewMux(routes, httpjson.NotFound,
 		route.WithClientAddress(o.TrustedProxies.ClientAddress), withRejectionSource, authorize, ignoreMemberRejections, withWritableNames,
-		f.listener.Wrap, f.admission.Wrap, query.WithBudget(f.queryMemory, f.log), withStreamDeadlines)
+		f.listener.Wrap, f.admission.Wrap, query.WithBudget(f.queryMemory, f.log), longlist.Wrap, withStreamDeadlines)
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true)

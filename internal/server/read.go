@@ -69,24 +69,28 @@ func (s *readService) Query(ctx context.Context, req *connect.Request[dmtv1.Quer
 	if err != nil {
 		return nil, s.errors.Map(err)
 	}
-	return runRead(ctx, s, requestOf(req.Msg), func(ctx context.Context, source query.Source) (*dmtv1.QueryResponse, error) {
+	return respondWithList(ctx, s, requestOf(req.Msg), resultList, queryReader(q, now))
+}
+
+// queryReader returns the read of a query.
+func queryReader(q window.Query, now time.Time) func(context.Context, query.Source) (*dmtv1.QueryResponse, []window.Result, error) {
+	return func(ctx context.Context, source query.Source) (*dmtv1.QueryResponse, []window.Result, error) {
 		hints := hint.CatalogueOf(source)
 		res, err := source.Query(ctx, q, now)
 		if err != nil {
-			return nil, hints.ExtendError(ctx, q, err)
-		}
-		if err := declareResults(ctx, querymem.Results, res.Results, wantsJSON(req)); err != nil {
-			return nil, adviseOnSteps(err, q, res)
+			return nil, nil, hints.ExtendError(ctx, q, err)
 		}
 
 		advice := hints.Advise(ctx, q, now, res.Results)
 		res.Warnings = append(res.Warnings, advice.Warnings...)
 		res.Warnings = append(res.Warnings, retentionWarnings(source, res.Metric, res.ExpiredBefore)...)
 
-		response := api.AnswerToProto(res)
-		response.Hint = advice.Hint
-		return response, nil
-	})
+		results := res.Results
+		res.Results = nil
+		head := api.AnswerToProto(res)
+		head.Hint = advice.Hint
+		return head, results, nil
+	}
 }
 
 // retentionWarnings returns the sentences on expired values, and on the unequal settings of a gateway's clusters.
@@ -108,11 +112,11 @@ func (s *readService) Outliers(ctx context.Context, req *connect.Request[dmtv1.O
 			return nil, hints.ExtendError(ctx, q.Query, err)
 		}
 
-		var size api.ResponseSize
+		size := 0
 		for _, o := range res.List {
-			size.AddOutlier(o.Node)
+			size += api.SizeOfOutlier(o.Node)
 		}
-		if err := declareResponse(ctx, querymem.Results, size, wantsJSON(req)); err != nil {
+		if err := querymem.From(ctx).Need(querymem.Response, 1, size); err != nil {
 			return nil, err
 		}
 
@@ -192,7 +196,7 @@ func (s *readService) QueryStream(ctx context.Context, req *connect.Request[dmtv
 		return s.errors.Map(err)
 	}
 	return streamResult(ctx, s, senderOf(ctx, stream), func(ctx context.Context, send func(*dmtv1.QueryStreamResponse) error) error {
-		return streamQuery(ctx, s.sources.Open(ctx, requestOf(req.Msg)), q, now, wantsJSON(req), send)
+		return streamQuery(ctx, s.sources.Open(ctx, requestOf(req.Msg)), q, now, send)
 	})
 }
 
@@ -202,7 +206,7 @@ var errNeedsHints = errors.New("the hints need a listing")
 // streamQuery sends all messages of a QueryStream. It delays the header until the first results, on which
 // its warnings depend.
 func streamQuery(
-	ctx context.Context, source query.Source, q window.Query, now time.Time, isJSON bool, send func(*dmtv1.QueryStreamResponse) error,
+	ctx context.Context, source query.Source, q window.Query, now time.Time, send func(*dmtv1.QueryStreamResponse) error,
 ) error {
 	var (
 		hints   = hint.CatalogueOf(source)
@@ -231,9 +235,9 @@ func streamQuery(
 			return nil
 		}
 
-		// The first message stands for all of the part.
+		// The first result stands for all of a message.
 		inMessage := min(len(part.Results), api.ResultsPerMessage(valid.Estimates()))
-		if err := declareResults(ctx, querymem.Response, part.Results[:inMessage], isJSON); err != nil {
+		if err := querymem.From(ctx).Need(querymem.Response, inMessage, api.SizeOfResult(&part.Results[0])); err != nil {
 			return err
 		}
 
@@ -392,7 +396,7 @@ func (s *readService) Metrics(ctx context.Context, req *connect.Request[dmtv1.Me
 		return nil, s.errors.Map(err)
 	}
 	if req.Msg.GetNamesOnly() {
-		return s.listMetricNames(ctx, req.Msg, wantsJSON(req))
+		return s.listMetricNames(ctx, req.Msg)
 	}
 
 	var selector *window.Selector
@@ -403,38 +407,21 @@ func (s *readService) Metrics(ctx context.Context, req *connect.Request[dmtv1.Me
 		}
 		selector = &sel
 	}
-	return runRead(ctx, s, requestOf(req.Msg), func(ctx context.Context, source query.Source) (*dmtv1.MetricsResponse, error) {
+
+	read := func(ctx context.Context, source query.Source) (*dmtv1.MetricsResponse, []query.MetricInfo, error) {
 		if member, isMember := source.(*query.Reader); isMember && req.Msg.GetCountMatchesOf() != "" {
-			return countMatches(ctx, member, fresh, req.Msg.GetCountMatchesOf())
+			res, err := countMatches(ctx, member, fresh, req.Msg.GetCountMatchesOf())
+			return res, nil, err
 		}
 
 		infos, index, err := source.Metrics(ctx, fresh, selector)
-		if err != nil {
-			return nil, err
-		}
-
-		var size api.ResponseSize
-		for _, m := range infos {
-			size.AddRecord(string(m.Metric))
-		}
-		if err := declareResponse(ctx, querymem.List, size, wantsJSON(req)); err != nil {
-			return nil, err
-		}
-
-		res := &dmtv1.MetricsResponse{AppliedIndex: index, Metrics: make([]*dmtv1.MetricInfo, len(infos)), MissingClusters: missingClusters(source)}
-		for i, m := range infos {
-			res.Metrics[i] = &dmtv1.MetricInfo{Metric: string(m.Metric), Count: m.Count, Nodes: int32(m.Nodes), Buckets: m.Buckets}
-			res.Metrics[i].First, res.Metrics[i].Last = api.SpanToProto(m.Span)
-			if m.NodesUpperBound {
-				res.Metrics[i].NodesUpperBound = new(true)
-			}
-		}
-
-		if selector != nil {
+		res := &dmtv1.MetricsResponse{AppliedIndex: index, MissingClusters: missingClusters(source)}
+		if err == nil && selector != nil {
 			res.Hint = hint.CatalogueOf(source).ForListing(ctx, *selector, len(infos) > 0)
 		}
-		return res, nil
-	})
+		return res, infos, err
+	}
+	return respondWithList(ctx, s, requestOf(req.Msg), metricList, read)
 }
 
 func countMatches(ctx context.Context, member *query.Reader, fresh query.Freshness, selector string) (*dmtv1.MetricsResponse, error) {
@@ -450,9 +437,7 @@ func countMatches(ctx context.Context, member *query.Reader, fresh query.Freshne
 	return &dmtv1.MetricsResponse{Match: api.LabelSetMatchToProto(match)}, nil
 }
 
-func (s *readService) listMetricNames(
-	ctx context.Context, req *dmtv1.MetricsRequest, isJSON bool,
-) (*connect.Response[dmtv1.MetricsResponse], error) {
+func (s *readService) listMetricNames(ctx context.Context, req *dmtv1.MetricsRequest) (*connect.Response[dmtv1.MetricsResponse], error) {
 	if req.GetSelector() != "" {
 		return nil, s.errors.Map(&window.InputError{Field: "selector", Reason: window.ReasonConflict, Message: "names_only lists all names, and takes no selector"})
 	}
@@ -460,28 +445,12 @@ func (s *readService) listMetricNames(
 		ctx = removalwait.Never(ctx)
 	}
 
-	return runRead(ctx, s, requestOf(req), func(ctx context.Context, source query.Source) (*dmtv1.MetricsResponse, error) {
+	return respondWithList(ctx, s, requestOf(req), nameList, func(ctx context.Context, source query.Source) (*dmtv1.MetricsResponse, []string, error) {
 		if err := source.Await(ctx, query.Stale); err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 		unitsByName, err := source.Names(ctx, storage.Filter{})
-		if err != nil {
-			return nil, err
-		}
-
-		var size api.ResponseSize
-		for name := range unitsByName {
-			size.AddRecord(name)
-		}
-		if err := declareResponse(ctx, querymem.List, size, isJSON); err != nil {
-			return nil, err
-		}
-
-		res := &dmtv1.MetricsResponse{MissingClusters: missingClusters(source)}
-		for _, name := range slices.Sorted(maps.Keys(unitsByName)) {
-			res.Metrics = append(res.Metrics, &dmtv1.MetricInfo{Metric: name})
-		}
-		return res, nil
+		return &dmtv1.MetricsResponse{MissingClusters: missingClusters(source)}, slices.Sorted(maps.Keys(unitsByName)), err
 	})
 }
 
@@ -495,24 +464,15 @@ func (s *readService) Nodes(ctx context.Context, req *connect.Request[dmtv1.Node
 	if err != nil {
 		return nil, s.errors.Map(err)
 	}
-	return runRead(ctx, s, requestOf(req.Msg), func(ctx context.Context, source query.Source) (*dmtv1.NodesResponse, error) {
+
+	read := func(ctx context.Context, source query.Source) (*dmtv1.NodesResponse, []storage.NodeInfo, error) {
 		nodes, index, err := source.Nodes(ctx, fresh, metric)
 		if err != nil {
-			return nil, hint.CatalogueOf(source).ExtendError(ctx, window.Query{Metric: metric}, err)
+			return nil, nil, hint.CatalogueOf(source).ExtendError(ctx, window.Query{Metric: metric}, err)
 		}
-
-		var size api.ResponseSize
-		for _, n := range nodes {
-			size.AddRecord(n.Node)
-		}
-		if err := declareResponse(ctx, querymem.List, size, wantsJSON(req)); err != nil {
-			return nil, err
-		}
-
-		res := lastNodesResponse(ctx, source, metric, index)
-		res.Nodes = nodesToProto(nodes)
-		return res, nil
-	})
+		return lastNodesResponse(ctx, source, metric, index), nodes, nil
+	}
+	return respondWithList(ctx, s, requestOf(req.Msg), nodeList, read)
 }
 
 // NodesStream lists the nodes of a metric in several messages. The list is read first, so a slow

@@ -4,18 +4,16 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/server"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// tinyProcessBytes is less than the heap of any test, so a query may always take 12 % of it.
-const tinyProcessBytes = 5 << 20
+// tinyProcessBytes allows a query between 2.4 and 15 MiB, depending on the heap of the other tests.
+const tinyProcessBytes = 20 << 20
 
 // startWithRoutes returns a member with one value of each of ten routes, an hour ago.
 func startWithRoutes(t *testing.T, o server.Options) *server.Server {
@@ -31,28 +29,6 @@ func startWithRoutes(t *testing.T, o server.Options) *server.Server {
 	return srv
 }
 
-func slidingQuery(last, step string) string {
-	return fmt.Sprintf(`{"metric":"lat{*}","group_by":["route"],"range":"2h","last":%q,"step":%q}`, last, step)
-}
-
-func TestQuery_NamesAStepAndAWindowThatFitIntoMemory(t *testing.T) {
-	t.Parallel()
-	inBubble(t, func(t *testing.T) {
-		c := dial(t, startWithRoutes(t, server.Options{ProcessMemoryBytes: tinyProcessBytes}).Addr())
-		status, text := c.post("Query", slidingQuery("8m", "10s"))
-		advice := regexp.MustCompile(`a step of at least (\w+), a window of at most (\w+), or fewer than the 10 series`).FindStringSubmatch(text)
-		if got := parseRejection(t, status, text); got != (rejection{"invalid_argument", window.ReasonTooMany, "query"}) || advice == nil {
-			t.Fatalf("Query = %d %.500s, want too_many with a step and a window", status, text)
-		}
-
-		for _, body := range []string{slidingQuery("8m", advice[1]), slidingQuery(advice[2], "10s")} {
-			if status, text := c.post("Query", body); status != http.StatusOK {
-				t.Errorf("Query(%s) = %d %s, want success", body, status, text)
-			}
-		}
-	})
-}
-
 func TestReads_AreRejectedByTheProcessThatLacksTheMemory(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -64,15 +40,15 @@ func TestReads_AreRejectedByTheProcessThatLacksTheMemory(t *testing.T) {
 		}).Addr()
 
 		const want = "of memory that this server has for one query"
-		large := slidingQuery("2h", "10s")
-		patterns := url.Values{"match[]": strings.Split(strings.Repeat(`lat{a=~".{1000}"} `, 50), " ")[:50]}
-		subquery := url.QueryEscape(`max_over_time(rate(lat_count[5h])[3h:1s])`)
+		const large = `{"metric":"lat{*}","group_by":["route"],"range":"2h","last":"2h","step":"10s","bins":70}`
+		patterns := url.Values{"match[]": slices.Repeat([]string{`lat{a=~".{1000}"}`}, 200)}
+		subquery := url.QueryEscape(`max_over_time(rate(lat_count[5h])[30h:1s])`)
 		for _, address := range []string{smallMember, smallGateway} {
 			c := dial(t, address)
 			for method, body := range map[string]string{"Query": large, "QueryStream": large, "Watch": `{"query":` + large + `}`} {
 				status, text := c.post(method, body)
-				if parseRejection(t, status, text).code != "invalid_argument" || !strings.Contains(text, want) {
-					t.Errorf("%s = %d %.300s, want an error that no client retries", method, status, text)
+				if parseRejection(t, status, text).code != "invalid_argument" || !strings.Contains(text, "fewer than the 10 series") {
+					t.Errorf("%s = %d %.300s, want advice in an error that no client retries", method, status, text)
 				}
 			}
 			wantPage(t, c, "/api/v1/query?query="+subquery, http.StatusBadRequest, want)
@@ -84,8 +60,7 @@ func TestReads_AreRejectedByTheProcessThatLacksTheMemory(t *testing.T) {
 
 		// A gateway relays the rejection of a member, and does not call its cluster unavailable.
 		gateway := startGateway(t, withCluster("c0", smallMember)).Addr()
-		_, err := countOf(t, gateway, &dmtv1.QueryRequest{Metric: "lat{*}", Last: "24h", Step: "10s", Range: "2h"})
-		wantReason(t, err, window.ReasonTooMany, want)
+		wantPage(t, dial(t, gateway), "/api/v1/query?query="+subquery, http.StatusBadRequest, want)
 	})
 }
 

@@ -1,7 +1,9 @@
 package server
 
 import (
+	"cmp"
 	"context"
+	"crypto/sha256"
 	"time"
 
 	"connectrpc.com/connect"
@@ -41,7 +43,6 @@ func (s *readService) Watch(ctx context.Context, req *connect.Request[dmtv1.Watc
 		return err
 	}
 	defer s.watchLimiter.release()
-	w.contentType = req.Header().Get("Content-Type")
 	ctx, cancel := withShutdownCancel(ctx, s.streamsCtx)
 	defer cancel()
 	w.send = func(m *dmtv1.WatchResponse) error { return sendWithTimeout(ctx, stream, m) }
@@ -59,8 +60,7 @@ type queryWatch struct {
 	// does not move. The client still has the result for log index minAppliedIndex.
 	clientHasInitialResult bool
 
-	send        func(*dmtv1.WatchResponse) error
-	contentType string
+	send func(*dmtv1.WatchResponse) error
 
 	lastResult            api.AnswerDigest // zero before the first result
 	lastChangeIndex       uint64           // lastResult includes the metric's changes up to this log index
@@ -142,7 +142,7 @@ func (w *queryWatch) poll(ctx context.Context) error {
 func (w *queryWatch) rerunQuery(ctx context.Context, changedIndex uint64) error {
 	w.lastQueryAt = time.Now()
 	defer querymem.From(ctx).Shrink(0)
-	res, err := w.queryWithKeepAlives(ctx)
+	head, results, err := w.queryWithKeepAlives(ctx)
 	switch {
 	case connect.CodeOf(err) == connect.CodeNotFound:
 		w.lastChangeIndex = changedIndex
@@ -151,12 +151,12 @@ func (w *queryWatch) rerunQuery(ctx context.Context, changedIndex uint64) error 
 		return err
 	case w.service.changedAt == nil:
 		// A sum of indexes falls if a cluster is replaced, and the client would then discard every result.
-		w.minAppliedIndex = max(w.minAppliedIndex, res.Msg.GetAppliedIndex())
-		res.Msg.AppliedIndex = w.minAppliedIndex
-	case res.Msg.GetAppliedIndex() < w.minAppliedIndex:
+		w.minAppliedIndex = max(w.minAppliedIndex, head.GetAppliedIndex())
+		head.AppliedIndex = w.minAppliedIndex
+	case head.GetAppliedIndex() < w.minAppliedIndex:
 		return nil // the client already has a newer result, from another member
 	}
-	digest, err := api.DigestAnswer(res.Msg)
+	digest, err := digestAnswer(head, results)
 	if err != nil {
 		return err
 	}
@@ -173,18 +173,41 @@ func (w *queryWatch) rerunQuery(ctx context.Context, changedIndex uint64) error 
 	if same {
 		return nil
 	}
-	return w.sendAndDetectSlowClient(&dmtv1.WatchResponse{Answer: res.Msg, Gap: w.mayHaveSkippedResults})
+
+	m, err := watchedResultList.Attach(ctx, &dmtv1.WatchResponse{Answer: head, Gap: w.mayHaveSkippedResults}, results)
+	if err != nil {
+		return err
+	}
+	return w.sendAndDetectSlowClient(m)
+}
+
+// digestAnswer is api.DigestAnswer for a response whose results may be too many to convert at once.
+func digestAnswer(head *dmtv1.QueryResponse, results []window.Result) (api.AnswerDigest, error) {
+	digest, err := api.DigestAnswer(head)
+	for part := range resultList.Parts(results) {
+		ofPart, partErr := api.DigestAnswer(part)
+		digest = sha256.Sum256(append(digest[:], ofPart[:]...))
+		err = cmp.Or(err, partErr)
+	}
+	return digest, err
 }
 
 // queryWithKeepAlives runs the watched query. It sends keep-alives meanwhile, or the client would give up
 // its place in the queue for memory.
-func (w *queryWatch) queryWithKeepAlives(ctx context.Context) (*connect.Response[dmtv1.QueryResponse], error) {
+func (w *queryWatch) queryWithKeepAlives(ctx context.Context) (head *dmtv1.QueryResponse, _ []window.Result, _ error) {
 	ctx, stop := keepAlive(ctx, watchKeepAliveInterval, func() error { return w.send(&dmtv1.WatchResponse{}) })
 	defer stop()
 
-	req := connect.NewRequest(w.query)
-	req.Header().Set("Content-Type", w.contentType) // the memory of a response depends on its encoding
-	return w.service.Query(ctx, req)
+	now := w.service.sources.Now()
+	q, err := api.QueryFromProto(w.query, now)
+	if err != nil {
+		return nil, nil, err
+	}
+	res, err := readList(ctx, w.service, requestOf(w.query), resultList, queryReader(q, now))
+	if err != nil {
+		return nil, nil, err
+	}
+	return res.head, res.elements, nil
 }
 
 // sendAndDetectSlowClient sends a message. If sending takes longer than the watch interval, the

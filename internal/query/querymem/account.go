@@ -27,12 +27,12 @@ const (
 	LabelSets            // the metrics that a query reads
 	Rows                 // rows that wait to be merged
 	Sketches             // merged sketches of nodes and subwindows
-	Results              // results of an evaluation, and then their response
-	List                 // the result of one listing, and then its response
+	Results              // results of an evaluation
+	List                 // the result of one listing
 	Union                // the results of several listings
 	Points               // series that are kept for a further computation
 	Upstream             // a response of the upstream Prometheus
-	Response             // a message of a stream, and its encoding
+	Response             // a message and its encoding
 	useCount
 )
 

@@ -106,8 +106,9 @@ func (r *request) bytesOfOthers() (all, large int64) {
 // with the reason window.ReasonTooMany.
 type TooLargeError struct {
 	LimitBytes int64
-	// Fraction is the part of the rejected need that would have fitted.
-	Fraction float64
+	// Use is the query's largest, and RoomBytes is the memory that the other uses leave for it.
+	Use       Use
+	RoomBytes int64
 	// Advice says how to make the query smaller. A caller that knows more may replace it.
 	Advice string
 }
@@ -128,7 +129,6 @@ func (a *Account) tooLargeError(use Use, bytes int64) *TooLargeError {
 	if a.isLimitFinal {
 		limit = a.limitBytes
 	}
-	room := limit - a.neededBytes + a.peaks[use].Load()
 
 	// The need that crosses the limit may be a small one.
 	largest, largestBytes := use, bytes
@@ -137,7 +137,9 @@ func (a *Account) tooLargeError(use Use, bytes int64) *TooLargeError {
 			largest, largestBytes = other, peak
 		}
 	}
-	return &TooLargeError{LimitBytes: limit, Fraction: max(0, float64(room)/float64(bytes)), Advice: largest.advice()}
+
+	room := limit - a.neededBytes + a.peaks[largest].Load()
+	return &TooLargeError{LimitBytes: limit, Use: largest, RoomBytes: room, Advice: largest.advice()}
 }
 
 // advice says how a query needs less memory for a use.

@@ -65,8 +65,8 @@ func TestNeed_CountsNoRejectedNeed(t *testing.T) {
 	_, err := Run(ctx, func(ctx context.Context) (any, error) {
 		err := errors.Join(a.Need(LabelSets, 600, mib), a.Need(Results, 400, mib))
 		tooLarge, ok := errors.AsType[*TooLargeError](err)
-		if !ok || tooLarge.Fraction < 0.3 || tooLarge.Fraction > 0.35 || !strings.Contains(err.Error(), "narrow the selector") {
-			t.Errorf("Need = %#v, want a third of the results to fit, and advice on the label sets", err)
+		if !ok || tooLarge.Use != LabelSets || tooLarge.RoomBytes != 750*mib || !strings.Contains(err.Error(), "narrow the selector") {
+			t.Errorf("Need = %#v, want advice on the label sets", err)
 		}
 
 		// A page goes on without the part that is too large.

@@ -67,9 +67,17 @@ func (s *session) Query(ctx context.Context, q window.Query, now time.Time) (win
 
 	err = r.evaluate(func([]window.Label, string) error { return nil })
 	if err != nil {
-		return window.Answer{}, err
+		return window.Answer{}, r.adviseOnSteps(err)
 	}
 	return answer(), nil
+}
+
+// adviseOnSteps is evaluate.Evaluator.AdviseOnSteps. The clusters report their groups in advance, but not their nodes.
+func (r *mergeRun) adviseOnSteps(err error) error {
+	if r.options.Query.ByNode {
+		return err
+	}
+	return r.evaluator.AdviseOnSteps(err, len(r.unitsByGroup), parts.SpanFromProto(r.plan().GetSpan()))
 }
 
 func (s *session) QueryStream(
@@ -123,7 +131,7 @@ func (s *session) QueryStream(
 		return sendResults(answer())
 	})
 	if err != nil {
-		return err
+		return r.adviseOnSteps(err)
 	}
 	return sendResults(answer())
 }
