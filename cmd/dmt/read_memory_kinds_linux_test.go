@@ -180,6 +180,10 @@ func (s readSizer) expressions() []largeRead {
 	for i := range 40 {
 		sums = append(sums, fmt.Sprintf(`max_over_time(sum(rate(alert_count{a!="%d"}[1m]))[%dm:1m])`, i, s.near(100_000)))
 	}
+	edges := "1"
+	for edge := 2; edge <= int(29*s.fraction); edge++ {
+		edges += fmt.Sprint("|", edge)
+	}
 	side := int(math.Sqrt(float64(s.near(4_000_000))))
 
 	return []largeRead{
@@ -195,7 +199,7 @@ func (s readSizer) expressions() []largeRead {
 		graph("distinct values", `count_values("v", vector(time()))`, 2*side, 600),
 		graph("changing partners", rate+` * on () group_left (t) count_values("t", vector(time()))`, side/10, 600),
 		instant("many series", "rate(fleet_count[2h]) > 0"),
-		instant("bucket series with long labels", `rate(tagged_bucket{le=~"`+strings.Join(edgeTexts(int(29*s.fraction)), "|")+`"}[3d])`),
+		instant("bucket series with long labels", `rate(tagged_bucket{a=~"[0-6].*",le=~"`+edges+`"}[3d])`),
 		instant("new labels", `label_join(rate(wide_count[2h]), "x", "", `+strings.Repeat(`"instance", `, int(100*s.fraction))+`"a")`),
 		instant("subquery", fmt.Sprintf("max_over_time(%s[%dm:2m])", rate, 2*s.near(20_000))),
 		instant("many subqueries", strings.Join(sums, " + ")),
@@ -209,13 +213,6 @@ func (r largeRead) atEnd() largeRead {
 	form, err := url.ParseQuery(r.body)
 	cli.Must(err)
 	return formRead(r.name, "/api/v1/query", url.Values{"query": form["query"], "time": form["end"]})
-}
-
-func edgeTexts(n int) (texts []string) {
-	for edge := range max(1, n) {
-		texts = append(texts, fmt.Sprint(edge+1))
-	}
-	return texts
 }
 
 func (s readSizer) pages() []largeRead {

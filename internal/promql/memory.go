@@ -15,7 +15,7 @@ import (
 
 // These sizes estimate the memory of an expression for package querymem. Those of the engine are in engine_memory.go.
 const (
-	stepBytes          = 160 // a step of a sketch query: its windows, and the summaries of one series
+	stepBytes          = 200 // a step of a sketch query: its windows, and the summaries of one series
 	scannedSeriesBytes = 360 // without its labels and numbers
 	gapBytes           = 100
 	liveSpanBytes      = 32

@@ -49,9 +49,8 @@ type request struct {
 	cancel      context.CancelFunc // ends the attempt; nil if it cannot be repeated
 	admitted    chan struct{}      // closed when the request gets its reservation
 
-	limitBytes   int64 // of the attempt's class, and so of the attempt
-	isLimitFinal bool  // no other large query can have lowered limitBytes
-	hasMeasured  bool  // the attempt has measured the heap
+	limitBytes int64 // of the attempt's class, and so of the attempt
+	basis      limitBasis
 }
 
 // Account is the memory of one request. It is safe for concurrent use. A nil Account has no limit.
@@ -102,8 +101,7 @@ func (a *Account) reset() {
 	a.wantedBytes = 0
 
 	a.limitBytes = a.budget.process.maxQueryBytes
-	a.isLimitFinal = true
-	a.hasMeasured = false
+	a.basis = maximum
 }
 
 // Need declares that the request needs count times sizeBytes for a use. It never waits for other queries.
@@ -120,13 +118,13 @@ func (a *Account) Need(use Use, count, sizeBytes int) error {
 	b := a.budget
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if a.mustMeasure(a.totalWith(use, bytes)) {
-		a.measureLimit()
+	total := a.neededBytes + max(0, bytes-a.peaks[use].Load())
+	if total > b.process.unmeasuredBytes && a.basis == maximum {
+		a.estimateLimit()
 	}
 
-	total := a.totalWith(use, bytes)
 	switch {
-	case total > b.process.maxQueryBytes, total > a.limitBytes && a.isLimitFinal:
+	case total > b.process.maxQueryBytes, total > a.limitBytes && a.basis == ownCollectionAlone:
 		return a.tooLargeError(use, bytes)
 	case a.wantedBytes > 0 || !b.hasRoom(a.request, total):
 		if a.cancel != nil {
@@ -143,11 +141,6 @@ func (a *Account) Need(use Use, count, sizeBytes int) error {
 		b.hold(a.request, b.classOf(total), total)
 	}
 	return nil
-}
-
-// totalWith returns the needs of the request after a further one. Budget.mu is held.
-func (a *Account) totalWith(use Use, bytes int64) int64 {
-	return a.neededBytes + max(0, bytes-a.peaks[use].Load())
 }
 
 // PeakBytes returns the most that the request has needed at once.

@@ -17,7 +17,7 @@ const (
 
 	// maxHeapPercent limits the large queries together with all that is no query, such as the index of series. With
 	// a higher value, the garbage collector would run without pause.
-	maxHeapPercent = 90
+	maxHeapPercent = 85
 
 	// unmeasuredPercent is the size up to which a query runs however full the heap is. A higher value endangers a
 	// process with a large index, and with a lower one such a process would reject ordinary graphs.
@@ -57,23 +57,46 @@ func readLiveHeap() int64 {
 	return int64(sample[0].Value.Uint64())
 }
 
-// mustMeasure reports whether the attempt is about to grow to a size for which the heap may be too full. The last
-// collection cannot decide that, because it may have seen a query that has ended since. Budget.mu is held.
-func (r *request) mustMeasure(bytes int64) bool {
-	p := &r.budget.process
-	bytes = min(bytes, p.maxQueryBytes) // a larger query fails anyway, but its error should name the real limit
-	if r.hasMeasured || bytes <= p.unmeasuredBytes || !r.budget.hasRoom(r, bytes) {
-		return false
-	}
-	return p.liveHeapBytes()+bytes > p.maxHeapBytes
+// limitBeside returns the limit of a query, given the live heap of all that is no query.
+func (p *processLimit) limitBeside(restBytes int64) int64 {
+	return max(p.unmeasuredBytes, min(p.maxQueryBytes, p.maxHeapBytes-restBytes))
 }
 
-// measureLimit lowers the limit of the attempt if the rest of the process leaves less than the maximum. Budget.mu
-// is held, but is released meanwhile.
+// limitBasis tells what the limit of an attempt rests on. An attempt that exceeds an uncertain limit is repeated with
+// a better one.
+type limitBasis uint8
+
+const (
+	// maximum is the basis of an attempt that is still small.
+	maximum limitBasis = iota
+	// lastCollection may have seen other queries, even some that have ended since.
+	lastCollection
+	// ownCollection may have counted the garbage of other large queries as live.
+	ownCollection
+	// ownCollectionAlone is certain.
+	ownCollectionAlone
+)
+
+// estimateLimit lowers the limit of an attempt that is no longer small, without a collection. Budget.mu is held.
+func (r *request) estimateLimit() {
+	p := &r.budget.process
+	r.limitBytes = p.limitBeside(p.liveHeapBytes())
+	r.basis = lastCollection
+}
+
+// measuredLimit returns the limit of the attempt, unless that is only an estimate. Budget.mu is held.
+func (r *request) measuredLimit() int64 {
+	if r.basis == lastCollection {
+		return r.budget.process.maxQueryBytes
+	}
+	return r.limitBytes
+}
+
+// measureLimit sets the limit of an attempt that has not begun, and so has no memory yet. Budget.mu is held, but is
+// released meanwhile.
 func (r *request) measureLimit() {
 	b := r.budget
 	p := &b.process
-	r.hasMeasured = true
 
 	// Other queries may begin or end during the collection, so look at them before and after it.
 	othersBefore, largeBefore := r.bytesOfOthers()
@@ -83,12 +106,11 @@ func (r *request) measureLimit() {
 	b.mu.Lock()
 	othersAfter, largeAfter := r.bytesOfOthers()
 
-	rest := live - r.neededBytes - max(othersBefore, othersAfter)
-	r.limitBytes = max(p.unmeasuredBytes, min(p.maxQueryBytes, p.maxHeapBytes-rest))
-
-	// The garbage of another large query may have counted as live. Instead of being rejected for that, this one
-	// waits until it is alone, and measures again.
-	r.isLimitFinal = largeBefore == 0 && largeAfter == 0
+	r.limitBytes = p.limitBeside(live - max(othersBefore, othersAfter))
+	r.basis = ownCollection
+	if largeBefore == 0 && largeAfter == 0 {
+		r.basis = ownCollectionAlone
+	}
 }
 
 // bytesOfOthers returns the memory that all other requests hold, and the part of the large ones. Budget.mu is held.
@@ -106,7 +128,7 @@ func (r *request) bytesOfOthers() (all, large int64) {
 // with the reason window.ReasonTooMany.
 type TooLargeError struct {
 	LimitBytes int64
-	// Use is the query's largest, and RoomBytes is the memory that the other uses leave for it.
+	// Use is the query's largest, and RoomBytes is the memory that the other uses are sure to leave for it.
 	Use       Use
 	RoomBytes int64
 	// Advice says how to make the query smaller. A caller that knows more may replace it.
@@ -125,11 +147,6 @@ func (e *TooLargeError) Unwrap() error {
 
 // tooLargeError returns the error for a need that exceeds the limit. Budget.mu is held.
 func (a *Account) tooLargeError(use Use, bytes int64) *TooLargeError {
-	limit := a.budget.process.maxQueryBytes
-	if a.isLimitFinal {
-		limit = a.limitBytes
-	}
-
 	// The need that crosses the limit may be a small one.
 	largest, largestBytes := use, bytes
 	for other := range useCount {
@@ -138,8 +155,8 @@ func (a *Account) tooLargeError(use Use, bytes int64) *TooLargeError {
 		}
 	}
 
-	room := limit - a.neededBytes + a.peaks[largest].Load()
-	return &TooLargeError{LimitBytes: limit, Use: largest, RoomBytes: room, Advice: largest.advice()}
+	room := a.limitBytes - a.neededBytes + a.peaks[largest].Load()
+	return &TooLargeError{LimitBytes: a.measuredLimit(), Use: largest, RoomBytes: room, Advice: largest.advice()}
 }
 
 // advice says how a query needs less memory for a use.

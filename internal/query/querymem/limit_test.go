@@ -50,14 +50,34 @@ func TestNeed_RejectsAQueryThatCannotFit(t *testing.T) {
 	f(fakeHeap{restMiB: 20}, 760, true, 0)
 
 	// A large index leaves less, but always enough for an ordinary graph.
-	f(fakeHeap{restMiB: 500}, 350, false, 0)
+	f(fakeHeap{restMiB: 500}, 300, false, 0)
 	f(fakeHeap{restMiB: 500}, 450, true, 1)
-	f(fakeHeap{restMiB: 500}, 900, true, 1)
 	f(fakeHeap{restMiB: 990}, 100, false, 0)
 	f(fakeHeap{restMiB: 990}, 200, true, 1)
 
 	// An earlier query has left no trace.
 	f(fakeHeap{restMiB: 20, staleMiB: 700}, 700, false, 1)
+}
+
+// A watch runs its query again and again.
+func TestRun_CollectsNoGarbageForAQueryThatFits(t *testing.T) {
+	heap := &fakeHeap{restMiB: 500}
+	ctx, a := heap.newBudget().Open(t.Context())
+	for range 2 {
+		if _, err := Run(ctx, func(context.Context) (any, error) { return nil, a.Need(Results, 200, mib) }); err != nil || heap.collections > 0 {
+			t.Errorf("Run = %v after %d collections, want success without any", err, heap.collections)
+		}
+	}
+}
+
+func TestNeed_CountsTheIndexBesideMemoryThatIsDeclaredAhead(t *testing.T) {
+	ctx, a := (&fakeHeap{restMiB: 300}).newBudget().Open(t.Context())
+	_, err := Run(ctx, func(context.Context) (any, error) {
+		return nil, errors.Join(a.Need(Plan, 400, mib), a.Need(Points, 200, mib))
+	})
+	if !isTooLarge(err) {
+		t.Errorf("600 MiB beside 300 MiB = %v, want them rejected", err)
+	}
 }
 
 func TestNeed_CountsNoRejectedNeed(t *testing.T) {
@@ -150,8 +170,10 @@ func TestRun_MeasuresAgainAloneBeforeItRejects(t *testing.T) {
 }
 
 func TestNeed_BoundsCommittedQueries(t *testing.T) {
-	b := new(fakeHeap).newBudget()
+	heap := new(fakeHeap)
+	b := heap.newBudget()
 	mustRun(t, b, 700*mib)
+	heap.staleMiB = 700
 
 	f := func(sizeMiB int, want error) {
 		t.Helper()
@@ -162,7 +184,7 @@ func TestNeed_BoundsCommittedQueries(t *testing.T) {
 			t.Errorf("a stream that grows to %d MiB = %v, want %v", sizeMiB, err, want)
 		}
 	}
-	f(100, nil)
+	f(150, nil)
 	f(200, ErrExhausted)
 }
 

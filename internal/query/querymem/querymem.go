@@ -102,7 +102,7 @@ func (b *Budget) hasRoom(r *request, bytes int64) bool {
 		// The request cannot restart, so it ignores the shares and the queues. The large class may
 		// be full, so it may also use the shares of the other two.
 		others := b.usedBytes() - r.heldBytes
-		return bytes <= r.heldBytes || others-b.classes[0].ShareBytes-b.classes[1].ShareBytes <= r.limitBytes-bytes
+		return bytes <= r.heldBytes || others-b.classes[0].ShareBytes-b.classes[1].ShareBytes <= r.measuredLimit()-bytes
 	}
 
 	c := b.classOf(max(bytes, r.heldBytes))
@@ -144,7 +144,7 @@ func (b *Budget) hold(r *request, c *class, bytes int64) {
 func (b *Budget) admitFrom(c *class) {
 	for len(c.queue) > 0 && c.UsedBytes < c.ShareBytes {
 		next := c.queue[0]
-		if c.UsedBytes > 0 && c.UsedBytes > next.limitBytes-next.wantedBytes {
+		if c.UsedBytes > 0 && c.UsedBytes > next.measuredLimit()-next.wantedBytes {
 			return
 		}
 

@@ -26,9 +26,10 @@ func Run[T any](ctx context.Context, attempt func(context.Context) (T, error)) (
 		return attempt(ctx)
 	}
 	a.arrival = a.budget.arrivals.Add(1)
-	for deadline := time.Now().Add(maxWait); ; {
+	deadline := time.Now().Add(maxWait)
+	for isRepeat := false; ; isRepeat = true {
 		attemptCtx, cancel := context.WithCancel(ctx)
-		a.beginAttempt(cancel)
+		a.beginAttempt(cancel, isRepeat)
 		result, err := attempt(attemptCtx)
 		cancel()
 		if a.Commit() == nil {
@@ -40,11 +41,16 @@ func Run[T any](ctx context.Context, attempt func(context.Context) (T, error)) (
 	}
 }
 
-func (a *Account) beginAttempt(cancel context.CancelFunc) {
+func (a *Account) beginAttempt(cancel context.CancelFunc, isRepeat bool) {
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
+	wasHeapFull := isRepeat && a.limitBytes < a.budget.process.maxQueryBytes
+
 	a.reset()
 	a.cancel = cancel
+	if wasHeapFull {
+		a.measureLimit()
+	}
 }
 
 // enqueue frees the memory of an attempt, and queues for a reservation. It reports whether the queue is too long.
