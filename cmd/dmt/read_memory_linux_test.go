@@ -200,17 +200,17 @@ func TestReadMemory_MembersSurviveLargeReads(t *testing.T) {
 
 	servers := newMeasuredServers(t, 4)
 	members := strings.Join([]string{servers[0].addr, servers[1].addr, servers[2].addr}, ",")
-	for i, s := range servers[:3] {
-		s.limitMemory(memberCommand("dmt", t.TempDir(), "--id", fmt.Sprint("m", i), "--join", members, "--bootstrap-expect", "3"))
+	servers[0].limitMemory(memberCommand("dmt", storeReadData(t, data)))
+	for _, s := range servers[1:3] {
+		s.limitMemory(memberCommand("dmt", t.TempDir(), "--join", servers[0].addr))
 	}
 	servers[3].limitMemory([]string{"dmt", "gateway", "--cluster", "a=" + members, "--cluster-timeout", "1m"})
 	for _, s := range servers {
 		s.start(t)
+		s.awaitIdle(t)
 	}
-	data.send(t, servers[0].addr)
 
 	for i, s := range servers {
-		s.awaitIdle(t)
 		ctx, cancel := context.WithTimeout(t.Context(), *readDrillFlag/time.Duration(len(servers)))
 		var clients sync.WaitGroup
 		clients.Go(func() { sendAlerts(ctx, t, s, data) })
@@ -237,7 +237,8 @@ func sendLargeReads(ctx context.Context, t *testing.T, s *measuredServer, data r
 
 		began := time.Now()
 		outcome := s.send(t.Context(), r)
-		t.Logf("%s %-36s %5.1f s, %4d MiB, %.110v", s.addr, r.name, time.Since(began).Seconds(), outcome.sizeBytes>>20, outcome.err)
+		t.Logf("%-36s %5.1f s, %4d MiB sent, %4d MiB mapped, %.150v",
+			r.name, time.Since(began).Seconds(), outcome.sizeBytes>>20, s.statusMiB("VmData"), outcome.err)
 	}
 }
 

@@ -113,11 +113,6 @@ func (o readOutcome) says(text string) bool {
 
 func (o readOutcome) isTooLarge() bool { return o.says("of memory that this server has for one query") }
 
-// isOverload reports whether the read has given up waiting for others.
-func (o readOutcome) isOverload() bool {
-	return o.says("other queries hold the memory") || o.says("deadline exceeded")
-}
-
 // send makes a read, and discards its response. Of a watch, it awaits the first result.
 func (s *measuredServer) send(ctx context.Context, r largeRead) readOutcome {
 	ctx, cancel := context.WithTimeout(ctx, testTimeout)

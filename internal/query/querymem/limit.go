@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"runtime"
+	"runtime/debug"
 	"runtime/metrics"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -15,18 +16,26 @@ const (
 	// garbage. A lower value would reject queries that use less than two thirds of a container.
 	maxQueryPercent = 75
 
-	// maxHeapPercent limits the large queries together with all that is no query, such as the index of series. With
-	// a higher value, the garbage collector would run without pause.
+	// maxHeapPercent limits the large queries together with all that is no query, such as the index of series. A
+	// higher value leaves less room for large allocations; see squeezeGarbage. A lower one would reject queries that
+	// use less than two thirds of a container.
 	maxHeapPercent = 85
 
 	// unmeasuredPercent is the size up to which a query runs however full the heap is. A higher value endangers a
 	// process with a large index, and with a lower one such a process would reject ordinary graphs.
 	unmeasuredPercent = 12
+
+	// hugePercent is the memory of large queries beyond which garbage is collected earlier. A lower value costs CPU time
+	// on a member with a large index, and a higher one lets the heap grow further.
+	hugePercent = 25
 )
 
 // processLimit derives the limit of a query from the memory of the process.
 type processLimit struct {
-	maxQueryBytes, maxHeapBytes, unmeasuredBytes int64
+	maxQueryBytes, maxHeapBytes, unmeasuredBytes, hugeBytes int64
+
+	// usualSoftLimit is the runtime's limit that squeezeGarbage has lowered, or 0. Budget.mu guards it.
+	usualSoftLimit int64
 
 	// liveHeapBytes returns the live heap that the last garbage collection found. Tests replace both functions.
 	liveHeapBytes  func() int64
@@ -35,12 +44,13 @@ type processLimit struct {
 
 func newProcessLimit(processBytes int64) processLimit {
 	if processBytes <= 0 {
-		return processLimit{maxQueryBytes: math.MaxInt64, unmeasuredBytes: math.MaxInt64}
+		return processLimit{maxQueryBytes: math.MaxInt64, unmeasuredBytes: math.MaxInt64, hugeBytes: math.MaxInt64}
 	}
 	return processLimit{
 		maxQueryBytes:   processBytes / 100 * maxQueryPercent,
 		maxHeapBytes:    processBytes / 100 * maxHeapPercent,
 		unmeasuredBytes: processBytes / 100 * unmeasuredPercent,
+		hugeBytes:       processBytes / 100 * hugePercent,
 		liveHeapBytes:   readLiveHeap,
 		collectGarbage:  collectGarbage,
 	}
@@ -55,6 +65,23 @@ func readLiveHeap() int64 {
 	sample := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	metrics.Read(sample)
 	return int64(sample[0].Value.Uint64())
+}
+
+// squeezeGarbage lowers the runtime's soft limit to maxHeapPercent of itself while the large queries are huge.
+//
+// The garbage of such a query would fill the heap up to that limit, and a few survivors would then divide it into
+// ranges too short for a large slice. Go maps further memory for such a slice, and never unmaps any, so the process
+// would exceed a limit on its data segment. Budget.mu is held.
+func (p *processLimit) squeezeGarbage(largeBytes int64) {
+	isSqueezed := p.usualSoftLimit != 0
+	switch {
+	case largeBytes > p.hugeBytes && !isSqueezed:
+		p.usualSoftLimit = debug.SetMemoryLimit(-1) // a negative argument only reads the limit
+		debug.SetMemoryLimit(p.usualSoftLimit / 100 * maxHeapPercent)
+	case largeBytes <= p.hugeBytes && isSqueezed:
+		debug.SetMemoryLimit(p.usualSoftLimit)
+		p.usualSoftLimit = 0
+	}
 }
 
 // limitBeside returns the limit of a query, given the live heap of all that is no query.
@@ -116,7 +143,7 @@ func (r *request) measureLimit() {
 // bytesOfOthers returns the memory that all other requests hold, and the part of the large ones. Budget.mu is held.
 func (r *request) bytesOfOthers() (all, large int64) {
 	b := r.budget
-	c := b.classes[len(b.classes)-1]
+	c := b.largeClass()
 	large = c.UsedBytes
 	if r.class == c {
 		large -= r.heldBytes

@@ -3,6 +3,7 @@ package querymem
 import (
 	"context"
 	"errors"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"testing"
@@ -57,6 +58,21 @@ func TestNeed_RejectsAQueryThatCannotFit(t *testing.T) {
 
 	// An earlier query has left no trace.
 	f(fakeHeap{restMiB: 20, staleMiB: 700}, 700, false, 1)
+}
+
+func TestBudget_LowersTheSoftLimitOnlyDuringAHugeQuery(t *testing.T) {
+	const usual = 100 << 30
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(usual))
+
+	b := new(fakeHeap).newBudget()
+	for size, want := range map[int]int64{200 * mib: usual, 300 * mib: 85 << 30} {
+		a := mustRun(t, b, size)
+		during := debug.SetMemoryLimit(-1)
+		a.Shrink(0)
+		if after := debug.SetMemoryLimit(-1); during != want || after != usual {
+			t.Errorf("soft limit = %d during a query of %d bytes, and %d after it; want %d and %d", during, size, after, want, int64(usual))
+		}
+	}
 }
 
 // A watch runs its query again and again.

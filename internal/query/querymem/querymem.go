@@ -96,6 +96,8 @@ func (b *Budget) classOf(bytes int64) *class {
 	return b.classes[slices.IndexFunc(b.classes, func(c *class) bool { return bytes <= c.maxQueryBytes })]
 }
 
+func (b *Budget) largeClass() *class { return b.classes[len(b.classes)-1] }
+
 // hasRoom reports whether a request may grow to a size. Budget.mu is held.
 func (b *Budget) hasRoom(r *request, bytes int64) bool {
 	if r.cancel == nil {
@@ -138,6 +140,7 @@ func (b *Budget) hold(r *request, c *class, bytes int64) {
 
 	b.admitFrom(left)
 	b.resizeCache()
+	b.process.squeezeGarbage(b.largeClass().UsedBytes)
 }
 
 // admitFrom gives reservations to the first requests in the queue of a class. Budget.mu is held.
