@@ -17,7 +17,7 @@ import (
 // query exceeds a limit on memory, rows, groups or points, and a *DamagedError if it needs a
 // corrupt record. Memory use depends on the size of the result, not on the rows read.
 func (db *DB) Query(ctx context.Context, q window.Query) (window.Answer, error) {
-	return db.runQuery(ctx, queryRequest{query: q}, func(r *queryRun) error {
+	return db.runQuery(ctx, queryRequest{query: q, laterParts: evaluate.LaterPartsIn(ctx)}, func(r *queryRun) error {
 		err := r.evaluate(math.MaxInt, func() error { return nil })
 		return r.evaluator.AdviseOnSteps(err, r.plan.countSeries(), r.plan.span)
 	})
@@ -100,7 +100,7 @@ func (db *DB) runQuery(ctx context.Context, req queryRequest, run func(*queryRun
 		r.coverage = evaluate.NewCoverage(&plan.query, plan.selectedTime)
 		r.evaluator = evaluate.New(r.scanner, evaluate.Options{
 			Query: plan.query, Precision: p.cluster.Precision, CountsOnly: req.countsOnly, Batching: db.queryBatching.merging,
-			Memory: p.memory, Numbers: req.numbers,
+			Memory: p.memory, Numbers: req.numbers, LaterParts: req.laterParts,
 		})
 		defer r.evaluator.Close()
 		if err = run(r); err == nil {
@@ -160,7 +160,7 @@ func (r *queryRun) seriesNodes(nodes []uint32) []string {
 }
 
 func (r *queryRun) evaluateBatch(g metricGroup, nodes []uint32, done func() error) error {
-	first := len(r.evaluator.Results)
+	first := r.evaluator.Count()
 	scan, evaluation := r.scanner.newSketchScan(g.metrics, r.plan.rowKind, nodes), r.evaluator.Start(g.labels, r.seriesNodes(nodes))
 	scan.days = r.days
 	if err := runPasses(scan, evaluation, r.plan.passes...); err != nil {
@@ -177,7 +177,9 @@ func (r *queryRun) evaluateBatch(g metricGroup, nodes []uint32, done func() erro
 		return err
 	}
 	r.evaluator.SetUnits(first, g.units)
-	r.coverage.SetSeconds(r.evaluator.Results[first:])
+	for part := range r.evaluator.From(first) {
+		r.coverage.SetSeconds(part)
+	}
 	return done()
 }
 
@@ -200,7 +202,7 @@ func (r *queryRun) answer() window.Answer {
 	p, q := r.plan, &r.plan.query
 	a := window.Answer{
 		Metric: q.Metric, Asked: q.Span, Span: p.resultSpan, Read: q.Read, Method: q.Method, Vote: q.Vote, MaxShare: q.MaxShare,
-		AppliedIndex: r.scanner.index, BucketsMerged: r.scanner.rowsYielded, Results: r.evaluator.Results, Completeness: r.completeness,
+		AppliedIndex: r.scanner.index, BucketsMerged: r.scanner.rowsYielded, Results: r.evaluator.AnswerResults(), Completeness: r.completeness,
 		Quarantines: p.quarantineCount, Units: p.conflictingUnits, UTCUntil: p.findUTCUntil(), Warnings: r.warnings, ExpiredBefore: p.expiredBefore,
 	}
 	r.coverage.Describe(&a, p.joinsCalendarSteps())

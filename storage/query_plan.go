@@ -25,6 +25,8 @@ type queryRequest struct {
 	query   window.Query
 	partial *federation.Options // set by QueryPartials
 
+	laterParts *evaluate.LaterParts // may be set by Query
+
 	// The other fields serve QueryWindows.
 	labelConditions       []LabelCondition
 	nodeConditions        nodeConditions

@@ -2,6 +2,7 @@ package storage
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -39,7 +40,10 @@ func (db *DB) QueryStream(ctx context.Context, q window.Query, onPart func(windo
 			return err
 		})
 	}
-	a, err := db.Query(ctx, q) // other queries have few results
+
+	// The metadata of other queries is complete only after their last result.
+	partsCtx, later := evaluate.WithLaterParts(ctx)
+	a, err := db.Query(partsCtx, q)
 	if err != nil {
 		return err
 	}
@@ -48,7 +52,12 @@ func (db *DB) QueryStream(ctx context.Context, q window.Query, onPart func(windo
 	if err := onPart(header); err != nil || len(a.Results) == 0 {
 		return err
 	}
-	return onPart(a)
+	for _, a.Results = range slices.Insert(later.All(), 0, a.Results) {
+		if err := onPart(a); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // streamByNode sends the metadata, and then the results in growing batches of nodes.

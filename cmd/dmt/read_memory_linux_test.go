@@ -224,7 +224,7 @@ func TestReadMemory_MembersSurviveLargeReads(t *testing.T) {
 	for _, s := range servers {
 		t.Logf("%s has mapped %d of %d MiB", s.addr, s.statusMiB("VmData"), limitMiB)
 		if !s.isRunning() {
-			t.Errorf("%s has died:\n%.5000s", s.addr, s.stderr)
+			t.Errorf("%s has died:\n%s", s.addr, s.crashReport())
 		}
 	}
 }
@@ -288,7 +288,7 @@ func TestReadMemory_RejectsNoReadThatAReleaseAnswers(t *testing.T) {
 			rejected, rejectedFraction = r, fraction
 		}
 		if !current.isRunning() {
-			t.Fatalf("the member has died:\n%.5000s", current.stderr)
+			t.Fatalf("the member has died:\n%s", current.crashReport())
 		}
 		if rejectedFraction == 0 {
 			continue

@@ -186,3 +186,9 @@ func findNumbers(pattern *regexp.Regexp, text string) []int {
 	}
 	return numbers
 }
+
+// crashReport returns the beginning of the runtime's report, or else of the log.
+func (s *measuredServer) crashReport() string {
+	log := s.stderr.String()
+	return fmt.Sprintf("%.5000s", log[max(0, strings.Index(log, "fatal error")):])
+}

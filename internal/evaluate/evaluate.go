@@ -77,19 +77,25 @@ type Options struct {
 	Numbers    *Numbers     // if set, the results are for a Table
 	Batching   Batching     // the zero value means the defaults
 	Memory     *querymem.Account
+	LaterParts *LaterParts // if set, the results are kept in parts
 }
 
 // Evaluator computes the results of one query, one Evaluation at a time.
 type Evaluator struct {
 	// Results has the results with values of all finished evaluations. Those of one evaluation are
 	// sorted by node, and then as their windows ended. The caller may empty it between evaluations.
+	// With Options.LaterParts, it is only the last part, and must stay as it is.
 	Results []window.Result
+
+	laterParts           *LaterParts
+	fullParts            [][]window.Result // precede Results
+	fullCount, fullSlots int               // their lengths and capacities
 
 	query   window.Query
 	numbers *Numbers
 	merger  *merger
 
-	resultSlots int // of the arrays that have held Results at once
+	resultSlots int // of the arrays that have held results at once
 
 	partials    *partialCollector // nil unless ExportPartials was called
 	openBuckets openBucketsByNode // of Results, if they are for a Table
@@ -97,7 +103,7 @@ type Evaluator struct {
 
 // New returns an Evaluator, which the caller must close.
 func New(source Source, o Options) *Evaluator {
-	return &Evaluator{query: o.Query, numbers: o.Numbers, merger: newMerger(source, o)}
+	return &Evaluator{query: o.Query, numbers: o.Numbers, merger: newMerger(source, o), laterParts: o.LaterParts}
 }
 
 // Close releases the buffers of e. Its results stay valid.
@@ -152,7 +158,7 @@ func (e *Evaluator) maxResults() int { return MaxEstimates / max(1, e.query.Esti
 
 // checkRoomFor returns an error about a field of the query if n more results exceed MaxEstimates.
 func (e *Evaluator) checkRoomFor(n int, field string) error {
-	if len(e.Results)+n > e.maxResults() {
+	if e.Count()+n > e.maxResults() {
 		return LimitError(field, MaxEstimates, "estimates")
 	}
 	return nil

@@ -154,6 +154,10 @@ func TestEvaluation_EqualsEachWindowAlone(t *testing.T) {
 			{}, {CountsOnly: true}, {Query: window.Query{ByNode: true}}, {Query: window.Query{Vote: window.PerNode}},
 		}).Draw(t, "options")
 		o.Precision, o.Batching, o.Query.Quantiles = precision, anyBatching.Draw(t, "batching"), []float64{0, 0.5, 0.99}
+		if capacity := rapid.SampledFrom([]int{0, 1, 5}).Draw(t, "results per part"); capacity > 0 {
+			o.LaterParts = &LaterParts{capacity: capacity}
+		}
+
 		var windows []window.Span
 		var passes []Pass
 		if step := rapid.SampledFrom([]int64{0, 0, 0, 1, 10}).Draw(t, "step"); step > 0 {
@@ -187,8 +191,11 @@ func TestEvaluation_EqualsEachWindowAlone(t *testing.T) {
 			}
 			want = append(want, expectedResults(o, rows, windows)...)
 		}
-		if len(e.Results)+len(want) > 0 && !reflect.DeepEqual(e.Results, want) {
-			t.Fatalf("Results of %v = %+v, want %+v", windows, e.Results, want)
+
+		first := e.AnswerResults()
+		got := slices.Concat(first, slices.Concat(o.LaterParts.All()...))
+		if len(got)+len(want) > 0 && !reflect.DeepEqual(got, want) {
+			t.Fatalf("Results of %v = %+v, want %+v", windows, got, want)
 		}
 	})
 }

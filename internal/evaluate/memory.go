@@ -48,23 +48,6 @@ func (e *Evaluator) contentBytes() int {
 	return detailBytes + estimateBytes*quantiles + measureBytes*(len(q.Counts)+len(q.Stats)) + edgeBytes*max(len(q.Edges), q.Bins)
 }
 
-// growResults makes room for n more results, and declares their memory.
-func (e *Evaluator) growResults(n int) error {
-	need := len(e.Results) + n
-	if need <= cap(e.Results) {
-		return e.Expect(need, 0)
-	}
-
-	// Results are costly to copy, so double the capacity. Both arrays exist during the copy.
-	capacity := max(need, min(2*len(e.Results), e.maxResults()))
-	e.resultSlots = cap(e.Results) + capacity
-	if err := e.Expect(need, 0); err != nil {
-		return err
-	}
-	e.Results = append(make([]window.Result, 0, capacity), e.Results...)
-	return nil
-}
-
 // AdviseOnSteps returns err. If that says that the results of some series in a span do not fit into memory, it first
 // adds a step and a window with which they do. Zero series mean that their number is unknown.
 func (e *Evaluator) AdviseOnSteps(err error, series int, span window.Span) error {

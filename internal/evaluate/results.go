@@ -25,7 +25,7 @@ type windowResults struct {
 	labels      []window.Label
 	nodes       []string // of each series
 	maxRows     int      // size of the buffer
-	firstResult int      // index in Results
+	firstResult int      // index among all results
 	missing     *window.Completeness
 
 	open []part // for each series, the rows since the last boundary
@@ -46,7 +46,7 @@ type resultKey struct {
 }
 
 func newWindowResults(e *Evaluator, labels []window.Label, nodes []string) *windowResults {
-	r := &windowResults{Evaluator: e, labels: labels, nodes: nodes, maxRows: e.merger.batching.NodeRows, firstResult: len(e.Results)}
+	r := &windowResults{Evaluator: e, labels: labels, nodes: nodes, maxRows: e.merger.batching.NodeRows, firstResult: e.Count()}
 	if !e.query.ByNode {
 		r.nodes, r.maxRows = []string{window.AllNodes}, e.merger.batching.MergedRows
 	}
@@ -112,7 +112,7 @@ func (r *windowResults) Finish(missing *window.Completeness) error {
 	r.missing = missing
 	err := r.drain()
 	if err == nil && len(r.nodes) > 1 {
-		sortByNode(r.Results[r.firstResult:])
+		sortByNode(slices.AppendSeq(make([]*window.Result, 0, r.Count()-r.firstResult), r.Each(r.firstResult)))
 	}
 	return err
 }
@@ -233,7 +233,7 @@ func (r *windowResults) fillResult(result *window.Result, key resultKey, acc *sk
 
 // sortByNode sorts results stably by node. A Result is costly to copy, so it first computes the
 // order, and then moves each result only once.
-func sortByNode(results []window.Result) {
+func sortByNode(results []*window.Result) {
 	source := make([]int, len(results)) // source[i] is the current index of the result that belongs at i
 	for i := range source {
 		source[i] = i
@@ -243,11 +243,11 @@ func sortByNode(results []window.Result) {
 		if source[first] == first {
 			continue
 		}
-		at, held := first, results[first]
+		at, held := first, *results[first]
 		for source[at] != first {
-			results[at] = results[source[at]]
+			*results[at] = *results[source[at]]
 			at, source[at] = source[at], at
 		}
-		results[at], source[at] = held, at
+		*results[at], source[at] = held, at
 	}
 }

@@ -26,7 +26,7 @@ func StatedUnits(units []string) []string {
 
 // SetUnits gives the results from an index on the units of their group, which they share.
 func (e *Evaluator) SetUnits(from int, units []string) {
-	for i := from; i < len(e.Results); i++ {
-		e.Results[i].Units = units
+	for r := range e.Each(from) {
+		r.Units = units
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/hint"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
@@ -73,10 +74,11 @@ func (s *readService) Query(ctx context.Context, req *connect.Request[dmtv1.Quer
 }
 
 // queryReader returns the read of a query.
-func queryReader(q window.Query, now time.Time) func(context.Context, query.Source) (*dmtv1.QueryResponse, []window.Result, error) {
-	return func(ctx context.Context, source query.Source) (*dmtv1.QueryResponse, []window.Result, error) {
+func queryReader(q window.Query, now time.Time) func(context.Context, query.Source) (*dmtv1.QueryResponse, [][]window.Result, error) {
+	return func(ctx context.Context, source query.Source) (*dmtv1.QueryResponse, [][]window.Result, error) {
 		hints := hint.CatalogueOf(source)
-		res, err := source.Query(ctx, q, now)
+		partsCtx, later := evaluate.WithLaterParts(ctx)
+		res, err := source.Query(partsCtx, q, now)
 		if err != nil {
 			return nil, nil, hints.ExtendError(ctx, q, err)
 		}
@@ -85,7 +87,7 @@ func queryReader(q window.Query, now time.Time) func(context.Context, query.Sour
 		res.Warnings = append(res.Warnings, advice.Warnings...)
 		res.Warnings = append(res.Warnings, retentionWarnings(source, res.Metric, res.ExpiredBefore)...)
 
-		results := res.Results
+		results := slices.Insert(later.All(), 0, res.Results)
 		res.Results = nil
 		head := api.AnswerToProto(res)
 		head.Hint = advice.Hint
@@ -408,7 +410,7 @@ func (s *readService) Metrics(ctx context.Context, req *connect.Request[dmtv1.Me
 		selector = &sel
 	}
 
-	read := func(ctx context.Context, source query.Source) (*dmtv1.MetricsResponse, []query.MetricInfo, error) {
+	read := func(ctx context.Context, source query.Source) (*dmtv1.MetricsResponse, [][]query.MetricInfo, error) {
 		if member, isMember := source.(*query.Reader); isMember && req.Msg.GetCountMatchesOf() != "" {
 			res, err := countMatches(ctx, member, fresh, req.Msg.GetCountMatchesOf())
 			return res, nil, err
@@ -419,7 +421,7 @@ func (s *readService) Metrics(ctx context.Context, req *connect.Request[dmtv1.Me
 		if err == nil && selector != nil {
 			res.Hint = hint.CatalogueOf(source).ForListing(ctx, *selector, len(infos) > 0)
 		}
-		return res, infos, err
+		return res, [][]query.MetricInfo{infos}, err
 	}
 	return respondWithList(ctx, s, requestOf(req.Msg), metricList, read)
 }
@@ -445,13 +447,14 @@ func (s *readService) listMetricNames(ctx context.Context, req *dmtv1.MetricsReq
 		ctx = removalwait.Never(ctx)
 	}
 
-	return respondWithList(ctx, s, requestOf(req), nameList, func(ctx context.Context, source query.Source) (*dmtv1.MetricsResponse, []string, error) {
+	read := func(ctx context.Context, source query.Source) (*dmtv1.MetricsResponse, [][]string, error) {
 		if err := source.Await(ctx, query.Stale); err != nil {
 			return nil, nil, err
 		}
 		unitsByName, err := source.Names(ctx, storage.Filter{})
-		return &dmtv1.MetricsResponse{MissingClusters: missingClusters(source)}, slices.Sorted(maps.Keys(unitsByName)), err
-	})
+		return &dmtv1.MetricsResponse{MissingClusters: missingClusters(source)}, [][]string{slices.Sorted(maps.Keys(unitsByName))}, err
+	}
+	return respondWithList(ctx, s, requestOf(req), nameList, read)
 }
 
 func missingClusters(source query.Source) *structpb.ListValue {
@@ -465,12 +468,12 @@ func (s *readService) Nodes(ctx context.Context, req *connect.Request[dmtv1.Node
 		return nil, s.errors.Map(err)
 	}
 
-	read := func(ctx context.Context, source query.Source) (*dmtv1.NodesResponse, []storage.NodeInfo, error) {
+	read := func(ctx context.Context, source query.Source) (*dmtv1.NodesResponse, [][]storage.NodeInfo, error) {
 		nodes, index, err := source.Nodes(ctx, fresh, metric)
 		if err != nil {
 			return nil, nil, hint.CatalogueOf(source).ExtendError(ctx, window.Query{Metric: metric}, err)
 		}
-		return lastNodesResponse(ctx, source, metric, index), nodes, nil
+		return lastNodesResponse(ctx, source, metric, index), [][]storage.NodeInfo{nodes}, nil
 	}
 	return respondWithList(ctx, s, requestOf(req.Msg), nodeList, read)
 }

@@ -46,15 +46,15 @@ var (
 	}
 )
 
-// listResponse is a response, and the elements of the list that it still lacks.
+// listResponse is a response, and the parts of the list that it still lacks.
 type listResponse[M proto.Message, E any] struct {
 	head     M
-	elements []E
+	elements [][]E
 }
 
 // readList is runRead for a response with such a list.
 func readList[M proto.Message, E any](
-	ctx context.Context, s *readService, r query.Request, field longlist.Field[M, E], read func(context.Context, query.Source) (M, []E, error),
+	ctx context.Context, s *readService, r query.Request, field longlist.Field[M, E], read func(context.Context, query.Source) (M, [][]E, error),
 ) (*listResponse[M, E], error) {
 	res, err := runRead(ctx, s, r, func(ctx context.Context, source query.Source) (*listResponse[M, E], error) {
 		head, elements, err := read(ctx, source)
@@ -74,7 +74,7 @@ func respondWithList[R, E any, M interface {
 	*R
 	proto.Message
 }](
-	ctx context.Context, s *readService, r query.Request, field longlist.Field[M, E], read func(context.Context, query.Source) (M, []E, error),
+	ctx context.Context, s *readService, r query.Request, field longlist.Field[M, E], read func(context.Context, query.Source) (M, [][]E, error),
 ) (*connect.Response[R], error) {
 	res, err := readList(ctx, s, r, field, read)
 	if err != nil {

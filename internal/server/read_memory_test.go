@@ -1,6 +1,7 @@
 package server_test
 
 import (
+	"regexp"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -61,6 +62,33 @@ func TestReads_AreRejectedByTheProcessThatLacksTheMemory(t *testing.T) {
 		// A gateway relays the rejection of a member, and does not call its cluster unavailable.
 		gateway := startGateway(t, withCluster("c0", smallMember)).Addr()
 		wantPage(t, dial(t, gateway), "/api/v1/query?query="+subquery, http.StatusBadRequest, want)
+	})
+}
+
+func TestQuery_SendsAllPartsOfManyResultsInOrder(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		member := startWithRoutes(t, server.Options{}).Addr()
+		gateway := startGateway(t, withCluster("c0", member)).Addr()
+		time.Sleep(3 * time.Hour)
+
+		// Each of the 1,000 windows has the value of each route.
+		var want []string
+		for route := range 10 {
+			want = append(want, slices.Repeat([]string{fmt.Sprintf(`"/%d"`, route)}, 1000)...)
+		}
+		end := time.Now().Truncate(time.Minute)
+		query := fmt.Sprintf(`{"metric":"lat{*}","group_by":["route"],"range":"5h","step":"10s","from":%q,"to":%q}`,
+			end.Add(-10_000*time.Second).Format(time.RFC3339), end.Format(time.RFC3339))
+
+		for _, address := range []string{member, gateway} {
+			for _, method := range []string{"Query", "QueryStream"} {
+				status, text := dial(t, address).post(method, query)
+				if got := regexp.MustCompile(`"/\d"`).FindAllString(text, -1); status != http.StatusOK || !slices.Equal(got, want) {
+					t.Errorf("%s = %d with %d results, want %d in order: %.300s", method, status, len(got), len(want), text)
+				}
+			}
+		}
 	})
 }
 

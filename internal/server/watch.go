@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
+	"google.golang.org/protobuf/proto"
 	"time"
 
 	"connectrpc.com/connect"
@@ -182,19 +183,23 @@ func (w *queryWatch) rerunQuery(ctx context.Context, changedIndex uint64) error 
 }
 
 // digestAnswer is api.DigestAnswer for a response whose results may be too many to convert at once.
-func digestAnswer(head *dmtv1.QueryResponse, results []window.Result) (api.AnswerDigest, error) {
-	digest, err := api.DigestAnswer(head)
+func digestAnswer(head *dmtv1.QueryResponse, results [][]window.Result) (api.AnswerDigest, error) {
+	ofHead, err := api.DigestAnswer(head)
+	hash := sha256.New()
+	hash.Write(ofHead[:])
+
+	// The concatenated encodings do not depend on where the parts end.
 	for part := range resultList.Parts(results) {
-		ofPart, partErr := api.DigestAnswer(part)
-		digest = sha256.Sum256(append(digest[:], ofPart[:]...))
+		encoded, partErr := proto.MarshalOptions{Deterministic: true}.Marshal(part)
+		hash.Write(encoded)
 		err = cmp.Or(err, partErr)
 	}
-	return digest, err
+	return api.AnswerDigest(hash.Sum(nil)), err
 }
 
 // queryWithKeepAlives runs the watched query. It sends keep-alives meanwhile, or the client would give up
 // its place in the queue for memory.
-func (w *queryWatch) queryWithKeepAlives(ctx context.Context) (head *dmtv1.QueryResponse, _ []window.Result, _ error) {
+func (w *queryWatch) queryWithKeepAlives(ctx context.Context) (head *dmtv1.QueryResponse, _ [][]window.Result, _ error) {
 	ctx, stop := keepAlive(ctx, watchKeepAliveInterval, func() error { return w.send(&dmtv1.WatchResponse{}) })
 	defer stop()
 

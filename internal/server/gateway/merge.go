@@ -200,7 +200,7 @@ func (r *mergeRun) evaluate(afterSeries func(labels []window.Label, node string)
 			}
 		}
 
-		firstResult := len(r.evaluator.Results)
+		firstResult := r.evaluator.Count()
 		var err error
 		if r.options.Query.Weighs() {
 			err = r.weighWindow(first)
@@ -211,7 +211,9 @@ func (r *mergeRun) evaluate(afterSeries func(labels []window.Label, node string)
 			return err
 		}
 		r.evaluator.SetUnits(firstResult, r.lastUnits)
-		r.coverage.SetSeconds(r.evaluator.Results[firstResult:])
+		for part := range r.evaluator.From(firstResult) {
+			r.coverage.SetSeconds(part)
+		}
 
 		if err := afterSeries(first.Labels, first.Node); err != nil {
 			return err
@@ -235,7 +237,7 @@ func (r *mergeRun) mergeSeries(first *partial) error {
 	}
 
 	evaluation := e.Start(first.Labels, []string{first.Node})
-	firstResult := len(e.Results)
+	firstResult := e.Count()
 	var isSum []bool // for each result: its nodes were counted in several clusters
 
 	for next := first; next != nil && inSeries(next); next = r.partials.peek() {
@@ -285,9 +287,10 @@ func (r *mergeRun) mergeSeries(first *partial) error {
 		err = evaluation.Finish(missing)
 	}
 
-	added := len(e.Results) - firstResult
-	for i := range min(len(isSum), added) {
-		e.Results[firstResult+i].NodesUpperBound = isSum[i]
+	for result := range e.Each(firstResult) {
+		if len(isSum) > 0 {
+			result.NodesUpperBound, isSum = isSum[0], isSum[1:]
+		}
 	}
 	return err
 }
@@ -407,7 +410,7 @@ func (r *mergeRun) answer() window.Answer {
 		Vote:            q.Vote,
 		MaxShare:        q.MaxShare,
 		AppliedIndex:    r.appliedIndex(),
-		Results:         r.evaluator.Results,
+		Results:         r.evaluator.AnswerResults(),
 		Completeness:    r.completeness,
 		UTCUntil:        plan.GetUtcDaysUntil(),
 		Units:           evaluate.ConflictingUnits(maps.Values(r.unitsByGroup)),

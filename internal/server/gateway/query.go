@@ -36,7 +36,7 @@ func (s *session) startQuery(ctx context.Context, q window.Query, now time.Time)
 
 	req := t.request(dmtv1.ReadRequest_PARTIALS)
 	req.Partials = new(dmtv1.PartialsOptions)
-	o := evaluate.Options{Query: t.query}
+	o := evaluate.Options{Query: t.query, LaterParts: evaluate.LaterPartsIn(ctx)}
 	r, err := s.startMerge(ctx, t.clusters, req, o, nil)
 	if err != nil {
 		return nil, nil, err
@@ -86,6 +86,12 @@ func (s *session) QueryStream(
 	now time.Time,
 	send func(window.Query, window.Answer) error,
 ) error {
+	// Only a query by node has all its metadata before its last result. Any other keeps its results until then.
+	var later *evaluate.LaterParts
+	if !q.ByNode {
+		ctx, later = evaluate.WithLaterParts(ctx)
+	}
+
 	r, answer, err := s.startQuery(ctx, q, now)
 	if err != nil {
 		return err
@@ -95,10 +101,7 @@ func (s *session) QueryStream(
 
 	// The first part has only the metadata, which all later parts repeat.
 	var head *window.Answer
-	sendResults := func(metadata window.Answer) error {
-		results := r.evaluator.Results
-		r.evaluator.Results = nil
-
+	sendResults := func(metadata window.Answer, results []window.Result) error {
 		if head == nil {
 			metadata.Results = nil
 			head = &metadata
@@ -116,7 +119,6 @@ func (s *session) QueryStream(
 	}
 
 	err = r.evaluate(func([]window.Label, string) error {
-		// Only a query by node has all its metadata before its last result.
 		if !q.ByNode {
 			return nil
 		}
@@ -125,15 +127,24 @@ func (s *session) QueryStream(
 			return nil
 		}
 
+		results := r.evaluator.Results
+		r.evaluator.Results = nil
 		if head != nil {
-			return sendResults(*head)
+			return sendResults(*head, results)
 		}
-		return sendResults(answer())
+		return sendResults(answer(), results)
 	})
 	if err != nil {
 		return r.adviseOnSteps(err)
 	}
-	return sendResults(answer())
+
+	a := answer()
+	for _, results := range slices.Insert(later.All(), 0, a.Results) {
+		if err := sendResults(a, results); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (s *session) Outliers(ctx context.Context, q window.OutliersQuery, now time.Time) (window.Outliers, error) {

@@ -11,6 +11,7 @@ import (
 	"context"
 	"io"
 	"iter"
+	"slices"
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
@@ -28,7 +29,8 @@ const (
 	partBytes = 512 << 10
 )
 
-// Field describes the list of a message of type M, which is built from elements of type E.
+// Field describes the list of a message of type M, which is built from elements of type E. Its methods take the
+// elements in consecutive slices, of which only a single one may be empty.
 type Field[M proto.Message, E any] struct {
 	// Key is the name of the list in JSON. No key before it may have that name.
 	Key string
@@ -38,28 +40,30 @@ type Field[M proto.Message, E any] struct {
 	Set func(M, []E)
 }
 
-func (f Field[M, E]) sizeOfAll(elements []E) (size int) {
-	for i := range elements {
-		size += f.SizeOf(&elements[i])
+func (f Field[M, E]) sizeOfAll(elements [][]E) (size int) {
+	for _, slice := range elements {
+		for i := range slice {
+			size += f.SizeOf(&slice[i])
+		}
 	}
 	return size
 }
 
 // Declare declares the memory that Attach and the response will need.
-func (f Field[M, E]) Declare(ctx context.Context, elements []E) error {
+func (f Field[M, E]) Declare(ctx context.Context, elements [][]E) error {
 	size := f.sizeOfAll(elements)
 	if size > maxWholeBytes {
-		size = 2 * (partBytes + f.SizeOf(&elements[0])) // a part may exceed its size by one element
+		size = 2 * (partBytes + f.SizeOf(&elements[0][0])) // a part may exceed its size by one element
 	}
 	return querymem.From(ctx).Need(querymem.Response, 1, size)
 }
 
 // Attach gives m its list, and returns the message to pass to Connect. That may be a placeholder, so the caller must
 // send it next, and unchanged. Outside of Wrap, it is always m.
-func (f Field[M, E]) Attach(ctx context.Context, m M, elements []E) (M, error) {
+func (f Field[M, E]) Attach(ctx context.Context, m M, elements [][]E) (M, error) {
 	w, isWrapped := ctx.Value(writerKey{}).(*replacingWriter)
 	if !isWrapped || f.sizeOfAll(elements) <= maxWholeBytes {
-		f.Set(m, elements)
+		f.Set(m, slices.Concat(elements...))
 		return m, nil
 	}
 
@@ -75,17 +79,19 @@ func (f Field[M, E]) Attach(ctx context.Context, m M, elements []E) (M, error) {
 }
 
 // Parts yields messages that have only a part of the list each.
-func (f Field[M, E]) Parts(elements []E) iter.Seq[M] {
+func (f Field[M, E]) Parts(elements [][]E) iter.Seq[M] {
 	return func(yield func(M) bool) {
-		for rest := elements; len(rest) > 0; {
-			n := 0
-			for size := 0; n < len(rest) && size < partBytes; n++ {
-				size += f.SizeOf(&rest[n])
+		for _, rest := range elements {
+			for len(rest) > 0 {
+				n := 0
+				for size := 0; n < len(rest) && size < partBytes; n++ {
+					size += f.SizeOf(&rest[n])
+				}
+				if !yield(f.newMessage(rest[:n])) {
+					return
+				}
+				rest = rest[n:]
 			}
-			if !yield(f.newMessage(rest[:n])) {
-				return
-			}
-			rest = rest[n:]
 		}
 	}
 }
@@ -98,7 +104,7 @@ func (f Field[M, E]) newMessage(elements []E) M {
 }
 
 // writeProtobuf relies on the rule that concatenated messages are merged, and their lists are joined.
-func (f Field[M, E]) writeProtobuf(to io.Writer, head M, elements []E) error {
+func (f Field[M, E]) writeProtobuf(to io.Writer, head M, elements [][]E) error {
 	var buffer []byte
 	write := func(m M) (err error) {
 		if buffer, err = (proto.MarshalOptions{}).MarshalAppend(buffer[:0], m); err == nil {
@@ -119,7 +125,7 @@ func (f Field[M, E]) writeProtobuf(to io.Writer, head M, elements []E) error {
 }
 
 // writeJSON inserts the elements of the parts into the empty list of the head.
-func (f Field[M, E]) writeJSON(to io.Writer, head M, elements []E) error {
+func (f Field[M, E]) writeJSON(to io.Writer, head M, elements [][]E) error {
 	before, after, err := f.cutJSON(head)
 	if err != nil {
 		return err

@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -69,7 +70,7 @@ func newFixture(t *testing.T, count int) *fixture {
 		},
 	}
 	attach := func(ctx context.Context, req *connect.Request[dmtv1.QueryRequest]) (*dmtv1.WatchResponse, error) {
-		m, err := field.Attach(ctx, newHead(), f.nodes)
+		m, err := field.Attach(ctx, newHead(), slices.Collect(slices.Chunk(f.nodes, 1000)))
 		if req.Msg.GetMetric() == "fail" {
 			err = connect.NewError(connect.CodeNotFound, errors.New("failed late"))
 		}

@@ -154,6 +154,9 @@ func (r *Reader) Query(ctx context.Context, q window.Query, now time.Time) (wind
 	}
 	res.Warnings = slices.Concat(warnings, res.Warnings, r.Warnings(ctx, q.Metric.Name()))
 	RestoreGroupNames(res.Results, groupBy)
+	for _, part := range evaluate.LaterPartsIn(ctx).All() {
+		RestoreGroupNames(part, groupBy)
+	}
 
 	nodes, err := r.CheckNodes(ctx, q, len(res.Results) > 0)
 	res.Unmatched = nodes.Unmatched
