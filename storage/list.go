@@ -309,6 +309,9 @@ func (db *DB) Nodes(ctx context.Context, name window.Metric) ([]NodeInfo, uint64
 			if err := cmp.Or(err, memoryErr, v.checkAborted(ctx)); err != nil {
 				return err
 			}
+			if len(all.infos) == 0 {
+				all.infos = slices.Grow(all.infos, len(series))
+			}
 			for _, c := range series {
 				known = known || c.Last >= v.snapshotState.oldestRetainedTime(fleetRows)
 				if c.Last >= v.snapshotState.oldestRetainedTime(nodeRows) {

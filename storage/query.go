@@ -33,7 +33,7 @@ func (db *DB) Outliers(ctx context.Context, q window.OutliersQuery) (window.Outl
 	var units []string
 	byNode := q.Query
 	byNode.ByNode = true
-	a, err := db.runQuery(ctx, queryRequest{query: byNode}, func(r *queryRun) error {
+	a, err := db.runQuery(ctx, queryRequest{query: byNode, laterParts: evaluate.LaterPartsIn(ctx)}, func(r *queryRun) error {
 		collected = r.evaluator.NewOutliers()
 		for _, g := range r.plan.groups {
 			units = g.units // there is only one group

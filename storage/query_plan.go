@@ -25,7 +25,7 @@ type queryRequest struct {
 	query   window.Query
 	partial *federation.Options // set by QueryPartials
 
-	laterParts *evaluate.LaterParts // may be set by Query
+	laterParts *evaluate.LaterParts // may be set by Query and Outliers
 
 	// The other fields serve QueryWindows.
 	labelConditions       []LabelCondition

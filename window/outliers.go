@@ -172,48 +172,59 @@ func FindOutliers(q OutliersQuery, precision int, nodes []string, parts []*sketc
 // ensemble e holds one sketch per node. To save memory, a node that drops out of the top keeps only
 // its median.
 func RankOutliers(q OutliersQuery, nodes []string, e *sketch.Ensemble) Outliers {
+	o, list := RankOutliersByReference(q, nodes, e)
+	for _, n := range list {
+		o.List = append(o.List, *n)
+	}
+	return o
+}
+
+// RankOutliersByReference is RankOutliers, but returns pointers to the top nodes instead of filling List. With a large
+// q.Top, it thus needs no large block of memory.
+func RankOutliersByReference(q OutliersQuery, nodes []string, e *sketch.Ensemble) (_ Outliers, list []*Outlier) {
 	all := e.All()
 	o := Outliers{Nodes: len(nodes), Count: all.Count(), Median: all.Median(), NodeMedian: undefinedInterval(), MAD: undefinedInterval()}
 	if len(nodes) == 0 {
-		return o
+		return o, nil
 	}
+
 	precision := all.Sketch().Precision()
 	resolutions, limit := coarseResolutions(all, precision), intervalWidthLimitFor(precision)
-	var medians []sketch.Estimate
+	medians := make([]sketch.Estimate, 0, len(nodes))
 	for i, node := range nodes {
 		others, p := e.Without(i), e.LeftOut()
 		if p.Count() < q.MinCount {
 			continue
 		}
-		n := Outlier{Node: node, Count: p.Count(), Share: float64(p.Count()) / float64(o.Count), Median: p.Median(), Without: others.Median()}
+		n := &Outlier{Node: node, Count: p.Count(), Share: float64(p.Count()) / float64(o.Count), Median: p.Median(), Without: others.Median()}
 		n.Shift = subtractEstimates(o.Median, n.Without)
 		medians = append(medians, n.Median)
-		if o.List = append(o.List, n); len(o.List)/2 >= q.Top {
-			o.keepTopNodes(q.Top)
+		if list = append(list, n); len(list)/2 >= q.Top {
+			list = keepTopNodes(list, q.Top)
 		}
 	}
+
 	o.Ranked = len(medians)
-	o.keepTopNodes(q.Top)
-	o.List = slices.Clone(o.List)
-	o.setMedianAndMAD(medians)
+	list = keepTopNodes(list, q.Top)
+	o.setMedianAndMAD(medians, list)
 	if limit.isExceededBy(o.Median) || slices.ContainsFunc(medians, limit.isExceededBy) ||
-		slices.ContainsFunc(o.List, func(n Outlier) bool { return limit.isExceededBy(n.Without) }) {
+		slices.ContainsFunc(list, func(n *Outlier) bool { return limit.isExceededBy(n.Without) }) {
 		o.Resolutions = resolutions
 	}
-	return o
+	return o, list
 }
 
 // keepTopNodes sorts the list by descending absolute shift, and truncates it to top nodes.
-func (o *Outliers) keepTopNodes(top int) {
-	slices.SortFunc(o.List, func(a, b Outlier) int {
+func keepTopNodes(list []*Outlier, top int) []*Outlier {
+	slices.SortFunc(list, func(a, b *Outlier) int {
 		x, y := math.Abs(a.Shift.Value), math.Abs(b.Shift.Value)
 		return cmp.Or(cmp.Compare(y, x), strings.Compare(a.Node, b.Node))
 	})
-	o.List = o.List[:min(len(o.List), top)]
+	return list[:min(len(list), top)]
 }
 
 // setMedianAndMAD sets NodeMedian, MAD, and the Distance of each listed node.
-func (o *Outliers) setMedianAndMAD(medians []sketch.Estimate) {
+func (o *Outliers) setMedianAndMAD(medians []sketch.Estimate, list []*Outlier) {
 	if len(medians) == 0 {
 		return
 	}
@@ -224,8 +235,7 @@ func (o *Outliers) setMedianAndMAD(medians []sketch.Estimate) {
 	}
 	o.NodeMedian = subtractEstimates(middle, sketch.Estimate{})
 	o.MAD = medianOfIntervals(distances)
-	for i := range o.List {
-		n := &o.List[i]
+	for _, n := range list {
 		switch d := absDifference(n.Median, middle).Value; {
 		case d == 0:
 		case o.MAD.Value == 0:

@@ -125,11 +125,13 @@ type Outliers struct {
 	ids       []string
 	sketches  [][]byte
 	sizeBytes atomic.Int64
+
+	laterParts *LaterParts // may be nil
 }
 
 // NewOutliers returns an empty collection.
 func (e *Evaluator) NewOutliers() *Outliers {
-	return &Outliers{nodeMerger: newNodeMerger(e.merger, nil)}
+	return &Outliers{nodeMerger: newNodeMerger(e.merger, nil), laterParts: e.laterParts}
 }
 
 // SetNodes prepares for a scan of further nodes.
@@ -157,10 +159,17 @@ func (o *Outliers) Rank(q window.OutliersQuery) (window.Outliers, error) {
 	}
 	var err error
 	decoded := new(sketch.Sketch)
-	ranked := window.RankOutliers(q, o.ids, sketch.EnsembleOf(o.merger.precision, len(o.sketches), func(i int) *sketch.Sketch {
+	ensemble := sketch.EnsembleOf(o.merger.precision, len(o.sketches), func(i int) *sketch.Sketch {
 		err = cmp.Or(err, decoded.UnmarshalBinary(o.sketches[i]))
 		return decoded
-	}))
+	})
+
+	var ranked window.Outliers
+	if o.laterParts == nil {
+		ranked = window.RankOutliers(q, o.ids, ensemble)
+	} else {
+		ranked, o.laterParts.outliers = window.RankOutliersByReference(q, o.ids, ensemble)
+	}
 	return ranked, err
 }
 

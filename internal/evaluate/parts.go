@@ -11,13 +11,15 @@ import (
 // resultsPerPart is the capacity of one part, about 2 MiB.
 const resultsPerPart = 1 << 13
 
-// LaterParts receives those results of a query that follow the ones in its window.Answer.
+// LaterParts receives those results of a query that follow the ones in its window.Answer, or the whole list of a
+// window.Outliers.
 //
 // One array for all results needs up to 140 MiB of contiguous addresses, which a busy heap may lack although it has
 // the room. So a caller that can take the results in parts asks for that with WithLaterParts.
 type LaterParts struct {
 	parts    [][]window.Result
 	capacity int // of one part
+	outliers []*window.Outlier
 }
 
 type laterPartsKey struct{}
@@ -41,6 +43,9 @@ func (l *LaterParts) All() [][]window.Result {
 	}
 	return l.parts
 }
+
+// Outliers returns the ranked nodes.
+func (l *LaterParts) Outliers() []*window.Outlier { return l.outliers }
 
 // Count returns the number of results in all parts.
 func (e *Evaluator) Count() int { return e.fullCount + len(e.Results) }

@@ -1,10 +1,10 @@
 package server_test
 
 import (
-	"regexp"
 	"fmt"
 	"net/http"
 	"net/url"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"

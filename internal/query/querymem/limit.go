@@ -24,15 +24,11 @@ const (
 	// unmeasuredPercent is the size up to which a query runs however full the heap is. A higher value endangers a
 	// process with a large index, and with a lower one such a process would reject ordinary graphs.
 	unmeasuredPercent = 12
-
-	// hugePercent is the memory of large queries beyond which garbage is collected earlier. A lower value costs CPU time
-	// on a member with a large index, and a higher one lets the heap grow further.
-	hugePercent = 25
 )
 
 // processLimit derives the limit of a query from the memory of the process.
 type processLimit struct {
-	maxQueryBytes, maxHeapBytes, unmeasuredBytes, hugeBytes int64
+	maxQueryBytes, maxHeapBytes, unmeasuredBytes int64
 
 	// usualSoftLimit is the runtime's limit that squeezeGarbage has lowered, or 0. Budget.mu guards it.
 	usualSoftLimit int64
@@ -44,13 +40,12 @@ type processLimit struct {
 
 func newProcessLimit(processBytes int64) processLimit {
 	if processBytes <= 0 {
-		return processLimit{maxQueryBytes: math.MaxInt64, unmeasuredBytes: math.MaxInt64, hugeBytes: math.MaxInt64}
+		return processLimit{maxQueryBytes: math.MaxInt64, unmeasuredBytes: math.MaxInt64}
 	}
 	return processLimit{
 		maxQueryBytes:   processBytes / 100 * maxQueryPercent,
 		maxHeapBytes:    processBytes / 100 * maxHeapPercent,
 		unmeasuredBytes: processBytes / 100 * unmeasuredPercent,
-		hugeBytes:       processBytes / 100 * hugePercent,
 		liveHeapBytes:   readLiveHeap,
 		collectGarbage:  collectGarbage,
 	}
@@ -67,18 +62,19 @@ func readLiveHeap() int64 {
 	return int64(sample[0].Value.Uint64())
 }
 
-// squeezeGarbage lowers the runtime's soft limit to maxHeapPercent of itself while the large queries are huge.
+// squeezeGarbage lowers the runtime's soft limit to maxHeapPercent of itself while the large queries exceed
+// unmeasuredPercent.
 //
-// The garbage of such a query would fill the heap up to that limit, and a few survivors would then divide it into
+// The garbage of such queries would fill the heap up to that limit, and a few survivors would then divide it into
 // ranges too short for a large slice. Go maps further memory for such a slice, and never unmaps any, so the process
 // would exceed a limit on its data segment. Budget.mu is held.
 func (p *processLimit) squeezeGarbage(largeBytes int64) {
 	isSqueezed := p.usualSoftLimit != 0
 	switch {
-	case largeBytes > p.hugeBytes && !isSqueezed:
+	case largeBytes > p.unmeasuredBytes && !isSqueezed:
 		p.usualSoftLimit = debug.SetMemoryLimit(-1) // a negative argument only reads the limit
 		debug.SetMemoryLimit(p.usualSoftLimit / 100 * maxHeapPercent)
-	case largeBytes <= p.hugeBytes && isSqueezed:
+	case largeBytes <= p.unmeasuredBytes && isSqueezed:
 		debug.SetMemoryLimit(p.usualSoftLimit)
 		p.usualSoftLimit = 0
 	}

@@ -65,7 +65,7 @@ func TestBudget_LowersTheSoftLimitOnlyDuringAHugeQuery(t *testing.T) {
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(usual))
 
 	b := new(fakeHeap).newBudget()
-	for size, want := range map[int]int64{200 * mib: usual, 300 * mib: 85 << 30} {
+	for size, want := range map[int]int64{100 * mib: usual, 200 * mib: 85 << 30} {
 		a := mustRun(t, b, size)
 		during := debug.SetMemoryLimit(-1)
 		a.Shrink(0)

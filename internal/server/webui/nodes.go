@@ -13,6 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -114,10 +115,17 @@ type nodeRow struct {
 	Count, Share, Median, Within, Shift, ShiftWithin, Distance string
 }
 
-// comparedNode holds the figures of a nodeRow.
+// comparedNode refers to the figures of a nodeRow. There may be a million nodes, so it copies none.
 type comparedNode struct {
-	window.Outlier
-	quantile sketch.Estimate // the graphed one
+	*window.Outlier
+	quantile *sketch.Estimate // the graphed one; nil if unknown
+}
+
+func (n comparedNode) quantileOrZero() sketch.Estimate {
+	if n.quantile == nil {
+		return sketch.Estimate{}
+	}
+	return *n.quantile
 }
 
 // compareNodes builds the table that ranks the nodes of a query by s, the highest first.
@@ -129,31 +137,36 @@ func (ui *UI) compareNodes(ctx context.Context, form url.Values, q *dmtv1.QueryR
 	if err != nil {
 		return nil, err
 	}
-	o, err := ui.Reader.RankNodes(ctx, parsed, now)
+	rankCtx, ranked := evaluate.WithLaterParts(ctx)
+	o, err := ui.Reader.RankNodes(rankCtx, parsed, now)
 	if err != nil {
 		return nil, err
 	}
-	v := &nodesView{Omitted: max(0, len(o.List)-maxNodeRows), expiredBefore: o.ExpiredBefore}
+	v := &nodesView{Omitted: max(0, len(ranked.Outliers())-maxNodeRows), expiredBefore: o.ExpiredBefore}
 
 	// The outliers have only the median of each node.
-	quantiles := make(map[string]sketch.Estimate)
+	quantiles := make(map[string]*sketch.Estimate)
 	if s.quantileOrMedian() != medianStatistic {
 		v.Quantile = s.String()
 
 		byNode := parsed.Query
 		byNode.ByNode = true
 		byNode.Quantiles = []float64{s.q}
-		a, err := ui.Reader.Query(ctx, byNode, now)
+		partsCtx, later := evaluate.WithLaterParts(ctx)
+		a, err := ui.Reader.Query(partsCtx, byNode, now)
 		if err != nil {
 			return nil, err
 		}
-		for _, r := range a.Results {
-			quantiles[r.Node], _ = r.Quantile(s.q)
+		for _, part := range append(later.All(), a.Results) {
+			for _, r := range part {
+				estimate, _ := r.Quantile(s.q)
+				quantiles[r.Node] = &estimate
+			}
 		}
 	}
 
 	// The sort is stable, so nodes with equal figures stay in the order of their effect on the median.
-	nodes := lists.Map(o.List, func(n window.Outlier) comparedNode { return comparedNode{n, quantiles[n.Node]} })
+	nodes := lists.Map(ranked.Outliers(), func(n *window.Outlier) comparedNode { return comparedNode{n, quantiles[n.Node]} })
 	columns := nodeColumns(v.Quantile)
 	v.Columns = sortTable(nodes, columns, nodeOrder(form.Get("sort"), s, columns), func(by string) string {
 		return metricLink(form, "sort", by)
@@ -170,10 +183,10 @@ func (ui *UI) compareNodes(ctx context.Context, form url.Values, q *dmtv1.QueryR
 	}
 
 	for _, n := range nodes {
-		row := newNodeRow(n.Outlier, form)
+		row := newNodeRow(*n.Outlier, form)
 		row.Service = services[n.Node]
-		if e, ok := quantiles[n.Node]; ok {
-			row.Quantile, row.QuantileWithin = display.Value(e), display.Range(e)
+		if e := n.quantile; e != nil {
+			row.Quantile, row.QuantileWithin = display.Value(*e), display.Range(*e)
 		}
 		v.Nodes = append(v.Nodes, row)
 	}
@@ -193,7 +206,7 @@ func nodeColumns(quantile string) []columnSpec[comparedNode] {
 		{title: "Share", isNumeric: true},
 	}
 	if quantile != "" {
-		compare := func(a, b comparedNode) int { return highestFirst(a.quantile, b.quantile) }
+		compare := func(a, b comparedNode) int { return highestFirst(a.quantileOrZero(), b.quantileOrZero()) }
 		columns = append(columns, columnSpec[comparedNode]{"quantile", "Node " + quantile, true, compare}, interval)
 	}
 
