@@ -145,14 +145,16 @@ func markHeap(t *testing.T, s *measuredServer) heapMark {
 // collectGarbage returns once the log has all that preceded the collection.
 func collectGarbage(t *testing.T, s *measuredServer) {
 	logSize := len(s.stderr.String())
-	if outcome := s.send(t.Context(), largeRead{path: "/debug/pprof/heap?gc=1"}); outcome.err != nil {
-		t.Fatalf("collect garbage: %v\n%s", outcome.err, s.stderr)
-	}
 	awaitSuccess(t, "collect garbage", func() error {
-		if !strings.Contains(s.stderr.String()[logSize:], "(forced)") {
-			return errors.New("the log has no forced collection")
+		if strings.Contains(s.stderr.String()[logSize:], "(forced)") {
+			return nil
 		}
-		return nil
+
+		// The runtime forces no collection if one begins by itself at that moment, so ask until it does.
+		if outcome := s.send(t.Context(), largeRead{path: "/debug/pprof/heap?gc=1"}); outcome.err != nil {
+			t.Fatalf("collect garbage: %v\n%s", outcome.err, s.stderr)
+		}
+		return errors.New("the log has no forced collection")
 	})
 }
 

@@ -51,7 +51,7 @@ func sizeOfSeries(s prom.Series) int {
 // DeclareParsing declares the memory for holding all of some expressions or selectors in parsed form. It must
 // precede the functions that parse them, because a short regular expression may compile to many megabytes.
 func DeclareParsing(ctx context.Context, expressions ...string) error {
-	size := 0
+	size, largest := 0, 0
 	for _, text := range expressions {
 		if checkExpressionSize(text) != nil {
 			continue // it will not be parsed
@@ -63,14 +63,18 @@ func DeclareParsing(ctx context.Context, expressions ...string) error {
 			size += tokenBytes
 			if token.Typ == parser.STRING {
 				value, _ := strutil.Unquote(token.Val) // the parser reports an invalid string
-				size += patternBytes(value)
+				bytes := patternBytes(value)
+				size += bytes
+				largest = max(largest, bytes)
 			}
 		}
 		if err := querymem.From(ctx).Need(querymem.Patterns, 1, size); err != nil {
 			return err
 		}
 	}
-	return nil
+
+	// The compiler's list of instructions grows in steps, which may not reuse each other's memory.
+	return querymem.From(ctx).CheckPattern(2 * largest)
 }
 
 // patternBytes estimates the memory of a string that may be a regular expression.

@@ -60,6 +60,8 @@ type Budget struct {
 	stop     <-chan struct{}
 	arrivals atomic.Uint64
 
+	freeDataBytes func() int64 // tests replace it
+
 	mu              sync.Mutex // guards the fields below and all requests
 	classes         []*class   // by ascending cost
 	cache           Cache      // see LendTo; may be nil
@@ -74,7 +76,7 @@ func New(limits Limits, stop <-chan struct{}) *Budget {
 	}
 
 	quarter := max(1, shared/4)
-	return &Budget{process: newProcessLimit(limits.ProcessBytes), stop: stop, classes: []*class{
+	return &Budget{process: newProcessLimit(limits.ProcessBytes), stop: stop, freeDataBytes: readFreeDataBytes, classes: []*class{
 		{Stats: Stats{Class: "small", ShareBytes: quarter}, maxQueryBytes: 1 << 20},
 		{Stats: Stats{Class: "medium", ShareBytes: quarter}, maxQueryBytes: 16 << 20},
 		{Stats: Stats{Class: "large", ShareBytes: 2 * quarter}, maxQueryBytes: math.MaxInt64},

@@ -1,0 +1,8 @@
+//go:build !linux
+
+package querymem
+
+import "math"
+
+// readFreeDataBytes reports no limit, because only Linux counts Go's heap as part of the data segment.
+func readFreeDataBytes() int64 { return math.MaxInt64 }
