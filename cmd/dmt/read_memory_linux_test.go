@@ -69,7 +69,11 @@ func TestReadMemory_DeclaredSizeIsCloseToTheHeap(t *testing.T) {
 
 	reads := readSizer{data, 0.7 + 0.29*rng.Float64()}.chosenReads()
 	rng.Shuffle(len(reads), func(i, j int) { reads[i], reads[j] = reads[j], reads[i] })
-	for _, r := range reads[:min(len(reads), testenv.Rounds(6, len(reads)))] {
+	if *readKindsFlag == "" {
+		reads = reads[:testenv.Rounds(6, 24)] // all kinds would take minutes
+	}
+
+	for _, r := range reads {
 		compareDeclaredSize(t, r, "", member)
 		if r.name != "usage" { // a gateway has none
 			compareDeclaredSize(t, r, " at a gateway", gateway, member)
