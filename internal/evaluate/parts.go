@@ -30,7 +30,7 @@ func WithLaterParts(ctx context.Context) (context.Context, *LaterParts) {
 	return context.WithValue(ctx, laterPartsKey{}, later), later
 }
 
-// LaterPartsIn returns what WithLaterParts has put into ctx, or nil.
+// LaterPartsIn returns the LaterParts of ctx, or nil.
 func LaterPartsIn(ctx context.Context) *LaterParts {
 	later, _ := ctx.Value(laterPartsKey{}).(*LaterParts)
 	return later

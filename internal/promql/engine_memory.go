@@ -45,7 +45,7 @@ type engineForecast struct {
 
 // runEngineWithinMemory declares the memory of runEngine, and then calls it.
 //
-// The prediction cannot know what a filter leaves, so it may be far too high. A graph that seems too large is
+// The prediction cannot know a filter's selectivity, so it may be far too high. A graph that seems too large is
 // therefore evaluated in halves, each of which has fewer steps, and fewer of the series that come and go.
 func (v *evaluation) runEngineWithinMemory(e parser.Expr, precomputed precomputedSeries, at Instants) (*Result, error) {
 	_, err := (&engineForecast{evaluation: v, precomputed: precomputed}).predict(e, at)

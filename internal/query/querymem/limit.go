@@ -85,7 +85,7 @@ func (p *processLimit) limitBeside(restBytes int64) int64 {
 	return max(p.unmeasuredBytes, min(p.maxQueryBytes, p.maxHeapBytes-restBytes))
 }
 
-// limitBasis tells what the limit of an attempt rests on. An attempt that exceeds an uncertain limit is repeated with
+// limitBasis is the source of an attempt's limit. An attempt that exceeds an uncertain limit is repeated with
 // a better one.
 type limitBasis uint8
 

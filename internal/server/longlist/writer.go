@@ -106,7 +106,7 @@ func (w *replacingWriter) Write(b []byte) (int, error) {
 	return skipped + n, err
 }
 
-// replace writes the real message, given the start of what Connect writes.
+// replace writes the real message, given the start of Connect's output.
 func (w *replacingWriter) replace(start []byte, encode func(io.Writer) error) error {
 	if !w.hasPrefixes() {
 		w.skippedBytes = math.MaxInt
