@@ -177,6 +177,7 @@ func TestRun_MeasuresAgainAloneBeforeItRejects(t *testing.T) {
 		// The other query's garbage survives the collection.
 		heap.restMiB = 400
 		time.AfterFunc(time.Second, func() {
+			synctest.Wait() // orders the write after the query's reads
 			heap.restMiB = 100
 			other.Shrink(0)
 		})
