@@ -22,7 +22,7 @@ import (
 
 const (
 	// maxWholeBytes is the memory up to which Connect encodes a response. Beyond it, a message of gRPC or of a
-	// stream is encoded twice, since its length precedes it, and is not compressed.
+	// stream is encoded twice, since its length precedes it.
 	maxWholeBytes = 16 << 20
 
 	// partBytes is the memory of one part. Smaller parts cost more time.
@@ -103,11 +103,12 @@ func (f Field[M, E]) newMessage(elements []E) M {
 	return m
 }
 
-// writeProtobuf relies on the rule that concatenated messages are merged, and their lists are joined.
+// writeProtobuf relies on the rule that concatenated messages are merged, and their lists are joined. It sorts
+// maps, because their order changes the compressed length.
 func (f Field[M, E]) writeProtobuf(to io.Writer, head M, elements [][]E) error {
 	var buffer []byte
 	write := func(m M) (err error) {
-		if buffer, err = (proto.MarshalOptions{}).MarshalAppend(buffer[:0], m); err == nil {
+		if buffer, err = (proto.MarshalOptions{Deterministic: true}).MarshalAppend(buffer[:0], m); err == nil {
 			_, err = to.Write(buffer)
 		}
 		return err

@@ -15,6 +15,7 @@ import (
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -46,7 +47,10 @@ func setNodes(m *dmtv1.WatchResponse, nodes []string) {
 		m.Answer = new(dmtv1.QueryResponse)
 	}
 	for _, node := range nodes {
-		m.Answer.Results = append(m.Answer.Results, &dmtv1.Result{Node: node})
+		labels := &structpb.Struct{Fields: map[string]*structpb.Value{
+			"a": structpb.NewStringValue(node), "b": structpb.NewStringValue("1"), "c": structpb.NewStringValue("22"),
+		}}
+		m.Answer.Results = append(m.Answer.Results, &dmtv1.Result{Node: node, Labels: labels})
 	}
 }
 
@@ -152,6 +156,53 @@ func TestAttach_EveryProtocolReceivesTheWholeMessage(t *testing.T) {
 
 	if got := f.longestList.Load(); got != 3 {
 		t.Errorf("%d elements were converted at once, want the 3 of a part", got)
+	}
+}
+
+// countingTransport counts the bytes of the response bodies.
+type countingTransport struct {
+	connect.HTTPClient
+	sizeBytes int
+}
+
+func (c *countingTransport) Do(r *http.Request) (*http.Response, error) {
+	res, err := c.HTTPClient.Do(r)
+	if err != nil {
+		return nil, err
+	}
+	body, err := io.ReadAll(res.Body)
+	c.sizeBytes += len(body)
+	err = errors.Join(err, res.Body.Close())
+	res.Body = io.NopCloser(bytes.NewReader(body))
+	return res, err
+}
+
+func TestAttach_CompressesIfTheClientAcceptsIt(t *testing.T) {
+	f := newFixture(t, longCount)
+	plainBytes := 2 * proto.Size(f.whole())
+	for protocol, option := range map[string]connect.ClientOption{
+		"Connect": connect.WithClientOptions(), "gRPC": connect.WithGRPC(), "gRPC-Web": connect.WithGRPCWeb(),
+	} {
+		for accepts, encoding := range map[bool]connect.ClientOption{
+			true: connect.WithClientOptions(), false: connect.WithAcceptCompression("gzip", nil, nil),
+		} {
+			transport := &countingTransport{HTTPClient: f.Client()}
+			client := connect.NewClient[dmtv1.QueryRequest, dmtv1.WatchResponse](transport, f.URL+streamPath, option, encoding)
+			stream, err := client.CallServerStream(t.Context(), connect.NewRequest(new(dmtv1.QueryRequest)))
+			if err != nil {
+				t.Fatal(err)
+			}
+			if !stream.Receive() || !proto.Equal(stream.Msg(), f.whole()) {
+				t.Errorf("%s, accepts gzip: %v: the first message is not the list: %v", protocol, accepts, stream.Err())
+			}
+			if err := stream.Close(); err != nil {
+				t.Error(err)
+			}
+
+			if isCompressed := transport.sizeBytes < plainBytes/2; isCompressed != accepts {
+				t.Errorf("%s, accepts gzip: %v: %d bytes are sent for %d", protocol, accepts, transport.sizeBytes, plainBytes)
+			}
+		}
 	}
 }
 

@@ -10,6 +10,8 @@ import (
 	"net/http"
 	"strings"
 
+	"github.com/klauspost/compress/gzip"
+
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -17,6 +19,9 @@ import (
 // prefixBytes is the length of the flags and the size that precede each message of gRPC, and of a Connect stream. The
 // body of a unary Connect call is only its message.
 const prefixBytes = 5
+
+// compressedFlag is the flag of a prefix whose message is compressed.
+const compressedFlag = 1
 
 type writerKey struct{}
 
@@ -37,7 +42,7 @@ type replacingWriter struct {
 	request *http.Request
 
 	encode       func(io.Writer) error // writes the message that replaces the next one; nil if there is none
-	messageBytes uint32                // of that message, if it needs a prefix
+	prefix       []byte                // of that message, if it needs one
 	skippedBytes int                   // the rest of a placeholder
 }
 
@@ -51,17 +56,40 @@ func (w *replacingWriter) hasPrefixes() bool {
 	return strings.HasPrefix(contentType, "application/grpc") || strings.HasPrefix(contentType, "application/connect")
 }
 
+// compressesMessages reports whether Connect has agreed with the client on gzip for messages with a prefix.
+func (w *replacingWriter) compressesMessages() bool {
+	return w.Header().Get("Grpc-Encoding") == "gzip" || w.Header().Get("Connect-Content-Encoding") == "gzip"
+}
+
+// replaceNext replaces the next message by the output of encode, which must be the same each time.
 func (w *replacingWriter) replaceNext(encode func(io.Writer) error) error {
 	if w.hasPrefixes() {
+		var flags byte
+		if w.compressesMessages() {
+			flags = compressedFlag
+			encode = withGzip(encode)
+		}
+
 		counter := byteCounter{ctx: w.request.Context()}
 		if err := encode(&counter); err != nil {
 			return err
 		}
-		w.messageBytes = uint32(counter.count)
+		w.prefix = binary.BigEndian.AppendUint32([]byte{flags}, uint32(counter.count))
 	}
 
 	w.encode = encode
 	return nil
+}
+
+// withGzip compresses the output of encode. Each call has a new compressor, so that equal input gives equal output.
+func withGzip(encode func(io.Writer) error) func(io.Writer) error {
+	return func(to io.Writer) error {
+		z, _ := gzip.NewWriterLevel(to, gzip.BestSpeed) // fails only for an invalid level
+		if err := encode(z); err != nil {
+			return err
+		}
+		return z.Close()
+	}
 }
 
 // byteCounter measures a message for its prefix.
@@ -126,7 +154,7 @@ func (w *replacingWriter) replace(start []byte, encode func(io.Writer) error) er
 		return nil // a placeholder is too short to be compressed, so these flags end the call, with an error
 	}
 	w.skippedBytes = prefixBytes + int(binary.BigEndian.Uint32(start[1:]))
-	if _, err := w.ResponseWriter.Write(binary.BigEndian.AppendUint32([]byte{0}, w.messageBytes)); err != nil {
+	if _, err := w.ResponseWriter.Write(w.prefix); err != nil {
 		return err
 	}
 	return encode(w.ResponseWriter)
