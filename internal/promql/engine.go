@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 	promstorage "github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/util/annotations"
+	"github.com/prometheus/prometheus/util/stats"
 )
 
 // maxEngineNotes limits how many warnings, and how many infos, are copied from the engine's result.
@@ -110,7 +111,9 @@ func (v *evaluation) runEngine(e parser.Expr, precomputed precomputedSeries, at 
 	slices.Sort(notes.Warnings)
 	slices.Sort(notes.Infos)
 	v.Merge(notes)
-	return &Result{Value: result.Value, Stats: q.Stats()}, nil
+
+	statistics := stats.NewQueryStats(q.Stats()).Builtin()
+	return &Result{Value: result.Value, Stats: &statistics}, nil
 }
 
 // evalConstant evaluates an expression that consists only of numbers and operators. It returns

@@ -75,10 +75,33 @@ func (v *evaluation) runEngineWithinMemory(e parser.Expr, precomputed precompute
 			return nil, err
 		}
 		whole.addSteps(part, func(int64) bool { return true })
+		whole.addStats(part)
 	}
 
 	v.heldBytes = heldBefore // the caller holds the result now
 	return whole, nil
+}
+
+// addStats adds the engine's statistics for other steps of the same expression.
+func (r *Result) addStats(other *Result) {
+	if r.Stats == nil {
+		r.Stats = other.Stats
+		return
+	}
+
+	times, moreTimes := &r.Stats.Timings, other.Stats.Timings
+	times.EvalTotalTime += moreTimes.EvalTotalTime
+	times.ResultSortTime += moreTimes.ResultSortTime
+	times.QueryPreparationTime += moreTimes.QueryPreparationTime
+	times.InnerEvalTime += moreTimes.InnerEvalTime
+	times.ExecQueueTime += moreTimes.ExecQueueTime
+	times.ExecTotalTime += moreTimes.ExecTotalTime
+
+	samples, moreSamples := r.Stats.Samples, other.Stats.Samples
+	samples.TotalQueryableSamples += moreSamples.TotalQueryableSamples
+	samples.SamplesRead += moreSamples.SamplesRead
+	samples.SeriesTouched = max(samples.SeriesTouched, moreSamples.SeriesTouched) // each run selects all series
+	samples.PeakSamples = max(samples.PeakSamples, moreSamples.PeakSamples)
 }
 
 // predict returns the result of e, which it adds to f.waitingBytes.

@@ -78,8 +78,16 @@ func TestRunEngineWithinMemory_HalvesGiveTheWholeResult(t *testing.T) {
 
 		// All steps of all pods take 3 MiB.
 		got, err := evaluationWithin(t, 3<<20).runEngineWithinMemory(e, comingAndGoing(), podSteps)
-		if err != nil || got.Stats != nil || got.Value.String() != want.Value.String() {
-			t.Errorf("%s = %.300v, %v; want it evaluated in parts, with the result %.300v", expression, got, err, want.Value)
+		if err != nil || got.Value.String() != want.Value.String() {
+			t.Fatalf("%s = %.300v, %v; want %.300v", expression, got, err, want.Value)
+		}
+
+		// A lower peak shows that the expression was divided. The parts of a subquery overlap.
+		whole, parts := want.Stats.Samples, got.Stats.Samples
+		hasSubquery := strings.Contains(expression, ":1s]")
+		if !hasSubquery && (parts.PeakSamples >= whole.PeakSamples || parts.SamplesRead != whole.SamplesRead) ||
+			parts.SamplesRead < whole.SamplesRead || parts.SeriesTouched != whole.SeriesTouched {
+			t.Errorf("%s has the statistics %+v in parts, and %+v as a whole", expression, *parts, *whole)
 		}
 	}
 }

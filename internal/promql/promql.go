@@ -140,7 +140,7 @@ type Result struct {
 	Value    parser.Value
 	Raw      json.RawMessage // the upstream's response data, if it evaluated the whole expression
 	HeatMaps []HeatMap
-	Stats    *stats.Statistics // the engine's statistics; set only together with Value
+	Stats    *stats.BuiltinStats // the engine's statistics; set only together with Value
 	// NeedsLocalData is false if the expression is one for the upstream, whatever the state of dmt.
 	NeedsLocalData bool
 	Notes

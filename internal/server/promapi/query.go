@@ -8,7 +8,6 @@ import (
 	"time"
 
 	prom "github.com/prometheus/prometheus/promql"
-	"github.com/prometheus/prometheus/util/stats"
 
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
@@ -87,7 +86,7 @@ func (p *apiRequest) evalQueryParameter(at promql.Instants) (dataWriter, error) 
 	r.HeatMaps = applySeriesLimit(p, r.HeatMaps)
 	var statistics string
 	if p.form.Get("stats") != "" && r.Stats != nil {
-		statistics = jsonText(stats.NewQueryStats(r.Stats))
+		statistics = jsonText(r.Stats)
 	}
 	return func(w *bufio.Writer) { writeResult(w, r, at, statistics) }, nil
 }
