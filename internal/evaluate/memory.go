@@ -26,7 +26,7 @@ const (
 
 	voterBytes   = 100 // a node with a vote, without its sketch
 	partialBytes = 250 // a Partial without its sketch
-	rankedBytes  = 280 // a node in the ranking of outliers, without its sketch
+	rankedBytes  = 200 // a node in the ranking of outliers, without its sketch
 )
 
 // Expect declares the memory for a number of results, and for the rows that they are merged from.
