@@ -306,35 +306,53 @@ func (s *scanner) groupGapRows(plan *queryPlan, nodes *nodeFilter) (map[gapResul
 	if len(readSpans) == 0 || err != nil {
 		return nil, err
 	}
-	groups, labelValues := make(map[gapResultKey][]rows.Gap), make(map[uint32]string)
-	sizeBytes := 0
-	add := func(g rows.Gap) {
-		labels, selected := labelValues[g.Metric]
-		if !selected || !g.Span.Overlaps(plan.span) || !nodes.selects(g.Node) ||
-			s.snapshotState.hasGapExpired(g.Span, s.cluster.Tiers) {
-			return
-		}
-		key := gapResultKey{labels, window.AllNodes, g.Span}
-		if plan.query.ByNode {
-			key.node = s.nodes.ID(g.Node)
-		}
-		groups[key] = append(groups[key], g)
-		sizeBytes += gapBytes + len(g.Sketch)
-	}
-	declare := func() error { return s.memory.Need(querymem.Rows, 1, sizeBytes) }
-
-	for m, span := range readSpans {
-		labelValues[m.number] = labelValuesKey(m.nameWithLabels().Group(plan.query.GroupBy))
-		if err := cmp.Or(scanGapsOfMetric(s.tx, &s.fileState, m.number, span, add), declare(), s.Aborted()); err != nil {
-			return nil, err
-		}
-	}
+	unflushed := make(map[uint32][]rows.Gap)
 	for _, h := range s.heads {
 		for _, g := range h.gaps {
-			add(g)
+			if g.Span.Overlaps(plan.span) {
+				unflushed[g.Metric] = append(unflushed[g.Metric], g)
+			}
 		}
 	}
-	return groups, declare()
+
+	groups := make(map[gapResultKey][]rows.Gap)
+	var gaps []rows.Gap // of one metric
+	sizeBytes := 0
+	add := func(g rows.Gap) {
+		if g.Span.Overlaps(plan.span) && nodes.selects(g.Node) && !s.snapshotState.hasGapExpired(g.Span, s.cluster.Tiers) {
+			gaps = append(gaps, g)
+			sizeBytes += gapBytes + len(g.Sketch)
+		}
+	}
+
+	for m, span := range readSpans {
+		gaps = gaps[:0]
+		if err := scanGapsOfMetric(s.tx, &s.fileState, m.number, span, add); err != nil {
+			return nil, err
+		}
+		for _, g := range unflushed[m.number] {
+			add(g)
+		}
+		if err := cmp.Or(s.memory.Need(querymem.Rows, 1, sizeBytes+len(gaps)*endedGapBytes), s.Aborted()); err != nil {
+			return nil, err
+		}
+
+		if plan.numbers != nil && plan.numbers.OmitOutages && len(gaps) > 0 {
+			if gaps, err = s.dropOutages(m, gaps); err != nil {
+				return nil, err
+			}
+		}
+
+		labels := labelValuesKey(m.nameWithLabels().Group(plan.query.GroupBy))
+		for _, g := range gaps {
+			key := gapResultKey{labels, window.AllNodes, g.Span}
+			if plan.query.ByNode {
+				key.node = s.nodes.ID(g.Node)
+			}
+			groups[key] = append(groups[key], g)
+		}
+	}
+	return groups, nil
 }
 
 // evaluateGaps computes the results for WindowsQuery.OnGap.

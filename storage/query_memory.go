@@ -22,6 +22,7 @@ const (
 	readNodeBytes    = 40  // a node whose rows are read, with its ID
 	absentNodeBytes  = 100 // a node that may be missing, with its liveness
 	silentNodeBytes  = 300 // a node that a gateway is told of, with its message
+	endedGapBytes    = 300 // a gap row with its live spans, while the outages of its metric are found
 	gapBytes         = 300 // a gap row with its key, but without its sketch
 	bufferedRowBytes = 200 // a stored row that an export has not merged yet
 	exportedRowBytes = 1000

@@ -36,7 +36,9 @@ func (db *DB) QueryPartials(ctx context.Context, q WindowsQuery, o federation.Op
 	}
 
 	if o.Numbers && len(q.Windows) > 0 && !q.Query.Weighs() {
-		req.numbers = &evaluate.Numbers{InnerWindows: o.InnerWindows, OnSeries: func(evaluate.Series) error { return nil }}
+		req.numbers = &evaluate.Numbers{
+			InnerWindows: o.InnerWindows, OmitOutages: o.OmitOutages, OnSeries: func(evaluate.Series) error { return nil },
+		}
 	}
 	err = streamParts(ctx, db, onPart, func(ctx context.Context, send sendFunc[federation.Part]) error {
 		_, err := db.runQuery(ctx, req, func(r *queryRun) error { return r.sendPartials(db.queryBatching, send) })

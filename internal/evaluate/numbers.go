@@ -54,6 +54,9 @@ type Numbers struct {
 	// OnlyPresence is for a query by node that has disjoint windows and no estimates. The count of a window with
 	// values may then be any positive number, so that the node sets of totals can replace the rows of the nodes.
 	OnlyPresence bool
+	// OmitOutages keeps the gaps in which a sender was probably down from storage.WindowsQuery.OnGap, so that their
+	// values stay at their end. Only estimates may do that.
+	OmitOutages bool
 
 	// OnSeries receives each series that has values, and may keep it. It must not block.
 	OnSeries func(Series) error

@@ -11,10 +11,10 @@ import (
 type Options struct {
 	Precision  int  // of the sketches, if it is lower than the cluster's
 	CountsOnly bool // partials get no sketches
-	// Numbers omits the node counts of listed windows, which is faster. InnerWindows then acts as in
-	// evaluate.Numbers.
-	Numbers, InnerWindows bool
-	Gaps                  bool // see storage.WindowsQuery.OnGap
+	// Numbers omits the node counts of listed windows, which is faster. InnerWindows and OmitOutages then act
+	// as in evaluate.Numbers.
+	Numbers, InnerWindows, OmitOutages bool
+	Gaps                               bool // see storage.WindowsQuery.OnGap
 	// ByMetric makes each metric a group, without a limit on their number. The only label of a group then
 	// has the text of the metric as its value.
 	ByMetric bool

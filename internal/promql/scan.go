@@ -137,6 +137,7 @@ func (s *scan) fetch() error {
 	var last evaluate.Series
 	r := s.first
 	n := evaluate.Numbers{Bound: r.estimateOrBound, ExcludeEdges: true, Extremes: s.extremes, InnerWindows: s.needsFullyCoveredBuckets}
+	n.OmitOutages = r.estimateOrBound == evaluate.Estimate
 	n.OnResult, n.OnSeries = s.wideIntervals.Add, func(numbers evaluate.Series) error {
 		series, err := seriesOf(numbers.Labels, numbers.Node, 4*cap(numbers.Windows)+8*cap(numbers.Values))
 		if err != nil {

@@ -178,3 +178,61 @@ func TestGaps_AreDroppedOnlyIfTheTargetWasScraped(t *testing.T) {
 		})
 	}
 }
+
+// sendAroundFailedScrape sends ten values a second from two targets, which are not scraped from second 600 to 1200.
+// The target "crashed" is down in that time, and "unreachable" keeps running.
+func sendAroundFailedScrape(t *testing.T, addr string, begin time.Time) {
+	t.Helper()
+	processes := map[string]scrapedProcess{"crashed": startDualProcess(t), "unreachable": startDualProcess(t)}
+	for second := 0; second <= 1500; second += 30 {
+		if second == 1200 {
+			processes["crashed"] = startDualProcess(t)
+		}
+
+		at := begin.Add(time.Duration(second) * time.Second)
+		var series [][]byte
+		for instance, p := range processes {
+			for range 300 {
+				p.Observe(1)
+			}
+			switch {
+			case second == 600:
+				series = append(series, writetest.StaleClassic("lat", at, p.snapshot(), "instance", instance)...)
+			case second < 600 || second >= 1200:
+				series = append(series, writetest.Classic("lat", at, p.snapshot(), "instance", instance)...)
+			}
+		}
+
+		if len(series) > 0 {
+			if status, response := remoteWrite(t, addr, writetest.Compressed(series...)); status != http.StatusNoContent {
+				t.Fatalf("write = %d %q, want 204", status, response)
+			}
+		}
+	}
+}
+
+func TestGaps_AnOutageShowsNoTraffic(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 1)
+		begin := time.Now().Truncate(time.Minute).Add(-time.Hour)
+		sendAroundFailedScrape(t, c.Addr(0), begin)
+		time.Sleep(30 * time.Second) // the leader waits for the rest of a first scrape
+
+		for _, addr := range []string{c.Addr(0), startGateway(t, nil, c).Addr()} {
+			g := grafanaClient{t, "http://" + addr, httpClient(t)}
+			f := func(query string, second int64, want string) {
+				t.Helper()
+				form := fmt.Sprintf("time=%d&query=%s", begin.Unix()+second, url.QueryEscape(query))
+				if _, response := g.call(http.MethodPost, "query", form); !strings.Contains(response, `,"`+want+`"]`) {
+					t.Errorf("%s at %d = %s, want %s", query, second, response, want)
+				}
+			}
+			f(`absent(rate(lat_count{instance="crashed"}[2m]))`, 900, "1")
+			f(`round(sum(rate(lat_count[2m])))`, 900, "10")
+			f(`increase(lat_count{instance="crashed"}[2m])`, 1250, "600")
+			f(`increase(lat_count{instance="crashed",dmt_bound="upper"}[2m])`, 900, "300")
+			f(`increase(lat_count{instance="crashed",dmt_bound="lower"}[2m])`, 1250, "300")
+		}
+	})
+}

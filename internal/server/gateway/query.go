@@ -253,6 +253,7 @@ func (s *session) startWindows(
 			Gaps:         q.OnGap != nil,
 			Numbers:      n != nil,
 			InnerWindows: n != nil && n.InnerWindows,
+			OmitOutages:  n != nil && n.OmitOutages,
 		},
 	}
 	return s.startMerge(ctx, clusters, req, o, q.GroupKey)

@@ -392,6 +392,7 @@ func (s *Service) readPartials(ctx context.Context, req *dmtv1.ReadRequest, q wi
 		CountsOnly:   m.GetCountsOnly(),
 		Numbers:      m.GetNumbers(),
 		InnerWindows: m.GetInnerWindows(),
+		OmitOutages:  m.GetOmitOutages(),
 		Gaps:         m.GetGaps(),
 		AllTime:      SpanFromProto(m.GetAllTime()),
 		Suspects:     m.GetSuspects(),

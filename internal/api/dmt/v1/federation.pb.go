@@ -1073,15 +1073,17 @@ func (x *MetricSearch) GetWords() []string {
 
 // PartialsOptions is federation.Options, with the windows of a storage.WindowsQuery.
 type PartialsOptions struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Windows       []*TimeSpan            `protobuf:"bytes,1,rep,name=windows,proto3" json:"windows,omitempty"`
-	CountsOnly    bool                   `protobuf:"varint,2,opt,name=counts_only,json=countsOnly,proto3" json:"counts_only,omitempty"`
-	Numbers       bool                   `protobuf:"varint,3,opt,name=numbers,proto3" json:"numbers,omitempty"`
-	InnerWindows  bool                   `protobuf:"varint,4,opt,name=inner_windows,json=innerWindows,proto3" json:"inner_windows,omitempty"`
-	Gaps          bool                   `protobuf:"varint,5,opt,name=gaps,proto3" json:"gaps,omitempty"`
-	AllTime       *TimeSpan              `protobuf:"bytes,6,opt,name=all_time,json=allTime,proto3" json:"all_time,omitempty"`
-	Suspects      []string               `protobuf:"bytes,7,rep,name=suspects,proto3" json:"suspects,omitempty"`
-	ByMetric      bool                   `protobuf:"varint,8,opt,name=by_metric,json=byMetric,proto3" json:"by_metric,omitempty"`
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Windows      []*TimeSpan            `protobuf:"bytes,1,rep,name=windows,proto3" json:"windows,omitempty"`
+	CountsOnly   bool                   `protobuf:"varint,2,opt,name=counts_only,json=countsOnly,proto3" json:"counts_only,omitempty"`
+	Numbers      bool                   `protobuf:"varint,3,opt,name=numbers,proto3" json:"numbers,omitempty"`
+	InnerWindows bool                   `protobuf:"varint,4,opt,name=inner_windows,json=innerWindows,proto3" json:"inner_windows,omitempty"`
+	Gaps         bool                   `protobuf:"varint,5,opt,name=gaps,proto3" json:"gaps,omitempty"`
+	AllTime      *TimeSpan              `protobuf:"bytes,6,opt,name=all_time,json=allTime,proto3" json:"all_time,omitempty"`
+	Suspects     []string               `protobuf:"bytes,7,rep,name=suspects,proto3" json:"suspects,omitempty"`
+	ByMetric     bool                   `protobuf:"varint,8,opt,name=by_metric,json=byMetric,proto3" json:"by_metric,omitempty"`
+	// A member of 0.6.0 ignores this field, and returns all gaps.
+	OmitOutages   bool `protobuf:"varint,9,opt,name=omit_outages,json=omitOutages,proto3" json:"omit_outages,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1168,6 +1170,13 @@ func (x *PartialsOptions) GetSuspects() []string {
 func (x *PartialsOptions) GetByMetric() bool {
 	if x != nil {
 		return x.ByMetric
+	}
+	return false
+}
+
+func (x *PartialsOptions) GetOmitOutages() bool {
+	if x != nil {
+		return x.OmitOutages
 	}
 	return false
 }
@@ -2080,7 +2089,7 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\fMetricSearch\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bselector\x18\x02 \x01(\tR\bselector\x12\x14\n" +
-	"\x05words\x18\x03 \x03(\tR\x05words\"\x97\x02\n" +
+	"\x05words\x18\x03 \x03(\tR\x05words\"\xba\x02\n" +
 	"\x0fPartialsOptions\x12*\n" +
 	"\awindows\x18\x01 \x03(\v2\x10.dmt.v1.TimeSpanR\awindows\x12\x1f\n" +
 	"\vcounts_only\x18\x02 \x01(\bR\n" +
@@ -2090,7 +2099,8 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\x04gaps\x18\x05 \x01(\bR\x04gaps\x12+\n" +
 	"\ball_time\x18\x06 \x01(\v2\x10.dmt.v1.TimeSpanR\aallTime\x12\x1a\n" +
 	"\bsuspects\x18\a \x03(\tR\bsuspects\x12\x1b\n" +
-	"\tby_metric\x18\b \x01(\bR\bbyMetric\"\x99\x01\n" +
+	"\tby_metric\x18\b \x01(\bR\bbyMetric\x12!\n" +
+	"\fomit_outages\x18\t \x01(\bR\vomitOutages\"\x99\x01\n" +
 	"\fReadResponse\x12$\n" +
 	"\x04head\x18\x01 \x01(\v2\x10.dmt.v1.ReadHeadR\x04head\x12\x1f\n" +
 	"\x04rows\x18\x02 \x03(\v2\v.dmt.v1.RowR\x04rows\x12\x1f\n" +
