@@ -27,15 +27,31 @@ func (p *process) importSamples(text string) {
 	p.callUntilOK(http.MethodPost, "/api/v1/import/prometheus", text)
 }
 
+// countSeries returns the number of series in samples of the text format.
+func countSeries(text string) int {
+	isSeen := make(map[string]bool)
+	for line := range strings.Lines(text) {
+		series, _, _ := strings.Cut(line, "} ")
+		isSeen[series] = true
+	}
+	return len(isSeen)
+}
+
 func TestStack_AlertsFireInFrontOfVictoriaMetrics(t *testing.T) {
 	t.Parallel()
 	addr := freeAddrs(t, 1)[0]
 	s := startStackWithoutUpstream(t, addr)
 	s.prom = startVictoriaMetrics(t, addr)
-	s.prom.importSamples(s.shop.formatHistory(`region="test",cluster="vmagent",`))
+	history := s.shop.formatHistory(`region="test",cluster="vmagent",`)
+	s.prom.importSamples(history)
 
 	job := fmt.Sprintf("scrape_configs: [{job_name: all, scrape_interval: %v, static_configs: [%s]}]\n", scrapeInterval, s.shop.staticConfigs())
 	startVMAgent(t, job, s.prom.process, &process{addr: strings.TrimPrefix(s.balancerURL, "http://")})
+
+	// An import becomes searchable later, and without the history the rules on traffic would fire. This wait
+	// follows the start of vmagent, so that it leaves no gap before the first scrapes.
+	s.prom.callUntilOK(http.MethodGet, "/internal/force_flush", "")
+	s.prom.waitUntilTrue(fmt.Sprintf(`count({cluster="vmagent"} offset %v) == %d`, historyLength/2, countSeries(history)))
 
 	s.compareAlerts(func() {
 		s.waitForFirstValues()
