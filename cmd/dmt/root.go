@@ -47,7 +47,11 @@ Exit codes:
 		SilenceErrors: true,
 		SilenceUsage:  true,
 		PersistentPreRunE: func(cmd *cobra.Command, args []string) error {
-			return cli.ApplyDefaults(cmd, args, s.Err)
+			if err := cli.ApplyDefaults(cmd, args, s.Err); err != nil {
+				return err
+			}
+			cli.WarnOfUnknownTZ(cmd, s.Err)
+			return nil
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}

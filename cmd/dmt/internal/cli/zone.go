@@ -3,15 +3,39 @@ package cli
 import (
 	"errors"
 	"fmt"
+	"io"
+	"log/slog"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/window"
 )
+
+// meansUTC matches the values of TZ for which UTC is right: none, its name, and POSIX rules such as UTC0.
+var meansUTC = regexp.MustCompile(`^:?(|UTC|[A-Za-z]{3,}[+-]?00?(:00)*)$`)
+
+// WarnOfUnknownTZ warns if TZ is set and Go cannot load it. Go then silently uses UTC as the local zone,
+// although other programs understand a POSIX rule such as JST-9.
+func WarnOfUnknownTZ(cmd *cobra.Command, stderr io.Writer) {
+	value := os.Getenv("TZ")
+	if meansUTC.MatchString(value) || time.Local.String() != "UTC" {
+		return
+	}
+
+	const effect = "cannot be loaded, so local times are in UTC; set TZ to a name like Asia/Tokyo"
+	if f := cmd.Flags().Lookup("log-format"); f != nil && f.Value.String() == "json" {
+		slog.New(slog.NewJSONHandler(stderr, nil)).Warn("TZ "+effect, "tz", value)
+		return
+	}
+	Notef(stderr, "warning: TZ=%.80q %s", value, effect)
+}
 
 // ParseLocation returns the zone that --tz names.
 func ParseLocation(name string) (*time.Location, error) {
