@@ -122,3 +122,20 @@ func TestDeploy_ImageHasRootCertificates(t *testing.T) {
 	// This is the first file in which Go looks for them on Linux.
 	findIn(t, readDoc(t, "docker/Dockerfile"), `(?s)FROM scratch.*COPY --from=build \S+ (/etc/ssl/certs/ca-certificates\.crt)\n`)
 }
+
+func TestDeploy_ImageHasZoneFiles(t *testing.T) {
+	// This is the first directory in which Go looks for them on Linux.
+	findIn(t, readDoc(t, "docker/Dockerfile"), `(?s)apt-get install [^\n]* tzdata .*FROM scratch.*COPY --from=build \S+ (/usr/share/zoneinfo)\n`)
+}
+
+// A tag with a patch number would miss the security fixes of later ones.
+func TestDeploy_ImageHasTheNewestPatchOfGo(t *testing.T) {
+	got := findIn(t, readDoc(t, "docker/Dockerfile"), `FROM golang:([\d.]+)`)
+	if want := findIn(t, readDoc(t, "../go.mod"), `\ngo (\d+\.\d+)`); got != want {
+		t.Errorf("the image is built with golang:%s, want %s", got, want)
+	}
+}
+
+func TestDeploy_PackageDependsOnZoneFiles(t *testing.T) {
+	findIn(t, readDoc(t, "../.ci/release"), `depends: \[.*(tzdata)`)
+}

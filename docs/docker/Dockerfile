@@ -1,7 +1,9 @@
 # A member, a gateway or an agent in a container. From the top of the repository:
 #
-#	docker build -f docs/docker/Dockerfile -t dmt .
-FROM golang:1.26.8 AS build
+#	docker build --pull --no-cache -f docs/docker/Dockerfile -t dmt .
+FROM golang:1.26-trixie AS build
+# The zone rules that Go compiles in may be a year old. tzdata-legacy has names such as Canada/Pacific.
+RUN apt-get update && apt-get install -y --no-install-recommends tzdata tzdata-legacy
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download
@@ -13,6 +15,7 @@ FROM scratch
 COPY --from=build /out/dmt /usr/local/bin/dmt
 # The root certificates verify an https:// upstream.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
+COPY --from=build /usr/share/zoneinfo /usr/share/zoneinfo
 COPY --from=build --chown=65532:65532 /out/data /data
 ENV PATH=/usr/local/bin
 USER 65532:65532
