@@ -118,6 +118,24 @@ func Format(expression string) (string, error) {
 	return e.Pretty(0), nil
 }
 
+// dropDurationExprs makes a preprocessed expression print its resolved durations. Parts of it are printed and
+// evaluated for other steps than the query's, for which range() and step() would have other values.
+func dropDurationExprs(root parser.Expr) {
+	parser.Inspect(root, func(node parser.Node, _ []parser.Node) error {
+		switch n := node.(type) {
+		case *parser.VectorSelector:
+			n.OriginalOffsetExpr = nil
+		case *parser.MatrixSelector:
+			n.RangeExpr = nil
+		case *parser.SubqueryExpr:
+			n.OriginalOffsetExpr = nil
+			n.RangeExpr = nil
+			n.StepExpr = nil
+		}
+		return nil
+	})
+}
+
 // unwrapParens strips the parentheses and step-invariant wrappers around e, which do not change its
 // value.
 func unwrapParens(e parser.Expr) parser.Expr {

@@ -255,6 +255,7 @@ func (v *evaluation) evaluate(expression string, at Instants) (*Result, error) {
 	if err != nil {
 		return v.forwardUnparsableExpression(expression, at, err)
 	}
+	dropDurationExprs(root)
 	v.labelUsage = collectLabelUsage(root)
 	from, err := v.plan(&root, at)
 	switch {

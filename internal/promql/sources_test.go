@@ -165,6 +165,30 @@ func TestSources_HistoryComesFromTheUpstream(t *testing.T) {
 	})
 }
 
+// Each source evaluates only some of the steps, and the operand of a subquery has steps of its own.
+func TestSources_DurationsAreThoseOfTheWholeQuery(t *testing.T) {
+	withTwoSources(t, remotewrite.Options{}, func(s *twoSources) {
+		s.scrape(shop, "a", longAgo, present)
+		s.receive(shop, "a", 0, present)
+		f := func(expression, resolved string) {
+			t.Helper()
+			at := graph(-600, 600, 120)
+			got, want := s.mustEval(expression, at).Value, s.mustEval(resolved, at).Value
+			if want.String() == "" || got.String() != want.String() {
+				t.Errorf("%s = %v, want %v as for %s", expression, got, want, resolved)
+			}
+		}
+
+		f("sum(increase(x_count[range()/10]))", "sum(increase(x_count[2m]))")
+		f("sum_over_time("+totalRate+"[range()/10:range()/40])", "sum_over_time("+totalRate+"[2m:30s])")
+
+		const median = "histogram_quantile(0.5, rate(x_bucket[1m]))"
+		f(median+" * x_total offset (range()/10)", median+" * x_total offset 2m")
+		f(median+" * max_over_time(x_total[1m:10s] offset (range()/10))", median+" * max_over_time(x_total[1m:10s] offset 2m)")
+		f("max_over_time(("+median+" * increase(x_total[step()]))[1m:30s])", "max_over_time(("+median+" * increase(x_total[2m]))[1m:30s])")
+	})
+}
+
 func TestSources_LagIsNoticedBetweenSurveys(t *testing.T) {
 	withTwoSources(t, remotewrite.Options{}, func(s *twoSources) {
 		const errorRate = `sum(rate(x_count{code="500"}[20s]))`
