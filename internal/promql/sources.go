@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql/parser"
@@ -72,6 +73,9 @@ func (v *evaluation) chooseSources(root parser.Expr, at Instants) (s stepSources
 		return s, err
 	}
 	for _, r := range queries {
+		if v.readsOtherMetrics() {
+			v.findExternalLabelsInOtherForms(r)
+		}
 		if r.coverage.IsPresumed && r.coverage.Err != nil {
 			v.addInfo("%s was not compared with the upstream's series: %v", r.nameAsWritten, r.coverage.Err)
 		}
@@ -191,6 +195,34 @@ func (v *evaluation) compareSelector(r *sketchQuery, fresh bool) (missing spanse
 		return r.coverage.Upstream, nil
 	}
 	return r.coverage.Missing, nil
+}
+
+// findExternalLabelsInOtherForms completes r.coverage.External. dmt serves a histogram in every form, so
+// series that seem to be its own may have come from an upstream that stores another form than r names.
+func (v *evaluation) findExternalLabelsInOtherForms(r *sketchQuery) {
+	report := r.coverage
+	if len(report.Own) == 0 || report.Err != nil {
+		return
+	}
+
+	native := strings.TrimSuffix(r.nameAsWritten, r.classicSuffix)
+	for _, name := range []string{native, native + "_bucket"} {
+		if name == r.nameAsWritten || len(report.External) > 0 {
+			continue
+		}
+
+		req := coverage.Request{
+			Name:   coverage.Name{Stored: r.name, Upstream: name},
+			Filter: r.storageFilter(r.dataSpan),
+			Now:    v.Now,
+		}
+		external, err := v.Coverage.ExternalLabels(v.ctx, req)
+		report.External = external
+		if err != nil && len(external) == 0 {
+			v.addInfo("%s may keep external labels that the upstream's other metrics lack: %v", r.nameAsWritten, err)
+			return
+		}
+	}
 }
 
 // needsLabelsOfUpstream reports whether r depends on a difference between the labels in both sources.

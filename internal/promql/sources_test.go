@@ -369,6 +369,39 @@ func TestSources_ExternalLabels(t *testing.T) {
 	}
 }
 
+func TestSources_ExternalLabelsOfAnotherForm(t *testing.T) {
+	const theirs, ours = `{instance="a",job="shop"}`, `{cluster="eu",instance="a",job="shop"}`
+	f := func(upstreamName, expression, want string) {
+		t.Helper()
+		for _, config := range []string{"global: {external_labels: {cluster: eu}}", ""} {
+			withTwoSources(t, remotewrite.Options{}, func(s *twoSources) {
+				p := s.prometheus
+				p.config = config
+				target := labels.FromStrings(InstanceLabel, "a", "job", "shop")
+				one := func(int64) float64 { return 1 }
+				p.addFloats("limit", target, one)
+				if strings.HasSuffix(upstreamName, "_bucket") {
+					target = labels.NewBuilder(target).Set(LeLabel, "+Inf").Labels()
+				}
+				p.addFloats(upstreamName, target, one) // a survey reads only timestamps
+
+				s.receive(`x{cluster="eu",job="shop"}`, "a", -1800, present)
+				s.wantNoted(expression, instant(600), want, "")
+			})
+		}
+	}
+
+	f("x", "histogram_quantile(0.5, rate(x_bucket[1m])) < limit", theirs+" 0.25")
+	f("x", "rate(x_count[1m]) / limit", theirs+" 1")
+	f("x", "rate(x_sum[1m]) / limit", theirs+" 0.25")
+	f("x_bucket", "histogram_quantile(0.5, rate(x[1m])) < limit", theirs+" 0.25")
+	f("x_bucket", "rate(x_count[1m]) / limit", theirs+" 1")
+
+	// The label stays without other metrics, and if the histogram is not from the upstream.
+	f("x", "histogram_quantile(0.5, rate(x_bucket[1m]))", ours+" 0.25")
+	f("y", "histogram_quantile(0.5, rate(x_bucket[1m])) and on () limit", ours+" 0.25")
+}
+
 func TestSources_DistantHistoryHasTodaysLabels(t *testing.T) {
 	withTwoSources(t, remotewrite.Options{}, func(s *twoSources) {
 		s.scrape(`x{job="shop",node="w"}`, "a", -4*86400, present)

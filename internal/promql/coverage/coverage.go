@@ -165,6 +165,16 @@ func (c *Cache) Compare(ctx context.Context, req Request) (*Report, error) {
 	return r, err
 }
 
+// ExternalLabels returns Report.External alone. It waits like Compare. An error means that labels may be absent.
+func (c *Cache) ExternalLabels(ctx context.Context, req Request) (map[string]string, error) {
+	surveys, err := c.surveysFor(ctx, req)
+	external := make(map[string]string)
+	for _, s := range slices.Backward(surveys) {
+		maps.Copy(external, s.external)
+	}
+	return external, err
+}
+
 // OnTarget returns the conditions that select whole targets.
 func OnTarget(conditions []storage.LabelCondition) []storage.LabelCondition {
 	return slices.DeleteFunc(slices.Clone(conditions), func(c storage.LabelCondition) bool {
