@@ -19,9 +19,10 @@ import (
 
 const emptyMatrix = `{"resultType":"matrix","result":[]}`
 
-// imitateVictoriaMetrics gives the upstream two default settings of that server. It rejects long expressions,
-// and has no result for a range that begins within the last 30 s.
+// imitateVictoriaMetrics gives the upstream the limits of that server. It rejects long expressions, has no
+// result for a range that begins within the last 30 s, and reads all samples of a range. It lists by whole days.
 func (s *twoSources) imitateVictoriaMetrics() {
+	s.prometheus.config = "global: {scrape_interval: 1m}"
 	s.fault = func(_ context.Context, query string) error {
 		if len(query) > 16<<10 {
 			return fmt.Errorf("too long query; got %d bytes", len(query))
@@ -33,8 +34,17 @@ func (s *twoSources) imitateVictoriaMetrics() {
 		if path == "query" && !form.Has("nocache") {
 			s.t.Errorf("%s has no nocache, and would be evaluated 30 s earlier", form)
 		}
-		if start, err := strconv.ParseInt(form.Get("start"), 10, 64); err == nil && path == "query_range" && start > s.now-30 {
+
+		start, _ := strconv.ParseInt(form.Get("start"), 10, 64)
+		end, _ := strconv.ParseInt(form.Get("end"), 10, 64)
+		switch {
+		case path == "query_range" && start > s.now-30:
 			return json.RawMessage(emptyMatrix), nil
+		case path == "query_range" && end-start > 26*hour:
+			s.t.Errorf("%s reads all samples of %d hours", form.Get("query"), (end-start)/hour)
+		case path == "series":
+			form.Set("start", fmt.Sprint(start/day*day))
+			form.Set("end", fmt.Sprint(end/day*day+day-1))
 		}
 		return s.prometheus.probe(ctx, path, form)
 	}
@@ -70,6 +80,37 @@ func TestSources_VictoriaMetricsShowsLossAndDowntime(t *testing.T) {
 		)
 		s.wantSource(`instance="lost"`, -1200, "upstream")
 		s.wantSource(`instance="down"`, -1200, "dmt")
+	})
+}
+
+func TestSources_VictoriaMetricsReadsFewSamples(t *testing.T) {
+	withTwoSources(t, remotewrite.Options{}, func(s *twoSources) {
+		s.imitateVictoriaMetrics()
+		s.play(
+			run{metric: shop, node: "a", every: 120, from: -25 * day, to: present, lost: window.Span{From: -25 * day, To: -4 * day}},
+			run{metric: `x{job="mail"}`, node: "b", every: 120, from: -4 * day, to: present, lost: window.Span{From: -50 * hour, To: -47 * hour}},
+			run{metric: `x{job="shop",code="500"}`, node: "a", every: 60, from: -65 * hour, to: -64 * hour, lost: allTime},
+			run{metric: `x{job="cron"}`, node: "c", every: 60, from: -35 * day, to: -35*day + hour, lost: allTime},
+			run{metric: `x{job="shop",code="200"}`, node: "a", every: 60, from: 0, to: present},
+		)
+		f := func(selector string, at int64, isForwarded bool) {
+			t.Helper()
+			r := s.mustEval("sum(increase(x_count{"+selector+"}[10m]))", instant(at))
+			notes := fmt.Sprint(r.Infos, r.Warnings)
+			if strings.Contains(notes, "1 of 1 steps") != isForwarded || strings.Contains(notes, "not compared") {
+				t.Errorf("{%s} at %d h has the notes %s, want it forwarded: %v", selector, at/hour, notes, isForwarded)
+			}
+		}
+
+		f(`job="mail"`, -48*hour, true)
+		f(`job="mail"`, -46*hour, false)
+		f(`job="shop"`, -24*day, true)
+		f(`job="cron"`, -35*day+hour, true)
+
+		// The short series affects its own step, although the listings of its whole day have it.
+		f(`job="shop"`, -64*hour, true)
+		f(`job="shop"`, -58*hour, false)
+		f(`job="shop"`, -73*hour, false)
 	})
 }
 

@@ -83,6 +83,7 @@ const (
 func withTwoSources(t *testing.T, rules remotewrite.Options, test func(*twoSources)) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &twoSources{testStore: newStore(t, window.ForeverTiers()), prometheus: &referencePrometheus{Querier: promstorage.NoopQuerier()}}
+		s.prometheus.config = "global: {evaluation_interval: 1m}"
 		s.probe = s.prometheus.probe
 		admit := func(ctx context.Context, query string) error {
 			s.calls.Add(1)

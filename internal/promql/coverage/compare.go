@@ -311,6 +311,10 @@ func (s *surveyor) resolveUnproven() error {
 func (s *surveyor) findMissing(series *scrapedSeries, live spanset.Set, first int64) {
 	excluded := s.excludedTime(series.labels)
 	s.excluded.add(series.labels, spanset.Intersect(excluded, series.possible))
+	if len(series.listed) > 0 {
+		s.findMissingListed(series, excluded)
+		return
+	}
 
 	gaps := spanset.Subtract(series.possible, live)
 	for _, gap := range spanset.Subtract(gaps, excluded) {

@@ -93,10 +93,8 @@ func (s *surveyor) locateJobs() error {
 
 // refineStep records when the selected jobs were present and absent within a step.
 func (s *surveyor) refineStep(step window.Span, onJobs string) error {
-	c := s.cache
 	fineStep := s.fineStepSeconds()
-	ages := fmt.Sprintf("min by (job) (%s)", s.scrapeAges(onJobs))
-	list, err := c.upstream.sample(c.ctx, ages, step.From, step.To, fineStep)
+	list, err := s.readScrapeAges(s.selector(onJobs), []string{jobLabel}, step.From, step.To, fineStep)
 
 	for _, sampled := range list {
 		j := s.findOrAddJob(sampled.Metric[jobLabel])

@@ -56,7 +56,7 @@ const (
 	maxExpressionBytes = 12 << 10
 )
 
-// configTTL is how long the upstream's external labels, or a failure to read them, are cached.
+// configTTL is how long the upstream's configuration, or a failure to read it, is cached.
 const configTTL = time.Minute
 
 // prober reads from the upstream's API.
@@ -66,10 +66,15 @@ type prober struct {
 }
 
 type upstreamConfig struct {
-	Global struct {
-		ExternalLabels map[string]string `yaml:"external_labels"`
-	}
+	Global globalConfig
 	readAt time.Time
+}
+
+type globalConfig struct {
+	ExternalLabels map[string]string `yaml:"external_labels"`
+
+	// Prometheus always shows this setting. VictoriaMetrics also serves a configuration, but never has it.
+	EvaluationInterval string `yaml:"evaluation_interval"`
 }
 
 // sampledSeries is an element of the result of a query.
@@ -149,12 +154,12 @@ func (p *prober) listValues(ctx context.Context, label, selector string, span wi
 	return fetch[[]string](ctx, p.call, "label/"+label+"/values", span, form)
 }
 
-// externalLabels returns the last known external labels. Many upstreams do not serve their
-// configuration, so a failure is no error: a survey then infers the labels.
-func (p *prober) externalLabels(ctx context.Context, now time.Time) map[string]string {
+// readConfig returns the last known configuration. Many upstreams do not serve theirs, so a failure is no
+// error: a survey then infers the external labels.
+func (p *prober) readConfig(ctx context.Context, now time.Time) globalConfig {
 	last := p.config.Load()
 	if last != nil && now.Sub(last.readAt).Abs() < configTTL {
-		return last.Global.ExternalLabels
+		return last.Global
 	}
 
 	next := &upstreamConfig{readAt: now}
@@ -163,14 +168,14 @@ func (p *prober) externalLabels(ctx context.Context, now time.Time) map[string]s
 		err = yaml.Unmarshal([]byte(data.YAML), next)
 	}
 	if err != nil {
-		next.Global.ExternalLabels = nil // invalid YAML may have set some
+		next.Global = globalConfig{} // invalid YAML may have set a part
 		if last != nil {
 			next.Global = last.Global
 		}
 	}
 
 	p.config.Store(next)
-	return next.Global.ExternalLabels
+	return next.Global
 }
 
 // Edges returns the values of the label le in the upstream's series. They are not cached.

@@ -107,7 +107,12 @@ func (t term) expression(name Name, index int, now int64) string {
 	}
 
 	counts := fmt.Sprintf("count by (%s) (count_over_time(%s))", strings.Join(groupBy, ","), samples)
-	return fmt.Sprintf(`label_replace(%s, %q, "%d", "", "")`, counts, termLabel, index)
+	return labelTerm(counts, index)
+}
+
+// labelTerm adds termLabel to the results of an expression.
+func labelTerm(expression string, index int) string {
+	return fmt.Sprintf(`label_replace(%s, %q, "%d", "", "")`, expression, termLabel, index)
 }
 
 // ask sets the answers of questions whose spans are not empty and end by now. It begins with the first,

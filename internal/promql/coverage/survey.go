@@ -84,6 +84,8 @@ type scrapedSeries struct {
 	sampled  spanset.Set // times that are known to hold a scrape
 	likely   spanset.Set // between the scrapes of neighbouring steps
 	possible spanset.Set
+
+	listed []window.Span // steps; set only by listShortSeries
 }
 
 // storedSeries is a series of dmt.
@@ -96,8 +98,9 @@ type storedSeries struct {
 type surveyor struct {
 	*survey
 	entryKey
-	cache      *Cache
-	configured map[string]string // the upstream's external labels
+	cache        *Cache
+	configured   map[string]string // the upstream's external labels
+	isPrometheus bool              // the upstream skips the samples between the steps of a range query
 
 	scraped     map[string]*scrapedSeries // by labels
 	jobs        map[string]*job
@@ -122,6 +125,7 @@ func (c *Cache) takeSurvey(
 		return nil, err
 	}
 
+	config := c.upstream.readConfig(c.ctx, now)
 	until := now.Unix() - settleSeconds
 	s := &surveyor{
 		survey: &survey{
@@ -139,13 +143,14 @@ func (c *Cache) takeSurvey(
 			dropped:    map[string]bool{},
 			varying:    map[string]bool{},
 		},
-		entryKey:   key,
-		cache:      c,
-		configured: c.upstream.externalLabels(c.ctx, now),
-		scraped:    map[string]*scrapedSeries{},
-		jobs:       map[string]*job{},
-		doubts:     map[questionKey]*doubt{},
-		exclusions: compiled,
+		entryKey:     key,
+		cache:        c,
+		configured:   config.ExternalLabels,
+		isPrometheus: config.EvaluationInterval != "",
+		scraped:      map[string]*scrapedSeries{},
+		jobs:         map[string]*job{},
+		doubts:       map[questionKey]*doubt{},
+		exclusions:   compiled,
 	}
 
 	span := window.Span{
@@ -190,12 +195,35 @@ func (s *surveyor) acceptPartial(err error) error {
 	return err
 }
 
-// scrapeAges returns an expression for the time since each series' last scrape.
-func (s *surveyor) scrapeAges(matchers ...string) string {
-	return fmt.Sprintf("time() - timestamp(%s) < %d", s.selector(matchers...), lookbackSeconds)
+// readScrapeAges returns the time since each series' last scrape, at from and at every step up to and
+// including until. With groupBy, it returns the shortest time of each group.
+func (s *surveyor) readScrapeAges(selector string, groupBy []string, from, until, step int64) ([]sampledSeries, error) {
+	ages := func(offsetSeconds int64) string {
+		age := fmt.Sprintf("time() - timestamp(%s)", selector)
+		if offsetSeconds > 0 {
+			age = fmt.Sprintf("time() - %d - timestamp(%s offset %[1]ds)", offsetSeconds, selector)
+		}
+
+		recent := fmt.Sprintf("%s < %d", age, lookbackSeconds)
+		if groupBy == nil {
+			return recent
+		}
+		return fmt.Sprintf("min by (%s) (%s)", strings.Join(groupBy, ","), recent)
+	}
+
+	c := s.cache
+	if !s.avoidsRange(step) {
+		return c.upstream.sample(c.ctx, ages(0), from, until, step)
+	}
+
+	limit := maxSeries
+	if s.byTarget {
+		limit = maxTargets
+	}
+	return c.upstream.sampleSparsely(c.ctx, ages, from, until, step, limit)
 }
 
-// scrapeTime converts a point of scrapeAges. Ingestion dates a scrape just before its timestamp.
+// scrapeTime converts a point of readScrapeAges. Ingestion dates a scrape just before its timestamp.
 func scrapeTime(p model.SamplePair) int64 {
 	ageMs := int64(p.Value*1000 + 0.5)
 	ageMs = min(max(0, ageMs), lookbackSeconds*1000)
@@ -207,17 +235,15 @@ func scrapeTime(p model.SamplePair) int64 {
 // the upstream than reading all samples. A listing adds the series that lived between two steps.
 func (s *surveyor) readUpstream(span window.Span) error {
 	c := s.cache
-	ages := s.scrapeAges()
 	merged := c.rules.MergeRules.LabelsOf(s.Stored)
 	removed := slices.Concat(merged, c.rules.ReplicaLabels, []string{"__name__", "le"})
 
 	var kept []string // nil keeps all labels that are not removed
+	var groupBy []string
 	if s.byTarget {
 		kept = []string{jobLabel, instanceLabel, c.rules.NodeLabel, NodeLabel}
 		kept = slices.AppendSeq(kept, maps.Keys(s.configured))
-
-		groupBy := strings.Join(slices.Concat(kept, merged), ",")
-		ages = fmt.Sprintf("min by (%s) (%s)", groupBy, ages)
+		groupBy = slices.Concat(kept, merged)
 	}
 	s.keepsLabel = func(name string) bool {
 		if slices.Contains(removed, name) {
@@ -226,7 +252,7 @@ func (s *surveyor) readUpstream(span window.Span) error {
 		return kept == nil || slices.Contains(kept, name)
 	}
 
-	list, err := c.upstream.sample(c.ctx, ages, s.from, s.until, s.stepSeconds)
+	list, err := s.readScrapeAges(s.selector(), groupBy, s.from, s.until, s.stepSeconds)
 	if err := s.acceptPartial(err); err != nil {
 		return err
 	}
@@ -413,7 +439,12 @@ func (s *surveyor) locateShortSeries(pairs map[string]*pair) error {
 
 	c := s.cache
 	step := s.stepSeconds
-	for _, onNodes := range splitMatcher(c.rules.NodeLabel, nodes) {
+	matchers := splitMatcher(c.rules.NodeLabel, nodes)
+	if len(nodes) > 0 && s.avoidsRange(step) {
+		return s.listShortSeries(isShort, matchers)
+	}
+
+	for _, onNodes := range matchers {
 		counts := fmt.Sprintf("count_over_time(%s[%ds])", s.selector(onNodes), step)
 		list, err := c.upstream.sample(c.ctx, counts, s.from+step, s.until, step)
 		if err := s.acceptPartial(err); err != nil {

@@ -65,7 +65,7 @@ func TestCache_EvictsTheLeastRecentlyUsed(t *testing.T) {
 	})
 }
 
-func TestExternalLabels_CachesAFailure(t *testing.T) {
+func TestReadConfig_CachesAFailure(t *testing.T) {
 	calls := 0
 	config := ""
 	p := &prober{call: func(context.Context, string, url.Values) (json.RawMessage, error) {
@@ -74,9 +74,9 @@ func TestExternalLabels_CachesAFailure(t *testing.T) {
 	}}
 	f := func(at time.Duration, wantCalls int, wantRegion string) {
 		t.Helper()
-		got := p.externalLabels(t.Context(), time.Unix(0, 0).Add(at))
+		got := p.readConfig(t.Context(), time.Unix(0, 0).Add(at)).ExternalLabels
 		if calls != wantCalls || got["region"] != wantRegion {
-			t.Errorf("externalLabels at %v = %v after %d calls, want the region %q after %d", at, got, calls, wantRegion, wantCalls)
+			t.Errorf("readConfig at %v = %v after %d calls, want the region %q after %d", at, got, calls, wantRegion, wantCalls)
 		}
 	}
 
