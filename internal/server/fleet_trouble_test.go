@@ -138,7 +138,12 @@ func TestFleet_CountsSendersInTrouble(t *testing.T) {
 			if got := counts[s.name]; got < least || got > most {
 				t.Errorf("%s: %d values are counted, want %d to %d", s.name, got, least, most)
 			}
-			if isLoss := func(o client.SenderOutcome) bool { return o.Effect == "loss" }; slices.ContainsFunc(outcomesOf(t, c.Client(), s.name), isLoss) {
+
+			// Only a restart that has passed as a partial fall may be listed as a loss.
+			isLoss := func(o client.SenderOutcome) bool { return o.Effect == "loss" }
+			mayBePartial := slices.ContainsFunc(s.history, func(sample streamtest.Sample) bool { return sample.MayBePartial })
+			hasLost := mayBePartial && counts[s.name] < s.history.ByResetRule(s.protocol == "classic")
+			if !hasLost && slices.ContainsFunc(outcomesOf(t, c.Client(), s.name), isLoss) {
 				t.Errorf("%s: the outcomes are %+v, want no loss", s.name, outcomesOf(t, c.Client(), s.name))
 			}
 			s.checkMinutes(t, c.Client(), begin)

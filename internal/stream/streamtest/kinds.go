@@ -69,6 +69,8 @@ var Honest = []Kind{
 	{"batches between deploys", batchesBetweenDeploys},
 	{"equal bursts between deploys", likePartialFalls(inOneBucket(burstsBetweenDeploys))},
 	{"runs replace each other", likePartialFalls(replacedRuns)},
+	{"warm-up after a failed scrape", likePartialFalls(warmUps(true))},
+	{"warm-up without a failed scrape", likePartialFalls(warmUps(false))},
 	{"any three troubles", likePartialFalls(afterCalm(time.Hour, day, anyOf(healthyTroubles, honestTroubles, honestTroubles)))},
 }
 

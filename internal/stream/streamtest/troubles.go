@@ -207,6 +207,29 @@ func burstsBetweenDeploys(g *generator) History {
 	return s.history
 }
 
+// warmUps returns the generator of a quiet service that fills a cache at each start, and is deployed
+// about hourly. The warm-up has between a tenth and two thirds of a process's values.
+func warmUps(failsScrape bool) func(*generator) History {
+	return func(g *generator) History {
+		g.rate = g.logUniform(minRate, 2)
+		size := g.logUniform(0.15, 1.5) * g.rate * time.Hour.Seconds()
+		s := &service{generator: g, counter: g.oldCounter(time.Hour)}
+		s.add(g.draw(size, shares))
+		s.scrape()
+
+		for range 4 {
+			s.serveFor(g.between(45*time.Minute, 65*time.Minute), 1)
+			if failsScrape {
+				s.failScrape()
+			}
+			s.restart()
+			s.measure(&s.counter, size, shares)
+		}
+		s.serveFor(10*time.Minute, 1)
+		return s.history
+	}
+}
+
 // replacedRuns shows the histogram of a job until its next run replaces it, as a Pushgateway does.
 func replacedRuns(g *generator) History {
 	size, period := g.logUniform(10, 5000), g.between(9*time.Minute, 13*time.Minute)
