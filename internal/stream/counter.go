@@ -245,7 +245,7 @@ func (c *comparison) mayBeRestart() bool {
 // allowsRestart reports whether a new process can have sent a point that has fallen.
 func (c *comparison) allowsRestart() bool {
 	switch {
-	case c.doubt == inDoubt, c.hasOTLPStartTime(), c.continuesLowerCounter():
+	case c.doubt == inDoubt, c.point.hasOTLPStartTime(), c.continuesLowerCounter():
 		return false
 	case c.point.At-c.last.lastPointAt < int64(minRestartTime):
 		return false
@@ -289,7 +289,7 @@ func (c *comparison) isSameProcess() bool {
 }
 
 // hasOTLPStartTime reports whether a restart would have given the point another stream.
-func (c *comparison) hasOTLPStartTime() bool { return c.point.Replica == 0 && c.point.Start != 0 }
+func (p *Point) hasOTLPStartTime() bool { return p.Replica == 0 && p.Start != 0 }
 
 // areDifferent reports whether two numbers are known, and differ by more than rounding explains.
 func areDifferent(a, b float64) bool { return math.Abs(a-b) > 1e-9*math.Abs(a) }

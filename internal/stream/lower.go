@@ -118,7 +118,7 @@ func (c *comparison) growthOfLowerCounter() *histogram {
 func (c *comparison) showsRestartAtLowerCounter(added histogram, grew bool) bool {
 	lower, gap := c.other.values, time.Duration(c.point.At-c.other.since)
 	switch {
-	case lower == nil, lower.isEmpty(), c.doubt == inDoubt, c.held.isStep(), c.hasOTLPStartTime():
+	case lower == nil, lower.isEmpty(), c.doubt == inDoubt, c.held.isStep(), c.point.hasOTLPStartTime():
 		return false
 	case c.doubt == wary && (grew || gap > watchPeriod): // the point may belong to any old counter
 		return false

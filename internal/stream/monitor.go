@@ -44,6 +44,12 @@ type restartStreak struct {
 	lastAt int64
 	length int
 	counts foldedCounts // of the last restart
+
+	// These describe the points since that restart, from the replica that showed it.
+	replica  uint64
+	seenAt   int64 // time of the newest one
+	interval int64 // between the newest two
+	isIdle   bool  // the stream had no new values in that interval
 }
 
 // foldedCounts is a histogram of fixed size. It adds up the buckets whose powers of two are equal,
@@ -84,6 +90,8 @@ type Observation struct {
 	reason    outcome.Reason
 	restart   *foldedCounts // the point's counts, if it counts in full
 	hasFallen bool
+	hasEnded  bool   // an end marker precedes the restart
+	since     int64  // Result.Since
 	burst     uint64 // number of values in a rise that counts at the next point
 	isHeld    bool
 	otherSum  *summary
@@ -91,7 +99,7 @@ type Observation struct {
 
 // Observation returns the argument for Monitor.Observe.
 func (r *Result) Observation() Observation {
-	o := Observation{reason: r.Reason(), isHeld: r.IsHeld, otherSum: r.otherSum}
+	o := Observation{reason: r.Reason(), hasEnded: r.hasEnded, since: r.Since, isHeld: r.IsHeld, otherSum: r.otherSum}
 	if r.Verdict != Implausible {
 		o.restart = r.restartCounts
 	}
@@ -148,19 +156,23 @@ func (m *Monitor) ScrapedUntil(source Source, t int64) int64 {
 // Result.Reason, unless the point repeats an earlier event. If the point's values are held, the
 // second result tells whether to list them as ReasonKeepsRestarting once they are confirmed.
 func (m *Monitor) Observe(id *Identity, p *Point, o Observation) (_ outcome.Reason, keepsRestarting bool) {
-	if !o.hasFallen && o.burst == 0 && o.otherSum == nil {
+	if !p.Cumulative {
 		return o.reason, false
 	}
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
+	if o.restart == nil {
+		m.observeAfterRestart(id, p, o)
+	}
+
 	// Once a series has fallen, its large rises may lead to another process.
 	if o.hasFallen && m.bursts.get(id.Key) != 0 {
 		m.bursts.set(id.Key, 0, maxRecurrences)
 	}
 
-	keepsRestarting = o.restart != nil && m.observeRestart(id, p, *o.restart)
+	keepsRestarting = o.restart != nil && m.observeRestart(id, p, o)
 	switch {
 	case o.burst != 0 && m.isRecurringBurst(id.Key, o.burst):
 		return reasonExpectedJump, false
@@ -200,19 +212,20 @@ func (m *Monitor) isRecurringBurst(key Key, n uint64) bool {
 
 // observeRestart records a point that counts in full, and reports whether its series keeps
 // restarting.
-func (m *Monitor) observeRestart(id *Identity, p *Point, counts foldedCounts) bool {
+func (m *Monitor) observeRestart(id *Identity, p *Point, o Observation) bool {
 	key := id.LegacyKey // unlike Key, it does not depend on the start time
 	before := m.restarts.get(key)
 	isSoon := before.lastAt < p.At && p.At-before.lastAt <= int64(restartInterval)
-	next := restartStreak{lastAt: p.At, length: 1, counts: counts}
+	next := restartStreak{lastAt: p.At, length: 1, counts: *o.restart, replica: p.Replica, seenAt: p.At}
+
+	isSuspect := isSoon && !m.wasDropped(id, p, o, before)
 
 	// With a start time, OTLP counts each run of a job exactly. Its restarts matter only if an SDK may
 	// have moved the start of growing totals. Jobs without an instance ID may share their identity.
-	isSuspect := isSoon
-	if p.Replica == 0 && p.Start != 0 {
+	if p.hasOTLPStartTime() {
 		startsAtPredecessor := time.Duration(p.Start-before.lastAt).Abs() <= time.Second
-		mayContainPredecessor := id.BareFamily != 0 && counts.exceeds(before.counts)
-		isSuspect = isSoon && (startsAtPredecessor || mayContainPredecessor)
+		mayContainPredecessor := id.BareFamily != 0 && next.counts.exceeds(before.counts)
+		isSuspect = isSuspect && (startsAtPredecessor || mayContainPredecessor)
 	}
 
 	if isSuspect {
@@ -220,6 +233,34 @@ func (m *Monitor) observeRestart(id *Identity, p *Point, counts foldedCounts) bo
 	}
 	m.restarts.set(key, next, maxRecurrences)
 	return next.length > suspectRestarts
+}
+
+// observeAfterRestart records a point that is no restart, if its stream has recently had one.
+func (m *Monitor) observeAfterRestart(id *Identity, p *Point, o Observation) {
+	s := m.restarts.get(id.LegacyKey)
+	if p.Replica != s.replica || p.At <= s.seenAt || p.At-s.lastAt > int64(restartInterval) {
+		return
+	}
+
+	// Another replica may have brought the new values since the previous point.
+	s.isIdle = o.reason == ReasonRepeated && ceilMs(o.since) <= ceilMs(s.seenAt)
+	s.interval = p.At - s.seenAt
+	s.seenAt = p.At
+	m.restarts.set(id.LegacyKey, s, maxRecurrences)
+}
+
+// wasDropped reports whether the exporter had dropped an idle series before it restarted. A crash ends
+// a series in the middle of its traffic, and a Pushgateway keeps showing an idle one.
+func (m *Monitor) wasDropped(id *Identity, p *Point, o Observation, before restartStreak) bool {
+	wasAbsent := o.hasEnded || p.At-before.seenAt > before.interval+before.interval/2
+	if before.isIdle && wasAbsent {
+		return true
+	}
+
+	// A series that is dropped at its first idle scrape is absent while its sender is scraped. But so is
+	// one whose SDK exports only changes, and may have moved its start time.
+	scrapes := m.scrapes.get(Source{id.Sender.ID, before.replica})
+	return !p.hasOTLPStartTime() && scrapes.ScrapedUntil(p.At-int64(AbsenceDelay)) > before.seenAt
 }
 
 // observeOtherSum records a point with the counts of its checkpoint, but another sum. It reports

@@ -58,16 +58,87 @@ func TestMonitor_ReportsOnlyTheFirstOfRegularBatches(t *testing.T) {
 	f(80_000, "jump", "unexplained_jump")
 }
 
+func TestMonitor_DoesNotReportASeriesThatIsDroppedWhenIdle(t *testing.T) {
+	// Each character of a run is one scrape, every 30 s. At "+" the series has new values, and at "=" none.
+	// At "." it is absent while its sender is scraped. At "x" it is absent, and dmt knows of no scrape.
+	for _, c := range []struct {
+		name, run string
+		want      bool
+	}{
+		{"dropped for one scrape", "++=.", false},
+		{"dropped for minutes", "+====......", false},
+		{"dropped at its first idle scrape", "++.....", false},
+		{"the only series is dropped", "+==xx", false},
+		{"crash loop", "+=+", true},
+		{"crash loop with a failed scrape", "+=+x", true},
+		{"crash loop with back-off", "++xxxxxxxxxx", true},
+		{"runs in a Pushgateway", "+=====", true},
+	} {
+		for formName, form := range pointForms {
+			for _, hasEndMarkers := range []bool{false, true} {
+				if hasEndMarkers && formName == "otlp" {
+					continue
+				}
+
+				s := monitoredStore{fakeStore: newFormat7Store(t)}
+				s.playRuns(c.run, form, hasEndMarkers, 1)
+				if got := slices.Contains(s.problems, ReasonKeepsRestarting.Code); got != c.want {
+					t.Errorf("%s, %s, end markers %t: the problems are %v, want keeps_restarting: %t",
+						c.name, formName, hasEndMarkers, s.problems, c.want)
+				}
+			}
+		}
+
+		s := monitoredStore{fakeStore: newFormat7Store(t)}
+		s.playRuns(c.run, pointForms["native"], true, 2)
+		if got := slices.Contains(s.problems, ReasonKeepsRestarting.Code); got != c.want {
+			t.Errorf("%s, two replicas: the problems are %v, want keeps_restarting: %t", c.name, s.problems, c.want)
+		}
+	}
+}
+
+// playRuns sends eight runs of a series. Each begins from zero, and has fewer values than the one before.
+func (s *monitoredStore) playRuns(run string, form func(float64, ...uint64) Point, hasEndMarkers bool, replicas uint64) {
+	id := scrapedIdentity("a")
+	var seconds float64
+	for values := uint64(9); values > 1; values-- {
+		var total uint64
+		for i, scrape := range run {
+			seconds += 30
+			if scrape == '+' {
+				total += values
+			}
+
+			for replica := range replicas {
+				p := form(seconds+float64(replica), total)
+				p.Replica += replica
+				if scrape != 'x' {
+					s.monitor.RecordScrapes(Source{id.Sender.ID, p.Replica}, p.At, p.At)
+				}
+
+				switch {
+				case scrape == '+' || scrape == '=':
+					s.observe(id, p)
+				case hasEndMarkers && (run[i-1] == '+' || run[i-1] == '='):
+					s.apply(id, Point{At: p.At, Cumulative: true, Replica: p.Replica, End: true})
+				}
+			}
+		}
+	}
+}
+
 func TestMonitor_ReportsRestartsWithStartTimesOnlyIfValuesMayRepeat(t *testing.T) {
 	for _, c := range []struct {
 		name          string
 		hasInstanceID bool
-		pause, growth int // seconds between a point and the next start; further values in each point
+		pause, growth int  // seconds between a point and the next start; further values in each point
+		isDropped     bool // each run has an idle point, and is then absent
 		want          bool
 	}{
 		{name: "scheduled job", hasInstanceID: true, pause: 56},
 		{name: "start moves to the last point", want: true},
 		{name: "start moves, and totals grow", hasInstanceID: true, pause: 56, growth: 10, want: true},
+		{name: "dropped when idle, and totals grow", hasInstanceID: true, pause: 56, growth: 10, isDropped: true},
 		{name: "jobs without an instance ID", pause: 56, growth: 10},
 	} {
 		s := monitoredStore{fakeStore: newFormat7Store(t)}
@@ -79,6 +150,9 @@ func TestMonitor_ReportsRestartsWithStartTimesOnlyIfValuesMayRepeat(t *testing.T
 			}
 			end := float64(60 * (run + 1))
 			s.observe(id, cumulativePoint(end-60+float64(c.pause), end, uint64(40+run*c.growth)))
+			if c.isDropped {
+				s.observe(id, cumulativePoint(end-60+float64(c.pause), end+15, uint64(40+run*c.growth)))
+			}
 		}
 
 		if got := slices.Contains(s.problems, ReasonKeepsRestarting.Code); got != c.want {

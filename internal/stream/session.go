@@ -352,6 +352,7 @@ func (s *Session) subtractCheckpoint(p Point, r *Result) error {
 	if d.move == restart {
 		n.lastRestartAt = p.At
 		r.restartCounts = all.fold()
+		r.hasEnded = c.hasEnded
 	}
 
 	if c.restartedAt != 0 {
