@@ -26,8 +26,8 @@ const (
 	// more and follows a change of the interval later. A smaller one has too few points of the slowest senders.
 	historyCycles = 5
 
-	// numSampledNodes is how many nodes are examined on their own. A larger sample slows down every rate. A
-	// smaller one more often has only new or idle nodes.
+	// numSampledNodes is how many nodes are chosen by name, or as the busiest of a job, to be examined on their
+	// own. A larger sample slows down every rate. A smaller one more often has only new or idle nodes.
 	numSampledNodes = 4
 
 	// A cycle must have this many times fewer mismatches than any shorter distance. With larger values, a few
@@ -51,6 +51,19 @@ type reportingSchedule struct {
 	cycles          []int64
 	cycleSeconds    int64 // the common multiple of cycles
 	intervalSeconds int64 // between two points of a sender; 0 if it is unknown, or differs between senders
+	hasCycleOfNode  bool  // a single node shows one of the cycles, and not only a job as a whole
+}
+
+// includes reports whether a cycle is the common multiple of some of r.cycles. A longer one would not do,
+// because it does not fit every window.
+func (r reportingSchedule) includes(cycleSeconds int64) bool {
+	common := int64(1)
+	for _, cycle := range r.cycles {
+		if cycleSeconds%cycle == 0 {
+			common = lcm(common, cycle)
+		}
+	}
+	return common == cycleSeconds
 }
 
 // senderKey identifies one job, on one node or on window.AllNodes.
@@ -66,6 +79,12 @@ func senderOf(labels []window.Label, node string) senderKey {
 
 // pointHistories has, for each sender and consecutive base buckets, the number of nodes with a point.
 type pointHistories map[senderKey][]int
+
+// senderHistories is the evidence for a schedule.
+type senderHistories struct {
+	points  pointHistories
+	traffic trafficByJob // nil for a single node
+}
 
 // hasPointInLast reports whether any sender has a point in the given number of newest buckets.
 func (h pointHistories) hasPointInLast(buckets int) bool {
@@ -84,8 +103,8 @@ func (v *evaluation) inferSchedule(s *resolvedSelector, span window.Span) (repor
 		if err != nil {
 			return reportingSchedule{}, err
 		}
-		schedule, err := v.combineCycles(s, histories, span.To)
-		if err != nil || schedule.cycleSeconds > 0 || histories.hasPointInLast(livenessGapSeconds/int(v.Tiers.Base())) {
+		schedule, err := v.findSchedule(s, histories, span.To)
+		if err != nil || schedule.cycleSeconds > 0 || histories.points.hasPointInLast(livenessGapSeconds/int(v.Tiers.Base())) {
 			return schedule, err
 		}
 
@@ -105,7 +124,7 @@ func (v *evaluation) inferScheduleAt(s *resolvedSelector, end int64) (reportingS
 		if err != nil {
 			return reportingSchedule{}, err
 		}
-		return v.combineCycles(s, histories, end)
+		return v.findSchedule(s, histories, end)
 	})
 }
 
@@ -155,6 +174,7 @@ func (v *evaluation) combineCycles(s *resolvedSelector, histories pointHistories
 		schedule.cycles = append(schedule.cycles, cycle)
 		if sender.node != window.AllNodes {
 			intervals = append(intervals, interval)
+			schedule.hasCycleOfNode = true
 		}
 	}
 
@@ -245,11 +265,11 @@ func findCycle(nodeCounts []int, bucketSeconds int64) (buckets, points int) {
 // readHistories returns the points of s before a time: of a sample of its nodes, and of each job as a whole.
 // Reading all nodes would cost more than most queries. The fleet rows of a job cover the others, and are kept
 // for longer, but show no cycle if its nodes are evenly staggered or come and go.
-func (v *evaluation) readHistories(s *resolvedSelector, end int64) (pointHistories, error) {
+func (v *evaluation) readHistories(s *resolvedSelector, end int64) (senderHistories, error) {
 	short, long := v.historySpan(end, 1), v.historySpan(end, historyCycles)
 	sample, err := v.sampleNodes(s, end)
 	if err != nil {
-		return nil, err
+		return senderHistories{}, err
 	}
 	if len(sample) == 0 {
 		return v.readJobHistories(s, long)
@@ -260,12 +280,12 @@ func (v *evaluation) readHistories(s *resolvedSelector, end int64) (pointHistori
 	readNodes := startIfRemote(v, func() (pointHistories, error) { return v.readNodeHistories(s, sample, short) })
 	jobs, err := v.readJobHistories(s, short)
 	if err != nil {
-		return nil, err
+		return senderHistories{}, err
 	}
-	if jobs.areConclusive(base) {
+	if jobs.points.areConclusive(base) {
 		nodes, err := readNodes()
 		if err != nil || len(nodes) > 0 && nodes.areConclusive(base) {
-			maps.Copy(jobs, nodes)
+			maps.Copy(jobs.points, nodes)
 			return jobs, err
 		}
 	}
@@ -273,7 +293,7 @@ func (v *evaluation) readHistories(s *resolvedSelector, end int64) (pointHistori
 }
 
 // readLongHistories returns the histories of some nodes, with their baselines, and those of whole jobs.
-func (v *evaluation) readLongHistories(s *resolvedSelector, nodes []string, span window.Span) (pointHistories, error) {
+func (v *evaluation) readLongHistories(s *resolvedSelector, nodes []string, span window.Span) (senderHistories, error) {
 	var histories pointHistories
 	f := s.storageFilter(span)
 	f.Labels = append(f.Labels, match.In(match.Node, nodes...))
@@ -284,15 +304,15 @@ func (v *evaluation) readLongHistories(s *resolvedSelector, nodes []string, span
 		return window.Span{}
 	})
 	readLiveGroups := startIfRemote(v, func() ([]storage.LiveGroup, error) { return v.Source.LiveGroups(ctx, f, s.senderLabels(), true) })
-	readJobs := startIfRemote(v, func() (pointHistories, error) { return v.readJobHistories(s, span) })
+	readJobs := startIfRemote(v, func() (senderHistories, error) { return v.readJobHistories(s, span) })
 
 	histories, err := v.readNodeHistories(s, nodes, span)
 	if err != nil {
-		return nil, err
+		return senderHistories{}, err
 	}
 	groups, err := readLiveGroups()
 	if err != nil {
-		return nil, err
+		return senderHistories{}, err
 	}
 
 	// A new series begins with a baseline, which is a point without values.
@@ -304,8 +324,8 @@ func (v *evaluation) readLongHistories(s *resolvedSelector, nodes []string, span
 	}
 
 	jobs, err := readJobs()
-	maps.Copy(histories, jobs)
-	return histories, err
+	maps.Copy(histories, jobs.points)
+	return senderHistories{histories, jobs.traffic}, err
 }
 
 // historySpan returns the time of some of the longest cycles before an end.
@@ -334,17 +354,21 @@ func (v *evaluation) sampleNodes(s *resolvedSelector, end int64) ([]string, erro
 // chance can produce a nearly regular pattern.
 func (h pointHistories) areConclusive(bucketSeconds int64) bool {
 	for _, counts := range h {
-		cycle, _ := findCycle(counts, bucketSeconds)
-		isExact := cycle > 0 && slices.Equal(counts[cycle:], counts[:len(counts)-cycle])
-		if !isExact && slices.Contains(counts, 0) {
+		if slices.Contains(counts, 0) && !repeatsExactly(counts, bucketSeconds) {
 			return false
 		}
 	}
 	return true
 }
 
+// repeatsExactly reports whether a history has a cycle without any mismatch.
+func repeatsExactly(nodeCounts []int, bucketSeconds int64) bool {
+	cycle, _ := findCycle(nodeCounts, bucketSeconds)
+	return cycle > 0 && slices.Equal(nodeCounts[cycle:], nodeCounts[:len(nodeCounts)-cycle])
+}
+
 // readJobHistories returns the histories of whole jobs in a span.
-func (v *evaluation) readJobHistories(s *resolvedSelector, span window.Span) (pointHistories, error) {
+func (v *evaluation) readJobHistories(s *resolvedSelector, span window.Span) (senderHistories, error) {
 	q := v.historyQuery(s, span)
 	histories := make(pointHistories)
 
@@ -354,17 +378,20 @@ func (v *evaluation) readJobHistories(s *resolvedSelector, span window.Span) (po
 		for sender, counts := range ofNode {
 			histories[senderKey{sender.job, window.AllNodes}] = counts
 		}
-		return histories, err
+		return senderHistories{points: histories}, err
 	}
 
+	traffic := make(trafficByJob)
 	err := v.Source.QueryWindows(v.ctx, q, func(part storage.WindowsPart) error {
 		for i := range part.Results {
 			r := &part.Results[i]
-			histories.record(senderOf(r.Labels, window.AllNodes), q.Windows, r.Span, r.Nodes)
+			sender := senderOf(r.Labels, window.AllNodes)
+			histories.record(sender, q.Windows, r.Span, r.Nodes)
+			traffic.record(sender.job, q.Windows, r)
 		}
 		return nil
 	})
-	return histories, ignoreUnknownMetric(err)
+	return senderHistories{histories, traffic}, ignoreUnknownMetric(err)
 }
 
 // readNodeHistories returns the histories of the listed nodes in a span.

@@ -81,17 +81,9 @@ func (v *evaluation) fitRates(rates []*sketchQuery, length int64) error {
 
 // hasExactValues reports whether a job or a sampled node of s has values in a span, and no imported histogram.
 func (v *evaluation) hasExactValues(s *resolvedSelector, span window.Span) (bool, error) {
-	var found atomic.Bool
-	numbers := evaluate.Numbers{
-		OnSeries:      func(evaluate.Series) error { return nil },
-		OnExactValues: func() { found.Store(true) },
-	}
-
-	// Without an estimate, only the counts of the sketches would be read.
-	q := s.storageQuery(window.Query{GroupBy: s.senderLabels(), Quantiles: []float64{0.5}})
-	q.Windows = []window.Span{span}
-	if _, err := v.Source.QueryNumbers(v.ctx, q, numbers); err != nil || found.Load() {
-		return found.Load(), ignoreUnknownMetric(err)
+	windows := []window.Span{span}
+	if isExact, err := v.readsExactValues(s, nil, windows); err != nil || isExact {
+		return isExact, err
 	}
 
 	// A job can have senders of both kinds.
@@ -99,9 +91,25 @@ func (v *evaluation) hasExactValues(s *resolvedSelector, span window.Span) (bool
 	if err != nil || len(sample) == 0 {
 		return false, err
 	}
-	q.Query.Nodes, q.Query.NodeSyntax = sample, window.LiteralNodes
-	q.Query.ByNode = true
-	_, err = v.Source.QueryNumbers(v.ctx, q, numbers)
+	return v.readsExactValues(s, sample, windows)
+}
+
+// readsExactValues reports whether one of the listed nodes of s has values in some window, and no imported
+// histogram there. If nodes is nil, it examines each job as a whole instead.
+func (v *evaluation) readsExactValues(s *resolvedSelector, nodes []string, windows []window.Span) (bool, error) {
+	// Without an estimate, only the counts of the sketches would be read.
+	q := s.storageQuery(window.Query{GroupBy: s.senderLabels(), Quantiles: []float64{0.5}})
+	q.Windows = windows
+	if nodes != nil {
+		q.Query.Nodes, q.Query.NodeSyntax = nodes, window.LiteralNodes
+		q.Query.ByNode = true
+	}
+
+	var found atomic.Bool
+	_, err := v.Source.QueryNumbers(v.ctx, q, evaluate.Numbers{
+		OnSeries:      func(evaluate.Series) error { return nil },
+		OnExactValues: func() { found.Store(true) },
+	})
 	return found.Load(), ignoreUnknownMetric(err)
 }
 
