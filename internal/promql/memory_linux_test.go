@@ -1,9 +1,11 @@
 package promql
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"os"
+	"runtime"
 	"strings"
 	"syscall"
 	"testing"
@@ -46,7 +48,17 @@ func TestDeclareParsing_CompilesAHugePatternOnlyWithRoomInTheDataSegment(t *test
 		}
 	}
 
-	limitDataSegment(t, 300)
+	// Earlier tests may have left free ranges in the heap, which would count as room.
+	var stats runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&stats)
+	var filling [][]byte
+	for range stats.HeapIdle >> 20 {
+		filling = append(filling, bytes.Repeat([]byte{1}, 1<<20))
+	}
+
+	limitDataSegment(t, 200)
 	f(500_000, nil)
 	f(2_000_000, querymem.ErrExhausted)
+	runtime.KeepAlive(filling)
 }

@@ -2,17 +2,22 @@ package querymem
 
 import "fmt"
 
-// minCheckedBlockBytes is the size from which a block may find no free range in the heap.
-const minCheckedBlockBytes = 32 << 20
+const (
+	// minCheckedBlockBytes is the size from which a block may find no free range in the heap.
+	minCheckedBlockBytes = 32 << 20
 
-// noAddressesError is ErrExhausted with a cause that waiting does not remove.
+	// largestBlockDivisor gives the largest of the compiler's blocks as a part of their sum.
+	largestBlockDivisor = 4
+)
+
+// noAddressesError is ErrExhausted with a cause that may outlast the other queries.
 type noAddressesError struct{ needBytes, freeBytes int64 }
 
 func (noAddressesError) Unwrap() error { return ErrExhausted }
 
 func (e noAddressesError) Error() string {
-	return fmt.Sprintf("a regular expression needs %d MiB in one piece, but earlier queries have left only %d MiB of this server's "+
-		"data segment: shorten it, ask another server, or raise ulimit -d", e.needBytes>>20, e.freeBytes>>20)
+	return fmt.Sprintf("a regular expression needs %d MiB in large pieces, but this server's data segment has only %d MiB of those: "+
+		"retry, shorten it, ask another server, or raise ulimit -d", e.needBytes>>20, e.freeBytes>>20)
 }
 
 // CheckPattern returns an error that wraps ErrExhausted if compiling a regular expression might kill the process. The
@@ -24,8 +29,14 @@ func (a *Account) CheckPattern(blockBytes int) error {
 	if a == nil || blockBytes < minCheckedBlockBytes {
 		return nil
 	}
-	if free := a.budget.freeDataBytes(); free < int64(blockBytes) {
-		return noAddressesError{int64(blockBytes), max(0, free)}
+
+	need := int64(blockBytes)
+	free := max(0, a.budget.freeDataBytes())
+	if free < need { // the search takes a garbage collection
+		free += a.budget.idleHeapBytes(need / largestBlockDivisor)
+	}
+	if free < need {
+		return noAddressesError{need, free}
 	}
 	return nil
 }

@@ -60,7 +60,9 @@ type Budget struct {
 	stop     <-chan struct{}
 	arrivals atomic.Uint64
 
-	freeDataBytes func() int64 // tests replace it
+	// Tests replace these functions.
+	freeDataBytes func() int64
+	idleHeapBytes func(minRangeBytes int64) int64
 
 	mu              sync.Mutex // guards the fields below and all requests
 	classes         []*class   // by ascending cost
@@ -76,11 +78,15 @@ func New(limits Limits, stop <-chan struct{}) *Budget {
 	}
 
 	quarter := max(1, shared/4)
-	return &Budget{process: newProcessLimit(limits.ProcessBytes), stop: stop, freeDataBytes: readFreeDataBytes, classes: []*class{
+	classes := []*class{
 		{Stats: Stats{Class: "small", ShareBytes: quarter}, maxQueryBytes: 1 << 20},
 		{Stats: Stats{Class: "medium", ShareBytes: quarter}, maxQueryBytes: 16 << 20},
 		{Stats: Stats{Class: "large", ShareBytes: 2 * quarter}, maxQueryBytes: math.MaxInt64},
-	}}
+	}
+	return &Budget{
+		process: newProcessLimit(limits.ProcessBytes), stop: stop, classes: classes,
+		freeDataBytes: readFreeDataBytes, idleHeapBytes: measureIdleHeapBytes,
+	}
 }
 
 // Stats returns the state of each class.
