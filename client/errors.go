@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"strings"
@@ -10,6 +9,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -73,8 +73,6 @@ type RefusedError struct {
 	// are 0 for a query or command. Values is also 0 if it is unknown which sketches of a batch
 	// were rejected.
 	Sketches, Values uint64
-
-	cause string // Message without the field that a cluster's message begins with, or empty
 }
 
 // Error returns the number of rejected values, the field, the message and the reason.
@@ -89,7 +87,7 @@ func (e *RefusedError) Error() string {
 	if e.Field != "" {
 		b.WriteString(": " + e.Field)
 	}
-	if text := cmp.Or(e.cause, e.Message); text != "" {
+	if text := textmatch.WithoutField(e.Message, e.Field); text != "" {
 		b.WriteString(": " + text)
 	}
 	if e.Reason != "" {

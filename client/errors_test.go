@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -59,4 +60,17 @@ func TestClient_SaysThatAMemberWithoutAMethodIsTooOld(t *testing.T) {
 		_, err = c.Tokens(t.Context())
 		f("Tokens", err, api.ReasonUnknownMethod)
 	})
+}
+
+func TestRefusedError_ComparesByItsExportedFields(t *testing.T) {
+	t.Parallel()
+	err := rpcErrorToClientError(api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, "step", "1s"), "is zero"))
+
+	want := RefusedError{Reason: api.ReasonRange, Field: "step", Limit: "1s", Message: "step: is zero"}
+	if got, ok := errors.AsType[*RefusedError](err); !ok || *got != want {
+		t.Errorf("error = %#v, want %#v", err, want)
+	}
+	if text := "refused: step: is zero (" + api.ReasonRange + ")"; err.Error() != text || want.Error() != text {
+		t.Errorf("the errors are %q and %q, want %q", err, want.Error(), text)
+	}
 }

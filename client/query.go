@@ -275,10 +275,10 @@ func rpcErrorToClientError(err error) error {
 		return fmt.Errorf("%w: %w", ErrUnavailable, wrapNoLeader(err))
 	}
 	decision := classifyError(err)
-	message, cause := api.MessageOf(err), api.CauseOf(err)
+	message := api.MessageOf(err)
 	switch decision.reason {
 	case api.ReasonUnknownMetric:
-		return fmt.Errorf("%w: %s", ErrUnknownMetric, cause)
+		return fmt.Errorf("%w: %s", ErrUnknownMetric, api.CauseOf(err))
 	case api.ReasonNoData:
 		return ErrNoData
 	case api.ReasonUnknownMethod: // the member's list of its methods is for callers who type a path
@@ -287,11 +287,10 @@ func rpcErrorToClientError(err error) error {
 	if decision.reason == "" {
 		decision.reason = connect.CodeOf(err).String()
 		if connect.CodeOf(err) == connect.CodeUnimplemented {
-			const advice = ": the member is too old for this request, upgrade it first"
-			message, cause = message+advice, cause+advice
+			message += ": the member is too old for this request, upgrade it first"
 		}
 	}
-	return &RefusedError{Reason: decision.reason, Field: decision.invalidField, Limit: decision.exceededLimit, Message: message, cause: cause}
+	return &RefusedError{Reason: decision.reason, Field: decision.invalidField, Limit: decision.exceededLimit, Message: message}
 }
 
 // Outliers ranks nodes by how much they shift the overall median, and returns the median without

@@ -170,7 +170,7 @@ func baseQueryError(err error) error {
 		return baseError{err}
 	}
 	// Flag parsing cannot catch a malformed pattern, because it may be the name of a node.
-	refused.Field = "base_" + refused.Field
+	cli.RenameField(refused, "base_"+refused.Field)
 	return refused
 }
 

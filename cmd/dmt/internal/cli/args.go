@@ -12,6 +12,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/flagerr"
+	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -73,9 +74,15 @@ func NameFlag(cmd *cobra.Command, err error) error {
 		in.Field = flag(in.Field)
 	}
 	if refused := (*client.RefusedError)(nil); errors.As(err, &refused) {
-		refused.Field = flag(refused.Field)
+		RenameField(refused, flag(refused.Field))
 	}
 	return addFlagSourceToError(cmd, err)
+}
+
+// RenameField gives the field of a rejection another name. A member's message begins with the former one.
+func RenameField(refused *client.RefusedError, field string) {
+	refused.Message = textmatch.WithoutField(refused.Message, refused.Field)
+	refused.Field = field
 }
 
 // addFlagSourceToError extends an error about a flag with the environment variable or config line
