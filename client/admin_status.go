@@ -152,20 +152,29 @@ type JoinReply struct {
 
 // Status returns the state of the cluster as seen by the first member passed to New. If that member
 // does not respond or knows no leader, Status prefers the response of another member that knows the
-// leader.
+// leader. It asks only the addresses passed to New, so a client with one address can check the health
+// of that member.
 func (c *Client) Status(ctx context.Context) (*Status, error) {
-	return c.fetchStatus(ctx, api.ContactAll)
+	first := c.conn.members.firstConfigured
+	r, err := callUnaryFunc(ctx, c, func(ctx context.Context, _ *member) (*connect.Response[dmtv1.StatusResponse], error) {
+		return c.conn.fetchStatusFromAnyMember(ctx, first, first, api.ContactAll)
+	})
+	if err != nil {
+		return nil, err
+	}
+	return statusFromProto(r), nil
 }
 
-// WriteStatus is like Status, but a gateway lists only the cluster that receives its writes. It
-// suits programs that only write, and should not wait for other clusters. While that cluster does not
-// respond, WriteStatus retries, and finally returns ErrUnavailable. If a gateway accepts no writes, it
-// returns a *RefusedError.
+// WriteStatus is like Status, but it fails over to learned members as writes do, and a gateway lists
+// only the cluster that receives its writes. It suits programs that only write, and should not wait for
+// other clusters. While that cluster does not respond, WriteStatus retries, and finally returns
+// ErrUnavailable. If a gateway accepts no writes, it returns a *RefusedError.
 func (c *Client) WriteStatus(ctx context.Context) (*Status, error) {
-	return c.fetchStatus(ctx, api.ContactWrites)
+	return c.fetchStatusWithFailover(ctx, api.ContactWrites)
 }
 
-func (c *Client) fetchStatus(ctx context.Context, contact string) (*Status, error) {
+// fetchStatusWithFailover also asks the member in use, whose address the client may have learned.
+func (c *Client) fetchStatusWithFailover(ctx context.Context, contact string) (*Status, error) {
 	r, err := callUnaryFunc(ctx, c, func(ctx context.Context, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
 		res, err := c.conn.fetchStatusFromAnyMember(ctx, c.conn.members.firstConfigured, inUse, contact)
 		if err == nil && contact == api.ContactWrites {

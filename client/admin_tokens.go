@@ -100,7 +100,7 @@ func (c *Client) ReplaceSecret(ctx context.Context, t Token, keepOld time.Durati
 func (c *Client) renewToken(ctx context.Context, t Token, keepOld time.Duration) (secret string, err error) {
 	// Check the cluster format first. A leader of an earlier release would change the secret but
 	// ignore the new expiry.
-	st, err := c.Status(ctx)
+	st, err := c.fetchStatusWithFailover(ctx, api.ContactAll)
 	if err != nil {
 		return "", err
 	}

@@ -571,3 +571,34 @@ func TestDiscovery_ReturnAbortsRequests(t *testing.T) {
 		}
 	})
 }
+
+func TestDiscovery_StatusAsksOnlyConfiguredAddresses(t *testing.T) {
+	t.Parallel()
+	runDiscoveryTest(t, "killed", func(t *testing.T, d *discoveryTest) {
+		d.connect(Options{}, "a:1")
+		d.kill("a:1")
+
+		// The first call starts the probes, and the second finds a fallback in use.
+		for range 2 {
+			if _, err := d.client.Status(t.Context()); !errors.Is(err, ErrUnavailable) {
+				t.Errorf("Status = %v, want %v", err, ErrUnavailable)
+			}
+			d.mustWrite()
+		}
+
+		if _, err := d.client.WriteStatus(t.Context()); err != nil {
+			t.Errorf("WriteStatus = %v", err)
+		}
+
+		// The fake cluster has no format, which RenewToken can learn only from a status.
+		_, err := d.client.RenewToken(t.Context(), "ops", 0, time.Now().Add(time.Hour))
+		if !isRefusedFor(err, api.ReasonMemberTooOld) {
+			t.Errorf("RenewToken = %v, want the reason %s", err, api.ReasonMemberTooOld)
+		}
+
+		d.start("a:1", d.cluster, fakeNode{cluster: "c1", peers: []string{"b:1", "c:1"}})
+		if _, err := d.client.Status(t.Context()); err != nil {
+			t.Errorf("Status after the restart = %v", err)
+		}
+	})
+}

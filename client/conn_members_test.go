@@ -113,7 +113,7 @@ func TestStatus_QueriesTheFirstAddress(t *testing.T) {
 }
 
 // If the only configured address is down, Status also queries a leader that is known from a redirect.
-func TestStatus_UsesDiscoveredLeader(t *testing.T) {
+func TestWriteStatus_UsesDiscoveredLeader(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		f := newFakeCluster()
@@ -134,8 +134,11 @@ func TestStatus_UsesDiscoveredLeader(t *testing.T) {
 			return &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}
 		}
 		began := time.Now()
-		if _, err := c.Status(t.Context()); err != nil || time.Since(began) != 0 {
-			t.Errorf("Status after %v: %v", time.Since(began), err)
+		if _, err := c.WriteStatus(t.Context()); err != nil || time.Since(began) != 0 {
+			t.Errorf("WriteStatus after %v: %v", time.Since(began), err)
+		}
+		if _, err := c.Status(t.Context()); err == nil {
+			t.Error("Status succeeded, although the configured member is down")
 		}
 	})
 }

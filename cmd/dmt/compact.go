@@ -118,7 +118,7 @@ func compactMembers(ctx context.Context, s cli.Streams, a *compactArgs, add func
 		err := a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 			ctx, cancel := context.WithTimeout(ctx, a.stall.Timeout)
 			defer cancel()
-			st, err := c.Status(ctx)
+			st, err := c.WriteStatus(ctx)
 			if err != nil {
 				return err
 			}

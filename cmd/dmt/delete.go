@@ -100,7 +100,7 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 	return a.WithClient(ctx, func(requestCtx context.Context, c *client.Client) error {
 		timeout := a.Timeout
 		if _, one := sel.Metric(); !one {
-			status, err := c.Status(requestCtx)
+			status, err := c.WriteStatus(requestCtx)
 			if err != nil {
 				return err
 			}
@@ -153,8 +153,9 @@ func runRemoval(ctx context.Context, s cli.Streams, c *client.Client, timeout ti
 		pollCtx, cancel := context.WithCancel(ctx)
 		var backlog uint64
 		defer progress.Every(removalPollInterval, func() {
-			// Without a status there is no progress, and the request reports the cause.
-			if status, err := c.Status(pollCtx); err == nil && status.PendingRemovals != backlog {
+			// Without a status there is no progress, and the request reports the cause. Unlike Status,
+			// WriteStatus follows the request to another member.
+			if status, err := c.WriteStatus(pollCtx); err == nil && status.PendingRemovals != backlog {
 				backlog = status.PendingRemovals
 				op.Report("waiting", describeRemovalBacklog(backlog))
 			}

@@ -53,7 +53,7 @@ func runTransfer(ctx context.Context, s cli.Streams, a *transferArgs) error {
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		id := a.id
 		if id == "" {
-			st, err := c.Status(ctx)
+			st, err := c.WriteStatus(ctx)
 			if err != nil {
 				return err
 			}
