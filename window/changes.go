@@ -166,7 +166,8 @@ type MetricChange struct {
 	HasEnded bool
 
 	// Q is the quantile to explain, and Causes and Movers are those of its Explanation. Only the first 50
-	// changes have any.
+	// changes have any. If Metric selects a group, such as a service, each also has the labels of that group.
+	// Without another mover, the whole group is the mover, with the Factor above. Without either, it is the cause too.
 	Q      float64
 	Causes []Cause
 	Movers []Mover

@@ -171,7 +171,7 @@ type ComparedWindow struct {
 // Cause is a selector that accounts for a change.
 type Cause struct {
 	// Labels and Node are the conditions, at most three together. An empty value requires that the label
-	// is absent. Node is empty if it is no condition.
+	// is absent. Node is empty if it is no condition. A MetricChange adds the labels of its group.
 	Labels []Label
 	Node   string
 	// Aliases are other labels that each select the same series as all the conditions together.
@@ -186,7 +186,8 @@ type Cause struct {
 
 // Mover is a label or a node whose values have moved further than those of the other series.
 type Mover struct {
-	// Either Labels has one condition, or Node is set. These fields are as in Cause.
+	// Either Labels has one condition, or Node is set; a MetricChange adds the labels of its group. These fields
+	// are as in Cause.
 	Labels             []Label
 	Node               string
 	Aliases            []Label

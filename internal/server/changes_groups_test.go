@@ -67,6 +67,42 @@ func TestChanges_ExaminesEachService(t *testing.T) {
 	})
 }
 
+func TestChanges_CausesAndMoversHaveTheLabelsOfTheService(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+		clients := []*client.Client{cluster.Client(), connectTo(t, startGateway(t, nil, cluster).Addr(), "")}
+		f := func(series []pastSeries, row, want string) {
+			t.Helper()
+			addPast(t, cluster, series...)
+			name, _, _ := strings.Cut(series[0].metric, "{")
+			for _, c := range clients {
+				change := wantChanges(t, c, window.ChangesQuery{Names: []string{name}}, row).Changes[0]
+				if len(change.Causes) != 1 || len(change.Movers) != 1 {
+					t.Fatalf("%s has the causes %+v and the movers %+v, want one each", name, change.Causes, change.Movers)
+				}
+
+				cause, mover := change.Causes[0], change.Movers[0]
+				if display.Conditions(cause) != want || display.MoverConditions(mover) != want || mover.Selected.Current.Count == 0 {
+					t.Errorf("%s has the cause %+v and the mover %+v, want the values of %s", name, cause, mover, want)
+				}
+			}
+		}
+
+		f(servicesOf(`whole{job=%q}`, 5, 1, 1, 1), `whole{job="auth",*} median slower 12`, `job="auth"`)
+		f(servicesOf(`otlp{__res_job="otel",__res_service_name=%q}`, 5, 1, 1, 1),
+			`otlp{job="otel",service_name="auth",*} median slower 12`, `job="otel", service_name="auth"`)
+
+		slow := pastSeries{metric: `handler{handler="/b",job="auth"}`, sigma: 0.3, median: slowerSince(12, 1, 5)}
+		f(append(servicesOf(`handler{handler="/a",job=%q}`, 1, 1, 1, 1), slow),
+			`handler{job="auth",*} median slower 12 handler="/b" about 5 times slower`, `handler="/b", job="auth"`)
+
+		slow.metric, slow.node = `node{job="auth"}`, "web-2"
+		f(append(servicesOf(`node{job=%q}`, 1, 1, 1, 1), slow),
+			`node{job="auth",*} median slower 12 node web-2 about 5 times slower`, `job="auth", node web-2`)
+	})
+}
+
 func TestChanges_CountsRareServicesTogether(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {

@@ -2,6 +2,7 @@ package display
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -23,6 +24,17 @@ func ChangedSelector(selector window.Metric) string {
 	return strings.TrimSuffix(string(selector), "{*}")
 }
 
+// SelectedLabels returns the labels whose values a selector prescribes.
+func SelectedLabels(selector window.Metric) (labels []window.Label) {
+	parsed, _ := window.ParseSelector(string(selector)) // after an error, it has no conditions
+	for _, condition := range parsed.Conditions() {
+		if value, isEquality := condition.Equals(); isEquality {
+			labels = append(labels, window.Label{Name: condition.Label(), Value: value})
+		}
+	}
+	return labels
+}
+
 // MetricChange describes the size of a change, such as "median 2.1 times slower". Unless the values are known to be
 // durations, it says "higher" or "lower".
 func MetricChange(c window.MetricChange, isTime bool) string {
@@ -33,23 +45,33 @@ func MetricChange(c window.MetricChange, isTime bool) string {
 	return string(c.Statistic) + " " + timesChanged(c.Factor, direction)
 }
 
-// MovedMost returns the conditions of the first cause of a change, or else of its first mover. The text describes how
-// their series have changed, in the words of MetricChange, and counts the further ones. Both are empty if there is neither.
+// MovedMost returns the conditions of the first cause of a change, or else of its first mover, without those that the
+// selector of the change has. The text describes how their series have changed, in the words of MetricChange, and counts
+// the further ones. Both are empty if no part of the selector's series stands out.
 func MovedMost(c window.MetricChange, isTime bool) (conditions, text string) {
+	selected := SelectedLabels(c.Metric)
+	describe := func(labels []window.Label, node string) string {
+		labels = slices.DeleteFunc(slices.Clone(labels), func(l window.Label) bool { return slices.Contains(selected, l) })
+		return Conditions(window.Cause{Labels: labels, Node: node})
+	}
+
 	further := len(c.Causes) - 1
 	switch {
 	case len(c.Causes) > 0:
-		conditions = Conditions(c.Causes[0])
+		conditions = describe(c.Causes[0].Labels, c.Causes[0].Node)
 		text = string(describeDirection(c.Causes[0].Change, isTime))
 	case len(c.Movers) > 0:
-		conditions = MoverConditions(c.Movers[0])
+		conditions = describe(c.Movers[0].Labels, c.Movers[0].Node)
 		text = string(describeDirection(c.Movers[0].Change, isTime))
 		further = len(c.Movers) - 1
+	}
+	if conditions == "" {
+		return "", ""
 	}
 
 	for _, m := range c.Movers { // only a mover has a factor
 		m.Change = describeDirection(m.Change, isTime)
-		if MoverConditions(m) == conditions && string(m.Change) == text {
+		if describe(m.Labels, m.Node) == conditions && string(m.Change) == text {
 			text = MoverChange(m)
 		}
 	}

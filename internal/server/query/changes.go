@@ -295,11 +295,45 @@ func explainChanges(ctx context.Context, source Source, result *window.Changes, 
 		if isAboutOneMetric(err) {
 			warning := fmt.Sprintf("the labels of %s were not searched: %v", display.ChangedSelector(c.Metric), err)
 			result.Warnings = append(result.Warnings, warning)
-		} else if err != nil {
+			continue
+		}
+		if err != nil {
 			return err
 		}
+
 		c.Causes = e.Causes
 		c.Movers = e.Movers
+		addGroupLabels(c, result.GroupBy, e.All)
 	}
 	return nil
+}
+
+// addGroupLabels adds the labels of a change's group to its causes and movers, where programs look for the service.
+// The explanation lacks them, because it compares only the series within the group. all describes those series.
+func addGroupLabels(c *window.MetricChange, groupBy []string, all window.Comparison) {
+	group := slices.DeleteFunc(display.SelectedLabels(c.Metric), func(l window.Label) bool { return !slices.Contains(groupBy, l.Name) })
+	if len(group) == 0 {
+		return
+	}
+
+	// If no part stands out, the group as a whole has changed. It is no cause beside a mover, because readers prefer
+	// the first cause and would miss that mover.
+	if len(c.Movers) == 0 {
+		c.Movers = []window.Mover{{BaseMetric: c.Metric, Metric: c.Metric, Change: c.Change, Factor: c.Factor, Selected: all}}
+		if len(c.Causes) == 0 {
+			c.Causes = []window.Cause{{BaseMetric: c.Metric, Metric: c.Metric, Change: c.Change, Selected: all}}
+		}
+	}
+
+	withGroup := func(labels []window.Label) []window.Label {
+		labels = slices.Concat(group, labels)
+		slices.SortFunc(labels, func(a, b window.Label) int { return strings.Compare(a.Name, b.Name) })
+		return slices.Compact(labels)
+	}
+	for i := range c.Causes {
+		c.Causes[i].Labels = withGroup(c.Causes[i].Labels)
+	}
+	for i := range c.Movers {
+		c.Movers[i].Labels = withGroup(c.Movers[i].Labels)
+	}
 }

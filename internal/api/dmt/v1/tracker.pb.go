@@ -13242,6 +13242,8 @@ type MetricChange struct {
 	Before *Period `protobuf:"bytes,9,opt,name=before,proto3" json:"before,omitempty"`
 	After  *Period `protobuf:"bytes,10,opt,name=after,proto3" json:"after,omitempty"`
 	// The quantile to explain, and the causes and movers of that explanation. Only the first 50 changes have any.
+	// If metric selects a group, such as a service, each also has the labels of that group. Without another mover,
+	// the whole group is the mover, with the factor of the change. Without either, it is the cause too.
 	Q      float64  `protobuf:"fixed64,11,opt,name=q,proto3" json:"q,omitempty"`
 	Causes []*Cause `protobuf:"bytes,14,rep,name=causes,proto3" json:"causes,omitempty"`
 	Movers []*Mover `protobuf:"bytes,12,rep,name=movers,proto3" json:"movers,omitempty"`
