@@ -9,7 +9,7 @@
 //  3. Find the header (header.go, numeric_header.go).
 //  4. Find the time, node and value columns by name (columns.go), or else by content (guess.go).
 //  5. Infer how times and numbers are written, and their units (infer.go).
-//  6. Reject a table whose rows only summarise the values (percentiles.go).
+//  6. Reject a table whose rows only summarise the values, or warn if they may (percentiles.go).
 //
 // A Reader then parses each row in that format.
 //

@@ -12,7 +12,8 @@ import (
 )
 
 // A table of percentiles, running totals or statistics describes a distribution, but its rows are
-// not the values. Loading them would give wrong quantiles. DESIGN.md lists the rules.
+// not the values. Loading them would give wrong quantiles. Such a table is rejected only if no
+// measurements look like it, and otherwise gives a warning. DESIGN.md lists the rules.
 
 const (
 	// minSummaryRows is the least number of rows from which such a table is recognised. With fewer,
@@ -111,9 +112,12 @@ func (f *fileFormat) collectFirstDistribution(data []sampleRow, labels []labelCo
 	return rows
 }
 
-// checkStatistics returns an error if column i names a different statistic in each row.
+// checkStatistics warns if column i names a different statistic in each row. The rows may as well
+// be the times of functions with these names, so it returns an error only for a table of pandas'
+// describe or of percentiles such as p99, and only if the values are in the order of their ranks.
 func (f *fileFormat) checkStatistics(rows []summaryRow, i int) error {
 	var names []string
+	var ranked []sharePoint
 	hasWord := false
 	for _, r := range rows {
 		name := normaliseCell(r.cells[i])
@@ -125,17 +129,66 @@ func (f *fileFormat) checkStatistics(rows []summaryRow, i int) error {
 		}
 		names = append(names, name)
 		hasWord = hasWord || !isDigit(name[0])
+
+		if share, ok := shareOfStatistic(name); ok {
+			ranked = append(ranked, sharePoint{r, share})
+		}
 	}
 
 	// Ranks such as p1, p2, p3 and modes such as min, med, max are ordinary data.
-	isDecisive := func(name string) bool {
-		return slices.Contains([]string{"mean", "avg", "average", "median", "50%", "p50", "p90", "p95", "p99", "p(90)", "p(95)"}, strings.ToLower(name))
+	hasName := func(want string) bool {
+		return slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(name, want) })
 	}
-	if !hasWord || len(names) < minSummaryRows || len(names) > maxListedItems || !slices.ContainsFunc(names, isDecisive) {
+	decisive := []string{"mean", "avg", "average", "median", "50%", "p50", "p90", "p95", "p99", "p(90)", "p(95)"}
+	if !hasWord || len(names) < minSummaryRows || len(names) > maxListedItems || !slices.ContainsFunc(decisive, hasName) {
 		return nil
 	}
-	return ambiguousFormatErrorf("%s has %s, so the rows are statistics, not measurements: load the raw values, or choose one row with --where %s; "+
-		"if each row is one value, add --count-column none", f.describeColumn(i), quoteList(names), shell.Quote(columnNameOrNumber(f.columnNames, i)+"="+names[len(names)-1]))
+
+	slices.SortFunc(ranked, func(a, b sharePoint) int { return cmp.Or(cmp.Compare(a.share, b.share), cmp.Compare(a.value, b.value)) })
+	isOrdered := slices.IsSortedFunc(ranked, func(a, b sharePoint) int { return cmp.Compare(a.value, b.value) })
+
+	hasPercentage := slices.ContainsFunc(names, func(name string) bool { return strings.HasSuffix(name, "%") })
+	isDescribe := hasPercentage && hasName("mean") && hasName("std") && hasName("min") && hasName("max")
+	isPercentiles := !hasPercentage && areUsualPercentiles(findUsualShares(ranked))
+
+	if isOrdered && (isDescribe || isPercentiles) {
+		return ambiguousFormatErrorf("%s has %s, so the rows are statistics, not measurements: load the raw values, or choose one row with --where %s; "+
+			"if each row is one value, add --count-column none", f.describeColumn(i), quoteList(names), shell.Quote(columnNameOrNumber(f.columnNames, i)+"="+names[len(names)-1]))
+	}
+	f.warnf("%s has %s, so the rows may be statistics, which then give wrong quantiles. "+
+		"If each row is one value, --count-column none hides this warning", f.describeColumn(i), quoteList(names))
+	return nil
+}
+
+// shareOfStatistic returns the share of the values up to a statistic such as min, p99 or 75%. It
+// returns false for one without a rank, such as mean.
+func shareOfStatistic(name string) (float64, bool) {
+	switch name = strings.ToLower(name); name {
+	case "min":
+		return 0, true
+	case "med", "median":
+		return 0.5, true
+	case "max":
+		return 1, true
+	}
+
+	percent, ok := parsePlainNumber(strings.Trim(name, "p() %th"))
+	for ok && percent > 100 {
+		percent /= 10 // as in p999
+	}
+	return percent / 100, ok
+}
+
+// findUsualShares returns those of usualShares that the points have.
+func findUsualShares(points []sharePoint) []float64 {
+	return slices.DeleteFunc(slices.Clone(usualShares), func(share float64) bool {
+		return !slices.ContainsFunc(points, func(p sharePoint) bool { return isAbout(p.share, share) })
+	})
+}
+
+// areUsualPercentiles reports whether a result of findUsualShares is typical of a report.
+func areUsualPercentiles(usual []float64) bool {
+	return len(usual) > 2 && usual[len(usual)-1] >= 0.99 || len(usual) > 3
 }
 
 // checkPercentiles looks for percentiles or running totals in column i that contradict the weights
@@ -151,25 +204,26 @@ func (f *fileFormat) checkPercentiles(rows []summaryRow, i int) error {
 		return nil
 	}
 
-	var usual []float64
-	for _, share := range usualShares {
-		if slices.ContainsFunc(points, func(p sharePoint) bool { return isAbout(p.share, share) }) {
-			usual = append(usual, share)
+	// A report lists round percentiles and those of the tail, each once. Measurements with their ranks in
+	// a larger population, such as test scores, have any percentiles.
+	chosen, tail := 0, 0
+	for n, p := range points {
+		isNew := n == 0 || p.share > points[n-1].share
+		if p.share >= 0.95 || isNew && isAbout(20*p.share, math.Round(20*p.share)) {
+			chosen++
 		}
-	}
-
-	tail := 0
-	for _, p := range points {
 		if 0.99 < p.share && p.share < 1 {
 			tail++
 		}
 	}
+	isReport := 3*chosen > 2*len(points) && points[0].share < 0.95
 
-	// The less the name says, the more the numbers must: 50, 90 and 99 could also be levels of load.
+	// The less the name says, the more the numbers must: 50%, 90% and 99% could also be levels of load.
+	usual := findUsualShares(points)
 	isNamed := strings.Contains(name, "til")
-	isLikely := len(usual) > 2 && usual[len(usual)-1] >= 0.99 || len(usual) > 3
-	hasPercentSign := strings.HasSuffix(normaliseCell(points[0].cells[i]), "%")
-	isCertain := !isTotal && (isNamed && len(usual) > 1 || isLikely && (tail > 1 || hasPercentSign))
+	isLikely := areUsualPercentiles(usual)
+	isPercentiles := !isTotal && (isNamed && len(usual) > 1 || isLikely)
+	isCertain := isPercentiles && isReport && (isNamed || tail > 1)
 	switch {
 	case isCertain && f.countColumn >= 0:
 		return fmt.Errorf("%s has percentiles that the counts in %s contradict, as running totals do: %s",
@@ -177,6 +231,9 @@ func (f *fileFormat) checkPercentiles(rows []summaryRow, i int) error {
 	case isCertain:
 		return ambiguousFormatErrorf("%s has percentiles, so the rows are not measurements: load the raw values, or name the number of values "+
 			"in each row with --count-column; if each row is one value, add --count-column none", f.describeColumn(i))
+	case isPercentiles && f.countColumn >= 0:
+		f.warnf("%s looks like percentiles that the counts in %s contradict. If these are running totals, the quantiles are wrong: %s",
+			f.describeColumn(i), f.describeColumn(f.countColumn), differencesAdvice)
 	case (isNamed || isLikely || isTotal) && f.countColumn < 0:
 		f.warnf("%s looks like percentiles or running totals, but each row counts once, which then gives wrong quantiles. "+
 			"If each row is one value, --count-column none hides this warning", f.describeColumn(i))
@@ -275,11 +332,11 @@ func (f *fileFormat) checkRunningTotals(rows []summaryRow) error {
 		}
 	}
 
-	// Prometheus calls the upper bound of a cumulative bucket "le".
+	// Prometheus calls the upper bound of a cumulative bucket "le". A column "running" may count processes.
 	name := f.canonicalNameOf(f.countColumn)
 	isNamed := totalNamePattern.MatchString(name) || f.canonicalNameOf(f.valueColumn) == "le"
 	switch {
-	case isNamed && rises+1 >= minSummaryRows:
+	case isNamed && name != "running" && rises+1 >= minSummaryRows:
 		return fmt.Errorf("%s has running totals, not the count of each value: %s", f.describeColumn(f.countColumn), differencesAdvice)
 	case rises+1 >= minRisingCounts, rises > 0 && (isNamed || name == "totalcount"):
 		f.warnf("the counts in %s never fall as the values rise. If they are running totals, the quantiles are wrong: %s", f.describeColumn(f.countColumn), differencesAdvice)
