@@ -107,6 +107,9 @@ const (
 	DetectHeader  HeaderMode = iota
 	WithHeader               // the table begins with its names, even if they look like data
 	WithoutHeader            // every row of the table is data
+
+	// detectTextHeader is the detection of 0.5.0, which took no row with numbers for the header.
+	detectTextHeader
 )
 
 // The values of Options.Quotes.
@@ -192,7 +195,8 @@ func isAmbiguousFormatError(err error) bool {
 // File is a data file whose format has been detected. It can be read any number of times.
 type File struct {
 	fileSource
-	format fileFormat
+	options Options // as given to Open
+	format  fileFormat
 }
 
 // Open detects the format of a file from its first mebibyte. If name is "-" or is not a regular
@@ -201,7 +205,7 @@ func Open(name string, stream io.Reader, o Options) (_ *File, err error) {
 	if err := o.Check(); err != nil {
 		return nil, err
 	}
-	f := &File{}
+	f := &File{options: o}
 	if f.fileSource, err = newFileSource(name, stream, o.Encoding); err != nil {
 		return nil, err
 	}

@@ -40,6 +40,7 @@ type fileFormat struct {
 	dataLinesAboveHeader []int           // numbers of the lines before firstDataLine that look like data
 	isNestedKey          map[string]bool // for each JSON key, whether it occurs only inside a nested object
 	hasSketches          bool            // the file was written by "dmt export"
+	mayHaveNumericHeader bool            // a row with numbers could be taken for the header; see OtherReadings
 
 	timeParser   timeParser
 	numberParser numberParser

@@ -36,8 +36,9 @@ var (
 )
 
 // findNumericHeader returns the index of the only row that can be a header with numbers as names,
-// and the role of that row. first is the index of the first row that looks like data.
-func (d *formatDetector) findNumericHeader(rows []sampleRow, first int) (int, rowRole) {
+// and the role of that row. first is the index of the first row that looks like data. At most
+// maxBelow rows are compared with it.
+func (d *formatDetector) findNumericHeader(rows []sampleRow, first, maxBelow int) (int, rowRole) {
 	fields := len(rows[first].cells)
 
 	// A header has no time, so in a file with times it lies above the data, or above a row of units.
@@ -52,8 +53,11 @@ func (d *formatDetector) findNumericHeader(rows []sampleRow, first int) (int, ro
 		return -1, roleData
 	}
 
-	if d.Header == WithHeader {
+	switch d.Header {
+	case WithHeader:
 		return at, roleHeader
+	case detectTextHeader:
+		return -1, roleData
 	}
 
 	var below []sampleRow
@@ -61,6 +65,9 @@ func (d *formatDetector) findNumericHeader(rows []sampleRow, first int) (int, ro
 		isRepeat := r.text == rows[at].text && slices.ContainsFunc(r.cells, func(cell string) bool { return !isNumericCell(cell) })
 		if trimToFieldCount(&r.cells, fields) && !isCommentRow(r) && !isRowOfUnits(r.cells) && !isRepeat {
 			below = append(below, r)
+		}
+		if len(below) == maxBelow {
+			break
 		}
 	}
 	if len(below) == 0 {

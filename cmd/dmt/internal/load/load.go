@@ -186,7 +186,8 @@ type loader struct {
 // loadFile is an input file with the results of its first pass (see loader.scanFile).
 type loadFile struct {
 	*datafile.File
-	name string
+	name           string
+	isOtherReading bool // the file is scanned only to find earlier loads; see adopt.go
 
 	rowCount, invalidRowCount int
 	invalidRows               invalidRowList // only with --judge-new-rows
@@ -209,6 +210,8 @@ type loadFile struct {
 	refused       refusedRows
 	refusedValues uint64 // values that the cluster rejected in this run
 	tally         valueTally
+	// values that this run sent in order to finish an adopted load
+	adoptedIngested, adoptedRefused uint64
 }
 
 // openFiles opens all files and detects their formats, before anything is sent.

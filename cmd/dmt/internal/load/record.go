@@ -138,6 +138,15 @@ func (t *valueTally) add(o valueTally) {
 	t.unverified += o.unverified
 }
 
+// deduct removes the values that this run has sent for an adopted load. Its done marker lets them pass for
+// those of an earlier run, in one of these classes.
+func (t *valueTally) deduct(ingested, refused uint64) {
+	t.loadedBefore -= min(t.loadedBefore, ingested)
+	t.unverified -= min(t.unverified, ingested)
+	t.refusedBefore -= min(t.refusedBefore, refused)
+	t.inDoubt -= min(t.inDoubt, ingested+refused)
+}
+
 // settlePart combines the record of the earlier runs over a range of rows with the statistics of this
 // run. It returns the new record.
 func settlePart(earlier loadRecord, st client.LoadStats, refused uint64) (loadRecord, valueTally) {

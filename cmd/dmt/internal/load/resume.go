@@ -124,8 +124,8 @@ type loadPlan struct {
 	parts []plannedRowRange
 	// series of the first row that no earlier load sent; it is used to warn about duplicate values
 	firstSeriesOfNewRows duplicateCheckSeries
-	// number of valid rows up to the end of the earlier loads
-	oldRowCount int
+	// number of valid rows up to the end of the earlier loads, and the line of the last of them
+	oldRowCount, oldLastLine int
 	// line at which the new rows begin, if the file has grown since an earlier load; otherwise 0
 	firstNewLine int
 	// number of a line that may have been incomplete when an earlier load read it, because it had
@@ -133,6 +133,11 @@ type loadPlan struct {
 	lineLoadedWithoutNewline int
 	// the plan sends all rows, even if an earlier load has sent them
 	ignoresEarlierLoads bool
+}
+
+// hasRejections reports whether the cluster has rejected values of an earlier load.
+func (p loadPlan) hasRejections() bool {
+	return slices.ContainsFunc(p.parts, func(part plannedRowRange) bool { return part.record.hasRejections })
 }
 
 // plannedRowRange is a range of consecutive rows that are sent under one producer ID.
@@ -203,8 +208,7 @@ func (l *loader) planLoad(ctx context.Context, f *loadFile) (loadPlan, error) {
 	// Start over if the earlier values were deleted. Rejected values are missing too, but the user
 	// may yet load them from the file in which they were saved.
 	hasGrown := len(s.earlierLoads) > 0 && s.firstSeriesOfNewRows.firstLine > 0
-	hasRejections := slices.ContainsFunc(plan.parts, func(p plannedRowRange) bool { return p.record.hasRejections })
-	if hasGrown && !hasRejections && l.clusterHasNoValuesInRange(ctx, f) {
+	if hasGrown && !plan.hasRejections() && l.clusterHasNoValuesInRange(ctx, f) {
 		s.earlierLoads = nil
 		plan = planResumedLoad(f, nil)
 	}
@@ -333,6 +337,7 @@ func planResumedLoad(f *loadFile, found []earlierLoad) (plan loadPlan) {
 	}
 	for _, e := range found {
 		plan.oldRowCount = e.end
+		plan.oldLastLine = e.lastLine
 		plan.parts = append(plan.parts, plannedRowRange{
 			end: e.end, contentID: e.contentID, id: e.id, alreadySent: e.completed,
 			markerIDsBeforeSend: f.resumeHintIDs(e.end), markerIDsAfterSend: [][16]byte{deriveProducerID(doneID, e.contentID)},

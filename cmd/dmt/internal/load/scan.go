@@ -65,7 +65,11 @@ func (l *loader) previewFile(ctx context.Context, f *loadFile, tiers window.Tier
 // scanFile makes the first pass over a file. It reports invalid rows, computes the content hashes and
 // the time range, and returns a description of the detected format.
 func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form string, warnings []string, err error) {
-	bar := cli.NewBar(l.streams, "checking", f.Size())
+	streams := l.streams
+	if f.isOtherReading {
+		streams = cli.Streams{Err: io.Discard} // the bar of the load is already shown
+	}
+	bar := cli.NewBar(streams, "checking", f.Size())
 	rows, err := f.Rows(bar)
 	if err != nil {
 		return "", nil, err
@@ -81,6 +85,8 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form 
 	for ctx.Err() == nil {
 		r, err := rows.Read()
 		switch refused, isRefused := errors.AsType[*datafile.RejectedRow](err); {
+		case isRefused && f.isOtherReading:
+			continue
 		case isRefused:
 			l.rejectRow(bar.Above(), f, refused)
 			if l.args.judgeNew && !l.args.loadAgain {

@@ -61,6 +61,9 @@ func (l *loader) ingestFile(ctx context.Context, f *loadFile, loadID [16]byte, t
 	if err != nil {
 		return err
 	}
+	if plan, err = l.adoptEarlierLoads(ctx, f, plan, tiers, bar); err != nil {
+		return err
+	}
 
 	oldInvalidRows, err := l.countOldInvalidRows(ctx, f.invalidRows, plan.oldRowCount)
 	if err != nil {
@@ -76,7 +79,8 @@ func (l *loader) ingestFile(ctx context.Context, f *loadFile, loadID [16]byte, t
 		say("warning: %s: %s", f.name, warning)
 	}
 
-	err = l.sendPlannedRows(ctx, f, plan, bar)
+	_, err = l.sendPlannedRows(ctx, f, plan, bar, bar.Above())
+	f.tally.deduct(f.adoptedIngested, f.adoptedRefused)
 	if err == nil {
 		err = l.markTrailingInvalidRows(ctx, f)
 	}
@@ -163,16 +167,16 @@ func (l *loader) compareWithCluster(ctx context.Context, f *loadFile, say func(s
 	t.unverified = 0
 }
 
-// sendPlannedRows sends the row ranges that the plan lists. Rows appended since the file was
-// scanned are left for the next load.
-func (l *loader) sendPlannedRows(ctx context.Context, f *loadFile, plan loadPlan, bar *cli.Bar) error {
-	rows, err := l.openRowStream(f, bar)
+// sendPlannedRows sends the row ranges that the plan lists, and returns the record of them all. Rows
+// appended since the file was scanned are left for the next load.
+func (l *loader) sendPlannedRows(ctx context.Context, f *loadFile, plan loadPlan, progress, notes io.Writer) (loadRecord, error) {
+	rows, err := l.openRowStream(f, progress)
 	if err != nil {
-		return err
+		return loadRecord{}, err
 	}
 
 	s := &partSender{
-		loader: l, file: f, rows: rows, onWait: reportLoadWait(bar.Above(), f.name),
+		loader: l, file: f, rows: rows, onWait: reportLoadWait(notes, f.name),
 		ignoresEarlierLoads: plan.ignoresEarlierLoads, recordSoFar: loadRecord{isTracked: true},
 	}
 	for _, part := range plan.parts {
@@ -180,7 +184,7 @@ func (l *loader) sendPlannedRows(ctx context.Context, f *loadFile, plan loadPlan
 			break
 		}
 	}
-	return errors.Join(err, rows.Close())
+	return s.recordSoFar, errors.Join(err, rows.Close())
 }
 
 // beginLoad starts or resumes the load of one producer ID, within --timeout.
