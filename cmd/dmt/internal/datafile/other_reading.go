@@ -9,9 +9,11 @@ import (
 // differ in whether a row with numbers is the header. That depends on the release, on --header and --no-header, and
 // on the rows that the file had at the time. The results share the content of f, and must not be closed.
 func (f *File) OtherReadings() (readings []*File, _ error) {
-	// Without times, such a row can also have changed the delimiter, so it need not be the present header.
+	// Without times, such a row can also have led to another delimiter, under which the table has no header.
+	mayHaveOtherDelimiter := f.format.timeColumn < 0 && f.format.columnNames == nil && f.format.fieldCount > 1
+
 	var modes []HeaderMode
-	if f.format.timeColumn < 0 || slices.ContainsFunc(f.format.columnNames, isNumericCell) {
+	if mayHaveOtherDelimiter || slices.ContainsFunc(f.format.columnNames, isNumericCell) {
 		modes = append(modes, detectTextHeader)
 	}
 	if f.format.mayHaveNumericHeader {
