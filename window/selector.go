@@ -21,6 +21,9 @@ const (
 	// maxRegexpInstructions limits the size of a compiled regular expression, and so the cost of
 	// matching each byte.
 	maxRegexpInstructions = 2048
+	// maxCopiedRangeEnds limits the tables of a regular expression, at 6 bytes for each end of a range of
+	// characters. With a smaller value, more expressions use a slower matcher.
+	maxCopiedRangeEnds = 1 << 14
 	// MaxSelected is a number of metrics that one query can always select.
 	//
 	// Deprecated: queries are limited by their work and memory.
@@ -186,6 +189,13 @@ func compileLabelRegexp(label, pattern string) (*regexp.Regexp, error) {
 	if len(program.Inst) > maxRegexpInstructions {
 		return nil, limitExceededError("metric", ReasonTooLong, len(program.Inst), maxRegexpInstructions, "steps in the expression of label "+label)
 	}
+
+	// Package regexp may copy a class such as \pL for every instruction, which takes megabytes. It does so only for its
+	// one-pass matcher, and that needs the anchor at the very start.
+	if slices.ContainsFunc(program.Inst, func(i syntax.Inst) bool { return len(i.Rune)*len(program.Inst) > maxCopiedRangeEnds }) {
+		whole = "()" + whole
+	}
+
 	re, err := regexp.Compile(whole)
 	if err != nil {
 		return nil, bad(err)

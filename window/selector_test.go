@@ -3,6 +3,7 @@ package window
 import (
 	"errors"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -176,4 +177,20 @@ func FuzzParseSelector(f *testing.F) {
 		sel.Match(`m{a="1",b="y"}`)
 		sel.Match(`m{__res_a="1",b="y"}`)
 	})
+}
+
+func TestParseSelector_RepeatedClassTakesLittleMemory(t *testing.T) {
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	sel, err := ParseSelector(`m{a=~"\\pL{900}"}`)
+	runtime.ReadMemStats(&after)
+	if size := after.TotalAlloc - before.TotalAlloc; err != nil || size > 2<<20 {
+		t.Fatalf("ParseSelector = %v after allocating %d bytes, want at most 2 MiB", err, size)
+	}
+
+	for length, want := range map[int]bool{899: false, 900: true, 901: false} {
+		if got := sel.Conditions()[0].Match(strings.Repeat("é", length)); got != want {
+			t.Errorf("Match(%d letters) = %v, want %v", length, got, want)
+		}
+	}
 }
