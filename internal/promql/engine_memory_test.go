@@ -113,7 +113,8 @@ func TestDeclareParsing_AddsUpCompiledPatterns(t *testing.T) {
 		}
 	}
 	f(`.{1000}`, 1, false)
-	f(`.{1000}`, 50, true)
+	f(`.{1000}`, 40, false)
+	f(`.{1000}`, 100, true)
 	f(strings.Repeat("host|", 6000), 1, false) // it becomes a set
 	f(strings.Repeat("h.st|", 6000), 1, true)
 }

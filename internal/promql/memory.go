@@ -1,14 +1,8 @@
 package promql
 
 import (
-	"context"
-	"regexp"
-	"strings"
-
 	"github.com/prometheus/prometheus/model/labels"
 	prom "github.com/prometheus/prometheus/promql"
-	"github.com/prometheus/prometheus/promql/parser"
-	"github.com/prometheus/prometheus/util/strutil"
 
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 )
@@ -24,11 +18,6 @@ const (
 
 	// decodingFactor is the ratio of the memory for decoding a response of the upstream to its size.
 	decodingFactor = 8
-
-	tokenBytes       = 300  // a token of an expression, in the syntax tree
-	literalBytes     = 12   // a byte of a string that needs no compilation, with its copies
-	regexpBytes      = 1000 // a regular expression without its instructions
-	instructionBytes = 110  // an instruction of a regular expression, while it is compiled
 )
 
 // hold declares further memory for the numbers and series of the expression.
@@ -46,47 +35,4 @@ func (v *evaluation) appendSeries(list *[]prom.Series, l labels.Labels, points [
 
 func sizeOfSeries(s prom.Series) int {
 	return seriesBytes + int(s.Metric.ByteSize()) + cap(s.Floats)*enginePointBytes
-}
-
-// DeclareParsing declares the memory for holding all of some expressions or selectors in parsed form. It must
-// precede the functions that parse them, because a short regular expression may compile to many megabytes.
-func DeclareParsing(ctx context.Context, expressions ...string) error {
-	size, largest := 0, 0
-	for _, text := range expressions {
-		if checkExpressionSize(text) != nil {
-			continue // it will not be parsed
-		}
-
-		var token parser.Item
-		lexer := parser.Lex(text)
-		for lexer.NextItem(&token); token.Typ != parser.EOF && token.Typ != parser.ERROR; lexer.NextItem(&token) {
-			size += tokenBytes
-			if token.Typ == parser.STRING {
-				value, _ := strutil.Unquote(token.Val) // the parser reports an invalid string
-				bytes := patternBytes(value)
-				size += bytes
-				largest = max(largest, bytes)
-			}
-		}
-		if err := querymem.From(ctx).Need(querymem.Patterns, 1, size); err != nil {
-			return err
-		}
-	}
-
-	// The compiler's list of instructions grows in steps, which may not reuse each other's memory.
-	return querymem.From(ctx).CheckPattern(2 * largest)
-}
-
-// patternBytes estimates the memory of a string that may be a regular expression.
-func patternBytes(text string) int {
-	// Prometheus turns a list of plain alternatives into a set.
-	if plain := strings.ReplaceAll(text, "|", ""); regexp.QuoteMeta(plain) == plain {
-		return literalBytes * len(text)
-	}
-	return RegexpBytes(text)
-}
-
-// RegexpBytes estimates the memory of a compiled regular expression.
-func RegexpBytes(pattern string) int {
-	return regexpBytes + instructionBytes*max(len(pattern), regexpRepetitionCost(pattern))
 }

@@ -101,7 +101,8 @@ func countRegexpInstructions(re *syntax.Regexp) int {
 		size += countRegexpInstructions(sub)
 	}
 	if re.Op == syntax.OpRepeat {
-		size *= max(1, re.Min, re.Max)
+		copies := max(1, re.Min, re.Max)
+		size = (size-1)*copies + copies - re.Min // an optional copy needs a branch
 	}
 	return size
 }
