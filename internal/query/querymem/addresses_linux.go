@@ -39,7 +39,7 @@ func measureIdleHeapBytes(minRangeBytes int64) (sum int64) {
 	if err != nil {
 		return 0
 	}
-	defer pageMap.Close()
+	defer func() { _ = pageMap.Close() }() // it was only read
 
 	// A page has an entry of 8 bytes. Its two highest bits say that it is in memory, or in swap space.
 	var entry [8]byte
