@@ -20,7 +20,7 @@ const (
 
 	instructionBytes     = 110 // an instruction of a regular expression, with its copy for the one-pass matcher
 	keptInstructionBytes = 50  // the same once that copy has been discarded
-	rangeEndBytes        = 6   // an end of a range of characters, in the table of an instruction
+	rangeEndBytes        = 8   // an end of a range of characters, in the table of an instruction
 
 	// maxOnePassInstructions is the size from which package regexp discards the copy.
 	maxOnePassInstructions = 1000

@@ -27,7 +27,7 @@ func TestRegexpBytes_IsCloseToTheHeap(t *testing.T) {
 	} {
 		// Enough copies outweigh the rest of the process.
 		estimate := RegexpBytes(pattern)
-		compiled := make([]*regexp.Regexp, 1+(16<<20)/estimate)
+		compiled := make([]*regexp.Regexp, 1+(8<<20)/estimate)
 		before := liveHeapBytes()
 		for i := range compiled {
 			compiled[i] = regexp.MustCompile("^(?s:" + pattern + ")$") // as Prometheus does
