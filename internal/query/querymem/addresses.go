@@ -32,8 +32,11 @@ func (a *Account) CheckPattern(blockBytes int) error {
 
 	need := int64(blockBytes)
 	free := max(0, a.budget.freeDataBytes())
-	if free < need { // the search takes a garbage collection
-		free += a.budget.idleHeapBytes(need / largestBlockDivisor)
+	largest := need / largestBlockDivisor
+
+	// Other allocations may divide a free range before the compiler needs it, so the largest block must fit in any case.
+	if largest <= free && free < need {
+		free += a.budget.idleHeapBytes(largest)
 	}
 	if free < need {
 		return noAddressesError{need, free}
