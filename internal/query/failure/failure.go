@@ -1,0 +1,136 @@
+// Package failure tells from a metric's labels whether its values are failed requests.
+package failure
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// MaxAlternatives bounds the alternatives of a rule, and so the cost of matching a metric.
+const MaxAlternatives = 16
+
+// ErrorTypeLabel is the label that OpenTelemetry sets only on failed requests.
+const ErrorTypeLabel = "error_type"
+
+// statusLabels hold an HTTP status code, or its class such as "5xx", in common instrumentations.
+var statusLabels = []string{"code", "status", "status_code", "http_status_code", "http_response_status_code"}
+
+// A Rule selects the metrics whose values are failed requests. The zero Rule is the default: a request has
+// failed if it has an error type, or a status from 500 to 599.
+type Rule struct {
+	alternatives [][]window.Condition // a metric must meet all conditions of any alternative
+}
+
+var defaultAlternatives = sync.OnceValue(func() [][]window.Condition {
+	texts := []string{ErrorTypeLabel + `!=""`}
+	for _, label := range statusLabels {
+		texts = append(texts, label+`=~"5(\\d\\d|xx|XX)"`)
+	}
+
+	rule, err := Parse(texts)
+	if err != nil {
+		panic(err) // the texts are constant
+	}
+	return rule.alternatives
+})
+
+// Parse returns the rule that any of the texts matches, or the default without texts. Each text has the
+// conditions of a selector, with or without braces, such as `status=~"5..",method!="HEAD"`. Errors are
+// *window.InputErrors with the field "failed".
+func Parse(texts []string) (Rule, error) {
+	if len(texts) > MaxAlternatives {
+		return Rule{}, &window.InputError{
+			Field:   "failed",
+			Reason:  window.ReasonTooMany,
+			Message: fmt.Sprintf("got %d alternatives, and the limit is %d; join some in a regular expression", len(texts), MaxAlternatives),
+			Limit:   fmt.Sprint(MaxAlternatives),
+		}
+	}
+
+	var rule Rule
+	for _, text := range texts {
+		conditions, err := parseConditions(text)
+		if err != nil {
+			return Rule{}, window.InField(err, "failed")
+		}
+		rule.alternatives = append(rule.alternatives, conditions)
+	}
+	return rule, nil
+}
+
+func parseConditions(text string) ([]window.Condition, error) {
+	list := strings.TrimSpace(text)
+	if strings.HasPrefix(list, "{") && strings.HasSuffix(list, "}") {
+		list = strings.TrimSpace(list[1 : len(list)-1])
+	}
+
+	// Without a condition, every request would have failed.
+	if list == "" || list == "*" {
+		return nil, &window.InputError{Reason: window.ReasonEmpty, Message: `name a label and its values, such as status=~"5.."`}
+	}
+
+	// Only an open selector has conditions.
+	if !strings.HasSuffix(list, "*") {
+		list += ",*"
+	}
+	selector, err := window.ParseSelector("m{" + list + "}")
+	return selector.Conditions(), err
+}
+
+// IsDefault reports whether r is the zero Rule.
+func (r Rule) IsDefault() bool { return len(r.alternatives) == 0 }
+
+func (r Rule) resolve() [][]window.Condition {
+	if r.IsDefault() {
+		return defaultAlternatives()
+	}
+	return r.alternatives
+}
+
+// Alternatives returns the canonical text of each alternative, without braces. Parse accepts them.
+func (r Rule) Alternatives() []string {
+	var texts []string
+	for _, conditions := range r.resolve() {
+		parts := make([]string, len(conditions))
+		for i, c := range conditions {
+			parts[i] = c.String()
+		}
+		texts = append(texts, strings.Join(parts, ","))
+	}
+	return texts
+}
+
+// Labels returns the sorted names of the labels that the rule reads.
+func (r Rule) Labels() []string {
+	var names []string
+	for _, conditions := range r.resolve() {
+		for _, c := range conditions {
+			names = append(names, c.Label())
+		}
+	}
+
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// Match reports whether the values of m are failed requests.
+func (r Rule) Match(m window.Metric) bool { return r.MatchGroup(m.Group(r.Labels())) }
+
+// MatchGroup is like Match, for the labels of a result that is grouped by at least r.Labels().
+func (r Rule) MatchGroup(labels []window.Label) bool {
+	isUnmet := func(c window.Condition) bool {
+		i := slices.IndexFunc(labels, func(l window.Label) bool { return l.Name == c.Label() })
+		if i < 0 {
+			return !c.Match("")
+		}
+		return !c.Match(labels[i].Value)
+	}
+
+	return slices.ContainsFunc(r.resolve(), func(conditions []window.Condition) bool {
+		return !slices.ContainsFunc(conditions, isUnmet)
+	})
+}
