@@ -139,12 +139,11 @@ func TestFleet_CountsSendersInTrouble(t *testing.T) {
 				t.Errorf("%s: %d values are counted, want %d to %d", s.name, got, least, most)
 			}
 
-			// Only a restart that has passed as a partial fall may be listed as a loss.
+			// A warm-up that passes as a partial fall is lost, and must be listed. No other kind has a loss.
 			isLoss := func(o client.SenderOutcome) bool { return o.Effect == "loss" }
-			mayBePartial := slices.ContainsFunc(s.history, func(sample streamtest.Sample) bool { return sample.MayBePartial })
-			hasLost := mayBePartial && counts[s.name] < s.history.ByResetRule(s.protocol == "classic")
-			if !hasLost && slices.ContainsFunc(outcomesOf(t, c.Client(), s.name), isLoss) {
-				t.Errorf("%s: the outcomes are %+v, want no loss", s.name, outcomesOf(t, c.Client(), s.name))
+			hasLost := strings.HasPrefix(s.kind, "warm-up") && counts[s.name] < s.history.ByResetRule(s.protocol == "classic")
+			if slices.ContainsFunc(outcomesOf(t, c.Client(), s.name), isLoss) != hasLost {
+				t.Errorf("%s: the outcomes are %+v, want a loss: %t", s.name, outcomesOf(t, c.Client(), s.name), hasLost)
 			}
 			s.checkMinutes(t, c.Client(), begin)
 			s.checkQuietTimes(t, c.Addr(0), begin)

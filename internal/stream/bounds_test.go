@@ -107,6 +107,7 @@ func ingest(t *testing.T, h streamtest.History, form sampleForm, since time.Dura
 		previousScrape: make(map[int64]int64),
 	}
 	in.store.hasArrived = in.monitor.HasArrived
+	in.store.downSince = in.monitor.DownSince
 
 	var lastScrape int64
 	for _, s := range h {
@@ -115,8 +116,9 @@ func ingest(t *testing.T, h streamtest.History, form sampleForm, since time.Dura
 		}
 
 		id, p := form.toPoint(s)
-		in.monitor.RecordArrival(id.Key, &p)
+		in.monitor.RecordArrival(&id, &p)
 		if !s.IsStale && p.At > lastScrape {
+			in.monitor.RecordScrapes(Source{id.Sender.ID, p.Replica}, p.At, p.At)
 			in.previousScrape[p.At] = max(lastScrape, p.Start)
 			lastScrape = p.At
 		}
@@ -215,9 +217,10 @@ func TestBounds_HonestSenderIsCountedLikeInPrometheus(t *testing.T) {
 
 		// A fall that may be partial takes up to two scrapes to decide.
 		tolerated := in.counted / 100
-		for i, s := range h[1:] {
-			if h[i].MayBePartial {
-				tolerated += h[i].NewValues + s.NewValues
+		measured := h.Measured()
+		for i, s := range measured[1:] {
+			if measured[i].MayBePartial {
+				tolerated += measured[i].NewValues + s.NewValues
 			}
 		}
 		if in.misdated > tolerated {

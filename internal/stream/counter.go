@@ -63,6 +63,9 @@ type comparison struct {
 	storesEvidence bool
 	hasEnded       bool // an end marker has followed the checkpoint's point
 
+	sender    uint64
+	downSince func(source Source, at int64) int64 // Session.DownSince
+
 	point     Point
 	histogram histogram    // of the point
 	last      processState // the checkpoint's point

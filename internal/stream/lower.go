@@ -114,7 +114,8 @@ func (c *comparison) growthOfLowerCounter() *histogram {
 }
 
 // showsRestartAtLowerCounter reports whether the point explains the lower counter as the first point
-// of a new process. That has the values of at most one interval, so the next has about as many.
+// of a new process. That has the values of at most one interval, so the next has about as many,
+// unless they are a warm-up.
 func (c *comparison) showsRestartAtLowerCounter(added histogram, grew bool) bool {
 	lower, gap := c.other.values, time.Duration(c.point.At-c.other.since)
 	switch {
@@ -144,7 +145,8 @@ func (c *comparison) showsRestartAtLowerCounter(added histogram, grew bool) bool
 		return false
 	}
 
-	return n > 0 && n >= lower.totalCount()/2 && float64(n) <= c.possibleRate()*c.secondsSince(c.other.since)
+	isExplained := n > 0 && n >= lower.totalCount()/2 || c.isWarmUp()
+	return isExplained && float64(n) <= c.possibleRate()*c.secondsSince(c.other.since)
 }
 
 // restartAtLowerCounter counts the lower counter as a restart, and makes it the checkpoint's point.

@@ -27,8 +27,8 @@ const (
 )
 
 // Monitor holds the leader's observations of streams that are not worth a log entry: the arrival of
-// idle points, the times of scrapes, and events that matter only if they recur. Losing them never
-// counts a value twice, and only widens gaps.
+// idle points, the times of scrapes and restarts, and events that matter only if they recur. Losing
+// them never counts a value twice. It widens gaps, and can lose a warm-up.
 // The zero value is ready for use. It is safe for concurrent use.
 type Monitor struct {
 	mu        sync.Mutex
@@ -38,6 +38,10 @@ type Monitor struct {
 	otherSums recentMap[Key, summary]
 	replaced  recentMap[Key, bool]   // the stream has restarted with a similar histogram
 	bursts    recentMap[Key, uint64] // values in the largest unexplained rise since the stream last fell
+
+	totals        recentMap[uint64, latestTotal] // by arrivalKey, for streams with enough values to restart plainly
+	plainRestarts recentMap[scrapeID, int64]     // the results of DownSince
+	scrapeSeconds recentMap[scrapeID, bool]      // the newest scrapes, by Unix second; a span in scrapes hides short outages
 }
 
 type restartStreak struct {
@@ -46,10 +50,9 @@ type restartStreak struct {
 	counts foldedCounts // of the last restart
 
 	// These describe the points since that restart, from the replica that showed it.
-	replica  uint64
-	seenAt   int64 // time of the newest one
-	interval int64 // between the newest two
-	isIdle   bool  // the stream had no new values in that interval
+	replica uint64
+	seenAt  int64 // time of the newest one
+	isIdle  bool  // it had no new values
 }
 
 // foldedCounts is a histogram of fixed size. It adds up the buckets whose powers of two are equal,
@@ -90,7 +93,6 @@ type Observation struct {
 	reason    outcome.Reason
 	restart   *foldedCounts // the point's counts, if it counts in full
 	hasFallen bool
-	hasEnded  bool   // an end marker precedes the restart
 	since     int64  // Result.Since
 	burst     uint64 // number of values in a rise that counts at the next point
 	isHeld    bool
@@ -99,7 +101,7 @@ type Observation struct {
 
 // Observation returns the argument for Monitor.Observe.
 func (r *Result) Observation() Observation {
-	o := Observation{reason: r.Reason(), hasEnded: r.hasEnded, since: r.Since, isHeld: r.IsHeld, otherSum: r.otherSum}
+	o := Observation{reason: r.Reason(), since: r.Since, isHeld: r.IsHeld, otherSum: r.otherSum}
 	if r.Verdict != Implausible {
 		o.restart = r.restartCounts
 	}
@@ -116,16 +118,19 @@ func (r *Result) Observation() Observation {
 func arrivalKey(k Key, replica uint64) uint64 { return binary.BigEndian.Uint64(k[8:]) ^ replica }
 
 // RecordArrival records that the leader has received a point of a stream.
-func (m *Monitor) RecordArrival(k Key, p *Point) {
-	if !p.Cumulative || p.Classic || p.End || p.Recheck {
+func (m *Monitor) RecordArrival(id *Identity, p *Point) {
+	if !p.Cumulative || p.Recheck {
 		return
 	}
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	key := arrivalKey(k, p.Replica)
-	m.arrivals.set(key, max(m.arrivals.get(key), p.At), maxArrivals)
+	m.recordTotal(id, p)
+	if !p.Classic && !p.End {
+		key := arrivalKey(id.Key, p.Replica)
+		m.arrivals.set(key, max(m.arrivals.get(key), p.At), maxArrivals)
+	}
 }
 
 // HasArrived reports whether RecordArrival has seen the awaited point.
@@ -142,6 +147,7 @@ func (m *Monitor) RecordScrapes(source Source, first, last int64) {
 	defer m.mu.Unlock()
 
 	m.scrapes.set(source, m.scrapes.get(source).Add(first, last), maxArrivals)
+	m.scrapeSeconds.set(scrapeID{source, last / int64(time.Second)}, true, maxRecurrences)
 }
 
 // ScrapedUntil returns ScrapeTimes.ScrapedUntil for the recorded scrapes of a source.
@@ -218,7 +224,7 @@ func (m *Monitor) observeRestart(id *Identity, p *Point, o Observation) bool {
 	isSoon := before.lastAt < p.At && p.At-before.lastAt <= int64(restartInterval)
 	next := restartStreak{lastAt: p.At, length: 1, counts: *o.restart, replica: p.Replica, seenAt: p.At}
 
-	isSuspect := isSoon && !m.wasDropped(id, p, o, before)
+	isSuspect := isSoon && !m.wasDropped(id, p, before)
 
 	// With a start time, OTLP counts each run of a job exactly. Its restarts matter only if an SDK may
 	// have moved the start of growing totals. Jobs without an instance ID may share their identity.
@@ -244,23 +250,26 @@ func (m *Monitor) observeAfterRestart(id *Identity, p *Point, o Observation) {
 
 	// Another replica may have brought the new values since the previous point.
 	s.isIdle = o.reason == ReasonRepeated && ceilMs(o.since) <= ceilMs(s.seenAt)
-	s.interval = p.At - s.seenAt
 	s.seenAt = p.At
 	m.restarts.set(id.LegacyKey, s, maxRecurrences)
 }
 
-// wasDropped reports whether the exporter had dropped an idle series before it restarted. A crash ends
-// a series in the middle of its traffic, and a Pushgateway keeps showing an idle one.
-func (m *Monitor) wasDropped(id *Identity, p *Point, o Observation, before restartStreak) bool {
-	wasAbsent := o.hasEnded || p.At-before.seenAt > before.interval+before.interval/2
-	if before.isIdle && wasAbsent {
-		return true
+// wasDropped reports whether the exporter had dropped a series before it restarted: its sender was
+// scraped without it. A crash ends all series, and a Pushgateway keeps showing an idle one.
+func (m *Monitor) wasDropped(id *Identity, p *Point, before restartStreak) bool {
+	// An SDK that exports only changes shows no idle point, and may have moved its start time.
+	if p.hasOTLPStartTime() && !before.isIdle {
+		return false
 	}
 
-	// A series that is dropped at its first idle scrape is absent while its sender is scraped. But so is
-	// one whose SDK exports only changes, and may have moved its start time.
-	scrapes := m.scrapes.get(Source{id.Sender.ID, before.replica})
-	return !p.hasOTLPStartTime() && scrapes.ScrapedUntil(p.At-int64(AbsenceDelay)) > before.seenAt
+	// The points of one export differ slightly in time, so the adjacent seconds prove nothing.
+	source := Source{id.Sender.ID, before.replica}
+	for second := p.At/int64(time.Second) - 2; second >= before.seenAt/int64(time.Second)+2; second-- {
+		if m.scrapeSeconds.get(scrapeID{source, second}) {
+			return true
+		}
+	}
+	return false
 }
 
 // observeOtherSum records a point with the counts of its checkpoint, but another sum. It reports

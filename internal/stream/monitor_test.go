@@ -3,6 +3,7 @@ package stream
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
 )
@@ -68,7 +69,7 @@ func TestMonitor_DoesNotReportASeriesThatIsDroppedWhenIdle(t *testing.T) {
 		{"dropped for one scrape", "++=.", false},
 		{"dropped for minutes", "+====......", false},
 		{"dropped at its first idle scrape", "++.....", false},
-		{"the only series is dropped", "+==xx", false},
+		{"crash loop of a sparse series", "+==xx", true},
 		{"crash loop", "+=+", true},
 		{"crash loop with a failed scrape", "+=+x", true},
 		{"crash loop with back-off", "++xxxxxxxxxx", true},
@@ -113,7 +114,10 @@ func (s *monitoredStore) playRuns(run string, form func(float64, ...uint64) Poin
 				p := form(seconds+float64(replica), total)
 				p.Replica += replica
 				if scrape != 'x' {
-					s.monitor.RecordScrapes(Source{id.Sender.ID, p.Replica}, p.At, p.At)
+					// Other series of the scrape may be a little earlier or later.
+					for _, t := range []int64{p.At - 1, p.At + int64(time.Second)} {
+						s.monitor.RecordScrapes(Source{id.Sender.ID, p.Replica}, t, t)
+					}
 				}
 
 				switch {
@@ -153,6 +157,7 @@ func TestMonitor_ReportsRestartsWithStartTimesOnlyIfValuesMayRepeat(t *testing.T
 			if c.isDropped {
 				s.observe(id, cumulativePoint(end-60+float64(c.pause), end+15, uint64(40+run*c.growth)))
 			}
+			s.monitor.RecordScrapes(Source{Sender: id.Sender.ID}, at(end+30), at(end+30))
 		}
 
 		if got := slices.Contains(s.problems, ReasonKeepsRestarting.Code); got != c.want {

@@ -8,16 +8,11 @@ import "time"
 
 const (
 	// A fall keeps old values if more than keptShare of the total remains. A smaller share leaves out
-	// more restarts into a burst, and a larger one counts larger old totals. An end marker speaks for a
-	// restart, unless the counts may resume from a saved copy.
-	keptShare         = 0.1
-	keptShareAfterEnd = 0.75
-
-	// A saved copy lacks at most the traffic of maxCopyAge, and less than maxCopyLoss of the total. With
-	// higher limits, more warm-ups are lost if one restart soon follows another. With lower ones, more
-	// copies count again.
-	maxCopyAge  = 6 * time.Minute
-	maxCopyLoss = 0.75
+	// more restarts into a burst, and a larger one counts larger old totals. A failed scrape speaks for a
+	// restart, and an absence of the series even more.
+	keptShare             = 0.1
+	keptShareAfterEnd     = 0.25
+	keptShareAfterAbsence = 0.75
 
 	// While a stream is wary, any step of more than waryShare of the total may be old. A smaller share
 	// leaves out more batches after a conflict.
@@ -79,25 +74,15 @@ func (c *comparison) keepsOldValues() bool {
 
 	share := keptShare
 	switch {
-	case c.hasEnded && !c.mayResumeFromCopy():
+	case c.hasEnded && c.wasIdle():
+		share = keptShareAfterAbsence
+	case c.hasEnded:
 		share = keptShareAfterEnd
 	case c.doubt == wary:
 		share = waryShare
 	}
 
 	return float64(total) > share*float64(last.totalCount()) && isUnusual && c.histogram.resembles(last)
-}
-
-// mayResumeFromCopy reports whether a point that has fallen lacks only the last minutes of a process
-// whose start is known. Soon after that start, those minutes are a large share of its total.
-func (c *comparison) mayResumeFromCopy() bool {
-	if !c.beganWithRestart(c.last) || c.wasIdle() {
-		return false
-	}
-
-	life := time.Duration(c.last.lastPointAt - c.last.valuesIngestedSince)
-	lostShare := 1 - float64(c.histogram.totalCount())/float64(c.last.lastHistogram.totalCount())
-	return lostShare < maxCopyLoss && lostShare*life.Seconds() <= maxCopyAge.Seconds()
 }
 
 // isYoung reports whether the checkpoint's process has restarted within the last few intervals.

@@ -51,8 +51,6 @@ type Result struct {
 	stepValues uint64
 	// confirmsRestart is true if Confirmed holds an ignored fall that was a restart.
 	confirmsRestart bool
-	// hasEnded is true if the point is a restart that follows an end marker.
-	hasEnded bool
 	// restartCounts describes the point if FromZero is set.
 	restartCounts *foldedCounts
 	// otherSum, if not nil, describes a point that has the checkpoint's counts, but another sum.

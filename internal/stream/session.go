@@ -106,6 +106,8 @@ type Session struct {
 	// ScrapedUntil, if not nil, returns ScrapeTimes.ScrapedUntil for the scrapes that the leader
 	// knows of. Without it, Result.Since is only earlier.
 	ScrapedUntil func(source Source, t int64) int64
+	// DownSince, if not nil, is Monitor.DownSince. Without it, a large warm-up is left out.
+	DownSince func(source Source, at int64) int64
 
 	store            Store
 	now              time.Time
@@ -329,20 +331,23 @@ func (st *Stream) applyPointToCheckpoint(p Point, r *Result) error {
 		p.Classic = false
 	}
 	r.Since = max(p.Start, st.state.LastMs*int64(time.Millisecond))
-	if err := st.session.subtractCheckpoint(p, r); err != nil {
+	if err := st.session.subtractCheckpoint(st.id.Sender.ID, p, r); err != nil {
 		return err
 	}
 	return st.shortenGap(p, r)
 }
 
 // subtractCheckpoint applies a cumulative point to the checkpoint in r.nextState.
-func (s *Session) subtractCheckpoint(p Point, r *Result) error {
+func (s *Session) subtractCheckpoint(sender uint64, p Point, r *Result) error {
 	all, err := s.newHistogram(&p)
 	if err != nil {
 		return r.recordInvalidPointError(err)
 	}
 	n := &r.nextState
 	c := comparison{stored: n.evidence, storesEvidence: s.StoresEvidence, hasEnded: n.EndedMs != 0, point: p, histogram: all}
+	c.sender = sender
+	c.downSince = s.DownSince
+
 	var d decision
 	if p.Replica == 0 {
 		n.checkpointBody, d, err = c.applyCumulativePoint(n.checkpointBody, s.now, &s.binBuffer)
@@ -352,7 +357,6 @@ func (s *Session) subtractCheckpoint(p Point, r *Result) error {
 	if d.move == restart {
 		n.lastRestartAt = p.At
 		r.restartCounts = all.fold()
-		r.hasEnded = c.hasEnded
 	}
 
 	if c.restartedAt != 0 {

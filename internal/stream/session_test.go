@@ -18,6 +18,7 @@ type fakeStore struct {
 
 	storesEvidence bool
 	hasArrived     func(Sibling) bool
+	downSince      func(Source, int64) int64
 	scrapes        map[Source]ScrapeTimes // the leader's memory
 }
 
@@ -54,6 +55,7 @@ func (s *fakeStore) ForgottenMs() int64 { return s.forgottenMs }
 func (s *fakeStore) session() *Session {
 	session := NewSession(s, noon.Add(24*time.Hour), nil)
 	session.StoresEvidence, session.HasArrived = s.storesEvidence, s.hasArrived
+	session.DownSince = s.downSince
 	session.ScrapedUntil = func(source Source, t int64) int64 { return s.scrapes[source].ScrapedUntil(t) }
 	return session
 }

@@ -175,7 +175,7 @@ func Next(checkpoint []byte, p Point, now time.Time) (adds *sketch.Sketch, next 
 	}
 	if p.Cumulative {
 		s, r := Session{now: now}, Result{nextState: streamState{checkpointBody: checkpoint}}
-		err = s.subtractCheckpoint(p, &r)
+		err = s.subtractCheckpoint(0, p, &r)
 		adds, next, verdict, err = r.NewValues, r.nextState.checkpointBody, r.Verdict, cmp.Or(err, r.Invalid)
 	} else {
 		adds, next, verdict, err = applyDeltaPointFormat1(checkpoint, p)

@@ -220,6 +220,7 @@ func (c *pointCommitter) prepareNextLogEntry(ctx context.Context) (prepared []*s
 	session := stream.NewSession(streamStore{ctx, c.ingester.raftNode.Store()}, now, c.newestPointTimeByStream)
 	session.StoresEvidence, session.HasArrived = c.ingester.raftNode.FormatEnabled(storage.ClusterFormat7), c.ingester.monitor.HasArrived
 	session.ScrapedUntil = c.ingester.monitor.ScrapedUntil
+	session.DownSince = c.ingester.monitor.DownSince
 	limits := entryLimits{&validator, c.ingester.cardinalityLimiter.SpareValues()}
 	prepared = make([]*streamUpdate, 0, len(c.pendingUpdates))
 	var deferred []*streamUpdate

@@ -22,11 +22,11 @@ func (in *Ingester) recordArrivals(points []intake.Point) {
 	var previous *intake.Point
 	for i := range points {
 		p := &points[i]
+		in.monitor.RecordArrival(&p.Stream, &p.Point)
 		if !isScraped(p) {
 			continue
 		}
 
-		in.monitor.RecordArrival(p.Stream.Key, &p.Point)
 		if previous == nil || p.At != previous.At || sourceOf(p) != sourceOf(previous) {
 			in.monitor.RecordScrapes(sourceOf(p), p.At, p.At)
 		}

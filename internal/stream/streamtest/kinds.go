@@ -69,8 +69,9 @@ var Honest = []Kind{
 	{"batches between deploys", batchesBetweenDeploys},
 	{"equal bursts between deploys", likePartialFalls(inOneBucket(burstsBetweenDeploys))},
 	{"runs replace each other", likePartialFalls(replacedRuns)},
-	{"warm-up after a failed scrape", likePartialFalls(warmUps(true))},
-	{"warm-up without a failed scrape", likePartialFalls(warmUps(false))},
+	{"warm-up after a failed scrape", withOtherHistogram(5, 500, likePartialFalls(warmUps(true)))},
+	{"warm-up without a failed scrape", withOtherHistogram(5, 500, likePartialFalls(warmUps(false)))},
+	{"warm-up in the only histogram", likePartialFalls(warmUps(true))},
 	{"any three troubles", likePartialFalls(afterCalm(time.Hour, day, anyOf(healthyTroubles, honestTroubles, honestTroubles)))},
 }
 
@@ -79,6 +80,8 @@ var Partial = []Kind{
 	{"summed worker exits", afterCalm(time.Hour, 4*time.Hour, workerExits)},
 	{"the same at other intervals", atAnyInterval(afterCalm(4*time.Hour, day, workerExits))},
 	{"summed worker exits in an outage", afterCalm(time.Hour, 4*time.Hour, workerExitsInOutage)},
+	{"summed worker exits at a failed scrape", afterCalm(time.Hour, 4*time.Hour, workerExitsAtFailedScrape)},
+	{"the same beside a sparse histogram", withOtherHistogram(0.02, 5, afterCalm(time.Hour, 4*time.Hour, workerExitsAtFailedScrape))},
 	{"summed workers are recycled", afterCalm(time.Hour, 4*time.Hour, workersAreRecycled)},
 	{"summed worker is missing", afterCalm(time.Hour, 4*time.Hour, workerIsMissing)},
 	{"counts resume from a copy", afterCalm(time.Hour, 4*time.Hour, resumeFromCopy)},
@@ -194,6 +197,32 @@ func likePartialFalls(generate func(*generator) History) func(*generator) Histor
 				h[i+1].MayBePartial = true
 			}
 			before = s.Bins
+		}
+		return h
+	}
+}
+
+// withOtherHistogram adds a histogram of another name to each scrape of a kind, with a number of values per
+// scrape between two limits. It restarts with the process, and shares any other fall.
+func withOtherHistogram(least, most float64, generate func(*generator) History) func(*generator) History {
+	return func(g *generator) (h History) {
+		own := generate(g)
+		perScrape := g.logUniform(least, most)
+		other := &service{generator: g, counter: g.draw(perScrape*float64(time.Hour/g.interval), shares)}
+
+		before := own[0]
+		for _, s := range own {
+			if !s.IsStale {
+				if s.Start != before.Start {
+					other.counter = counter{}
+				} else if s.Bins.Total() < before.Bins.Total() {
+					other.split(1 - float64(s.Bins.Total())/float64(before.Bins.Total()))
+				}
+				other.add(g.draw(perScrape, shares))
+				before = s
+			}
+
+			h = append(h, s, Sample{Name: "other", Route: s.Route, At: s.At, Start: s.Start, Bins: other.bins, Sum: other.sum, IsStale: s.IsStale})
 		}
 		return h
 	}

@@ -42,14 +42,14 @@ type Sample struct {
 // History holds the samples that arrive under the labels of one sender, in time order.
 type History []Sample
 
-// measured returns the samples of the metric name that the history is about.
-func (h History) measured() History {
+// Measured returns the samples of the metric name that the history is about.
+func (h History) Measured() History {
 	return slices.DeleteFunc(slices.Clone(h), func(s Sample) bool { return s.Name != "" })
 }
 
 // NewValues returns the true number of new values, which is the upper bound of a count.
 func (h History) NewValues() (n uint64) {
-	for _, s := range h.measured() {
+	for _, s := range h.Measured() {
 		n += s.NewValues
 	}
 	return n

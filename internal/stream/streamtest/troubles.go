@@ -267,6 +267,13 @@ func workerExits(s *service) {
 	s.serve(1)
 }
 
+// workerExitsAtFailedScrape removes one of two to four workers, whose end makes a scrape fail.
+func workerExitsAtFailedScrape(s *service) {
+	s.split(1 / float64(2+s.IntN(3)))
+	s.failScrape()
+	s.serve(1)
+}
+
 // workersAreRecycled replaces one of eight workers every ten minutes.
 func workersAreRecycled(s *service) {
 	for range 4 {
