@@ -28,6 +28,12 @@ const (
 	// larger one, a single query reads more samples.
 	minSparseStepSeconds = 2 * 3600
 
+	// Below maxBlockSeconds, several terms decode the same block, and take longer than a range query. A name
+	// with more than maxFewSeries therefore tries the range first. With a larger number, its first graph waits
+	// longer. With a smaller one, more surveys read every sample.
+	maxBlockSeconds = 2 * 86400
+	maxFewSeries    = 500
+
 	// maxCallPoints is the number of points at which a call of sampleSparsely aims. A larger value needs
 	// more memory, and a smaller one more calls.
 	maxCallPoints = 20_000
@@ -39,6 +45,17 @@ const (
 // avoidsRange reports whether a range query with this step would make the upstream read far too many samples.
 func (s *surveyor) avoidsRange(stepSeconds int64) bool {
 	return !s.isPrometheus && stepSeconds >= minSparseStepSeconds
+}
+
+// countSeries sets hasManySeries if the survey may depend on it.
+func (s *surveyor) countSeries() error {
+	if !s.avoidsRange(s.stepSeconds) {
+		return nil
+	}
+
+	list, err := s.cache.upstream.sampleAt(s.cache.ctx, "count("+s.selector()+")", s.until)
+	s.hasManySeries = len(list) > 0 && list[0].Value.Value > maxFewSeries
+	return ignorePartial(err) // the count only chooses between queries with equal results
 }
 
 // sampleSparsely is sample by instant queries, with one term for each step. term returns the expression for

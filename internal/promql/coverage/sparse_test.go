@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/url"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -93,4 +94,36 @@ func TestTakeSurvey_AsksOnlyPrometheusForLongRanges(t *testing.T) {
 	f("global: {scrape_interval: 1m, evaluation_interval: 1m}", "query_range")
 	f("global: {scrape_interval: 1m}", "query")
 	f("", "query")
+}
+
+func TestTakeSurvey_TriesARangeFirstIfThatIsFaster(t *testing.T) {
+	f := func(series int, l level, rangeErr error, want ...string) {
+		t.Helper()
+		var paths []string
+		healthy := fixedAPI("{}", "[]", "{}")
+		api := func(ctx context.Context, path string, form url.Values) (json.RawMessage, error) {
+			switch query := form.Get("query"); {
+			case strings.HasPrefix(query, "count("):
+				return fmt.Appendf(nil, `{"result":[{"metric":{},"value":[1,"%d"]}]}`, series), nil
+			case strings.Contains(query, "timestamp"):
+				paths = append(paths, path)
+			}
+			if path == "query_range" && rangeErr != nil {
+				return nil, rangeErr
+			}
+			return healthy(ctx, path, form)
+		}
+		c := NewCache(oneSeries{"a"}, api, remotewrite.Options{})
+		defer c.Close()
+
+		_, err := c.takeSurvey(entryKey{Name{"x", "x"}, l}, nil, time.Unix(testSpan.To, 0), false, nil)
+		if got := slices.Compact(paths); err != nil || !slices.Equal(got, want) {
+			t.Errorf("a survey of %d series in steps of %d s calls %v with the error %v, want %v", series, l.stepSeconds, got, err, want)
+		}
+	}
+
+	f(maxFewSeries, levels[2], nil, "query")
+	f(maxFewSeries+1, levels[2], nil, "query_range")
+	f(maxFewSeries+1, levels[2], ErrTooLarge, "query_range", "query")
+	f(maxFewSeries+1, levels[3], nil, "query")
 }

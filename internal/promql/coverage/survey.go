@@ -102,6 +102,8 @@ type surveyor struct {
 	configured   map[string]string // the upstream's external labels
 	isPrometheus bool              // the upstream skips the samples between the steps of a range query
 
+	hasManySeries bool // set only if a range query is avoided
+
 	scraped     map[string]*scrapedSeries // by labels
 	jobs        map[string]*job
 	stored      []storedSeries
@@ -156,6 +158,9 @@ func (c *Cache) takeSurvey(
 	span := window.Span{
 		From: s.from - lookbackSeconds,
 		To:   now.Unix() + settleSeconds,
+	}
+	if err := s.countSeries(); err != nil {
+		return nil, err
 	}
 	if err := s.readUpstream(span); err != nil {
 		return nil, err
@@ -214,6 +219,13 @@ func (s *surveyor) readScrapeAges(selector string, groupBy []string, from, until
 	c := s.cache
 	if !s.avoidsRange(step) {
 		return c.upstream.sample(c.ctx, ages(0), from, until, step)
+	}
+
+	if s.hasManySeries && step < maxBlockSeconds {
+		list, err := c.upstream.sample(c.ctx, ages(0), from, until, step)
+		if !errors.Is(err, ErrTooLarge) {
+			return list, err
+		}
 	}
 
 	limit := maxSeries
