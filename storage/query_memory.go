@@ -17,7 +17,6 @@ const (
 // The state of a scan.
 const (
 	scanBytes        = 64 << 10 // a view with its cursors and accumulators
-	cachedBlockBytes = 5 << 10
 	labelSetBytes    = 1 << 10
 	readNodeBytes    = 40  // a node whose rows are read, with its ID
 	absentNodeBytes  = 100 // a node that may be missing, with its liveness

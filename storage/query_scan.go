@@ -87,7 +87,7 @@ func (s *scanner) countRow() error {
 	case 0:
 		return s.Aborted()
 	case 1:
-		return s.memory.Need(querymem.Scan, 1, scanBytes+s.rowReader.CachedBlocks()*cachedBlockBytes)
+		return s.memory.Need(querymem.Scan, 1, scanBytes+s.rowReader.CachedBlockBytes())
 	}
 	return nil
 }

@@ -122,13 +122,8 @@ const slackMiB = 8
 // isUnderstated takes the sum, because a gateway may make its requests at once.
 func (m heapMeasurement) isUnderstated() bool { return m.grownMiB > m.sumMiB+m.sumMiB/8+slackMiB }
 
-// blockCacheMiB is the most that a scan declares for the blocks of one table, however small they are.
-const blockCacheMiB = 40
-
 // isOverstated allows for parts that are declared together, but do not exist at once.
-func (m heapMeasurement) isOverstated() bool {
-	return m.largestMiB > 2*(m.grownMiB+slackMiB)+int(blockCacheMiB**readScaleFlag)
-}
+func (m heapMeasurement) isOverstated() bool { return m.largestMiB > 2*(m.grownMiB+slackMiB) }
 
 var (
 	liveHeapPattern = regexp.MustCompile(`->(\d+) MB,`)

@@ -166,8 +166,13 @@ func TestTable_StoresEdgesOnceAndDecodesBlocksOnce(t *testing.T) {
 			}
 			decoded[table.lastUsedBlock] = true
 		}
-		if want := stats.KeyN - 1; len(decoded) != want || in.CachedBlocks() < want {
-			t.Errorf("%d blocks were decoded and %d are charged, want %d", len(decoded), in.CachedBlocks(), want)
+		if want := stats.KeyN - 1; len(decoded) != want {
+			t.Errorf("%d blocks were decoded, want %d", len(decoded), want)
+		}
+
+		want := len(decoded)*blockOverheadBytes + len(values)*recordLocationBytes
+		if got := in.CachedBlockBytes(); got < want || got > 2*want {
+			t.Errorf("CachedBlockBytes = %d, want %d to twice that", got, want)
 		}
 	})
 }

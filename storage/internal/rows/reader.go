@@ -76,10 +76,10 @@ func (r *Reader) Fleet(w window.Width) *Fleet {
 // Series returns the table of series counters. nodes is the number of nodes in the catalogue.
 func (r *Reader) Series(nodes uint32) Series { return Series{r.Blocks(TableSeries), nodes} }
 
-// CachedBlocks returns the number of decoded blocks that the tables hold.
-func (r *Reader) CachedBlocks() (n int) {
+// CachedBlockBytes bounds the memory of the decoded blocks that the tables hold.
+func (r *Reader) CachedBlockBytes() (n int) {
 	for _, t := range r.tables {
-		n += len(t.cachedBlocks) + t.retainedBlockCount
+		n += (len(t.cachedBlocks) + t.retainedBlockCount) * (blockOverheadBytes + t.largestBlockBytes)
 	}
 	return n
 }
@@ -106,6 +106,7 @@ func (s *SharedBlocks) PassTo(r *Reader) {
 		for name, old := range s.previous.tables {
 			t := r.Blocks(name)
 			t.cachedBlocks, t.retainedBlocks, t.retainedBlockCount = old.cachedBlocks, old.retainedBlocks, old.retainedBlockCount
+			t.largestBlockBytes = old.largestBlockBytes
 		}
 	}
 	s.previous, s.pages = r, pages

@@ -40,6 +40,8 @@ type Table struct {
 	retainedBlocks     map[int64][]*block // by start, in key order; storing a block drops those of its start
 	retainedBlockCount int
 
+	largestBlockBytes int // the most that decodeInto has allocated for one block
+
 	spareData    []byte // memory of the last block that was filled, for the next one
 	splitBuf     sketch.Split
 	expandBuf    []byte
@@ -52,9 +54,15 @@ type Table struct {
 }
 
 // maxCachedBlocks limits the decoded blocks that a Table caches, and those that it retains. Each takes
-// about 5 KiB. Queries and deletes need one cached block per bucket, or they would decode a block for
+// about 5 KiB when it is full. Queries and deletes need one cached block per bucket, or they would decode a block for
 // every row. A standard tier has at most 2,880 buckets of node rows.
 const maxCachedBlocks = 4096
+
+// These are the memory of a cached block without its records, and that of a record without its value.
+const (
+	blockOverheadBytes  = 250
+	recordLocationBytes = 16
+)
 
 // minRecordsToRetain excludes blocks of large sketches from Table.retainedBlocks. They are numerous, and
 // cheap to decode again.
@@ -227,6 +235,14 @@ func (t *Table) loadBlock(k Key) (*block, error) {
 	if err := eb.decodeInto(b); err != nil {
 		return nil, err
 	}
+
+	// The values point into the mapped file, unless they had to be decompressed.
+	sizeBytes := len(b.records) * recordLocationBytes
+	if eb.isCompressed && b.dictionary == nil {
+		sizeBytes += len(b.data)
+	}
+	t.largestBlockBytes = max(t.largestBlockBytes, sizeBytes)
+
 	isOnlyBlockOfStart := b.covers(0) && b.covers(math.MaxUint64)
 	if len(b.records) >= minRecordsToRetain && !isOnlyBlockOfStart {
 		if t.retainedBlocks == nil || t.retainedBlockCount >= t.policy.maxRetainedBlocks {
