@@ -106,7 +106,7 @@ func (w *resultWriter) beginSeries(all labels.Labels, field string) {
 		text, ok := w.labelTexts[l]
 		if !ok {
 			text = jsonText(l.Name) + ":" + jsonText(l.Value)
-			if len(w.labelTexts) < maxCachedTexts {
+			if len(w.labelTexts) < maxCachedTexts && len(text) <= maxCachedTextBytes {
 				w.labelTexts[l] = text
 			}
 		}
@@ -164,8 +164,11 @@ func (w *resultWriter) formatNumber(f float64) []byte {
 // writeNumber writes f as a JSON string. The write fails only if the client has disconnected.
 func (w *resultWriter) writeNumber(f float64) { _, _ = w.Write(w.formatNumber(f)) }
 
-// maxCachedTexts limits the caches of labels and bin edges, which would otherwise grow with the result.
-const maxCachedTexts = 1024
+// These limit the caches of labels and bin edges, which would otherwise grow with the result.
+const (
+	maxCachedTexts     = 1024
+	maxCachedTextBytes = 1024
+)
 
 // writeBinEdge writes a bin edge as a JSON string, using the cache.
 func (w *resultWriter) writeBinEdge(f float64) {
