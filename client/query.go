@@ -11,6 +11,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
 	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -54,6 +55,12 @@ func (c *Client) Query(ctx context.Context, q window.Query) (window.Answer, erro
 	}
 	request := api.QueryToProto(q)
 	request.Partial = c.allowPartial()
+	if clienthook.IsCountsOnly(ctx) {
+		if ans, err := c.queryCounts(ctx, request); !errors.Is(err, errNeedsQuery) {
+			return ans, err
+		}
+	}
+
 	res, err := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.QueryResponse], error) {
 		res, err := m.Query(ctx, connect.NewRequest(request))
 		if err == nil {
