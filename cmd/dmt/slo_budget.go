@@ -23,6 +23,19 @@ const maxCostlySteps = 5
 type errorBudget struct {
 	allowed uint64
 	used    sketch.Ranks
+	failed  *uint64 // the failed requests among the used ones; nil without --failed
+}
+
+// newErrorBudgets returns the budget of each result. failed has a number for each, or is nil.
+func newErrorBudgets(results []window.Result, failed []uint64, objective sketch.Billionths) []errorBudget {
+	budgets := make([]errorBudget, len(results))
+	for i, r := range results {
+		budgets[i] = newErrorBudget(r.Counts[0].Ranks, r.Count, objective)
+		if failed != nil {
+			budgets[i].failed = &failed[i]
+		}
+	}
+	return budgets
 }
 
 func newErrorBudget(good sketch.Ranks, n uint64, objective sketch.Billionths) errorBudget {
@@ -75,12 +88,24 @@ func (b errorBudget) left() boundedCount {
 	return boundedCount{Value: after(b.used.Value), Lower: after(b.used.Upper), Upper: after(b.used.Lower)}
 }
 
+// slow returns the bad values that have not failed. b must count failed requests.
+func (b errorBudget) slow() boundedCount {
+	failed := *b.failed
+	return boundedCountOf(sketch.Ranks{Value: b.used.Value - failed, Lower: b.used.Lower - failed, Upper: b.used.Upper - failed})
+}
+
 func (b errorBudget) MarshalJSON() ([]byte, error) {
+	var slow *boundedCount
+	if b.failed != nil {
+		slow = new(b.slow())
+	}
 	return json.Marshal(struct {
-		Allowed uint64       `json:"allowed,string"`
-		Used    boundedCount `json:"used"`
-		Left    boundedCount `json:"left"`
-	}{b.allowed, boundedCountOf(b.used), b.left()})
+		Allowed uint64        `json:"allowed,string"`
+		Used    boundedCount  `json:"used"`
+		Left    boundedCount  `json:"left"`
+		Failed  *uint64       `json:"failed,string,omitempty"`
+		Slow    *boundedCount `json:"slow,omitempty"`
+	}{b.allowed, boundedCountOf(b.used), b.left(), b.failed, slow})
 }
 
 // budgetColumns returns the names of the columns that --budget adds.
@@ -100,6 +125,23 @@ func (b errorBudget) cells(format string) []string {
 	return []string{allowed, used.String(), left.String()}
 }
 
+// failureColumns returns the names of the columns that --failed adds.
+func failureColumns(format string) []string {
+	if format == "csv" {
+		return []string{"failed", "slow", "slow_lower", "slow_upper"}
+	}
+	return []string{"failed", "slow"}
+}
+
+// failureCells returns the cells under failureColumns.
+func (b errorBudget) failureCells(format string) []string {
+	failed, slow := strconv.FormatUint(*b.failed, 10), b.slow()
+	if format == "csv" {
+		return []string{failed, slow.Value, slow.Lower, slow.Upper}
+	}
+	return []string{failed, slow.String()}
+}
+
 // sloTotal describes one group and node over the whole window.
 type sloTotal struct {
 	labels []window.Label
@@ -109,6 +151,11 @@ type sloTotal struct {
 	costly []costlyStep // the steps with most bad values, worst first
 }
 
+// includes reports whether r is a step of the total.
+func (t sloTotal) includes(r window.Result) bool {
+	return r.Node == t.node && slices.Equal(r.Labels, t.labels)
+}
+
 type costlyStep struct {
 	span window.Span
 	used sketch.Ranks
@@ -116,16 +163,21 @@ type costlyStep struct {
 
 // sumSteps adds up the steps of each group and node, which are adjacent in results. Unlike a second query without
 // steps, the sum describes the same snapshot. Its bounds are certain, because each value is in one step.
-func sumSteps(results []window.Result, objective sketch.Billionths) (totals []sloTotal) {
-	for len(results) > 0 {
-		total := sloTotal{labels: results[0].Labels, node: results[0].Node}
+// failed is as for newErrorBudgets.
+func sumSteps(results []window.Result, failed []uint64, objective sketch.Billionths) (totals []sloTotal) {
+	for i := 0; i < len(results); {
+		total := sloTotal{labels: results[i].Labels, node: results[i].Node}
 		var good sketch.Ranks
-		for ; len(results) > 0 && results[0].Node == total.node && slices.Equal(results[0].Labels, total.labels); results = results[1:] {
-			r, ranks := results[0], results[0].Counts[0].Ranks
+		var allFailed uint64
+		for ; i < len(results) && total.includes(results[i]); i++ {
+			r, ranks := results[i], results[i].Counts[0].Ranks
 			total.count += r.Count
 			good.Value += ranks.Value
 			good.Lower += ranks.Lower
 			good.Upper += ranks.Upper
+			if failed != nil {
+				allFailed += failed[i]
+			}
 
 			if used := newErrorBudget(ranks, r.Count, objective).used; used.Upper > 0 {
 				total.costly = append(total.costly, costlyStep{r.Span, used})
@@ -137,6 +189,9 @@ func sumSteps(results []window.Result, objective sketch.Billionths) (totals []sl
 		})
 		total.costly = total.costly[:min(len(total.costly), maxCostlySteps)]
 		total.budget = newErrorBudget(good, total.count, objective)
+		if failed != nil {
+			total.budget.failed = &allFailed
+		}
 		totals = append(totals, total)
 	}
 	return totals
@@ -153,10 +208,6 @@ func (t sloTotal) MarshalJSON() ([]byte, error) {
 		steps = append(steps, stepJSON{window.FormatTime(s.span.From), window.FormatTime(s.span.To), boundedCountOf(s.used)})
 	}
 
-	labels := make(map[string]string)
-	for _, l := range t.labels {
-		labels[l.Name] = l.Value
-	}
 	return json.Marshal(struct {
 		Labels   map[string]string `json:"labels,omitempty"`
 		Node     string            `json:"node"`
@@ -164,7 +215,23 @@ func (t sloTotal) MarshalJSON() ([]byte, error) {
 		Verdict  string            `json:"verdict"`
 		Budget   errorBudget       `json:"budget"`
 		TopSteps []stepJSON        `json:"top_steps"`
-	}{labels, t.node, t.count, t.budget.verdict(), t.budget, steps})
+	}{t.labelsByName(), t.node, t.count, t.budget.verdict(), t.budget, steps})
+}
+
+func (t sloTotal) labelsByName() map[string]string {
+	labels := make(map[string]string)
+	for _, l := range t.labels {
+		labels[l.Name] = l.Value
+	}
+	return labels
+}
+
+// seriesColumns returns the names of the columns of seriesCells.
+func (t sloTotal) seriesColumns() []string {
+	if len(t.labels) == 0 {
+		return []string{"node"}
+	}
+	return []string{"labels", "node"}
 }
 
 // seriesCells returns the cells that name the group and the node.
@@ -175,18 +242,29 @@ func (t sloTotal) seriesCells() []string {
 	return []string{display.Labels(t.labels), t.node}
 }
 
-// writeBudgets prints the budgets of the whole window as a table, and with hasSteps the costliest steps as another.
-func writeBudgets(w io.Writer, o *cli.Output, totals []sloTotal, hasSteps bool) error {
-	series := []string{"node"}
-	if len(totals[0].labels) > 0 {
-		series = []string{"labels", "node"}
+// writeBudgets prints the budgets of the whole window as a table, and the costliest steps as another.
+func writeBudgets(w io.Writer, o *cli.Output, r *sloReport) error {
+	// Without steps, the rows of the results already have the verdicts and the failed requests.
+	hasSteps := r.steps != nil
+	series := r.totals[0].seriesColumns()
+	budgets := cli.Table{Header: slices.Concat(series, []string{"count"}, budgetColumns(o.Format))}
+	if hasSteps {
+		budgets.Header = append(budgets.Header, "verdict")
+	}
+	if hasSteps && r.rule != nil {
+		budgets.Header = append(budgets.Header, failureColumns(o.Format)...)
 	}
 
-	budgets := cli.Table{Header: slices.Concat(series, []string{"count"}, budgetColumns(o.Format), []string{"verdict"})}
 	steps := cli.Table{Header: slices.Concat([]string{"from", "to"}, series, []string{"used", "of_allowed"})}
-	for _, t := range totals {
-		count := strconv.FormatUint(t.count, 10)
-		budgets.Add(slices.Concat(t.seriesCells(), []string{count}, t.budget.cells(o.Format), []string{t.budget.verdict()})...)
+	for _, t := range r.totals {
+		row := slices.Concat(t.seriesCells(), []string{strconv.FormatUint(t.count, 10)}, t.budget.cells(o.Format))
+		if hasSteps {
+			row = append(row, t.budget.verdict())
+		}
+		if hasSteps && r.rule != nil {
+			row = append(row, t.budget.failureCells(o.Format)...)
+		}
+		budgets.Add(row...)
 
 		for _, s := range t.costly {
 			span := lists.Map([]int64{s.span.From, s.span.To}, o.Time)

@@ -55,7 +55,7 @@ func TestSumSteps_BoundsTheBudgetOfTheWholeWindow(t *testing.T) {
 			}
 		}
 
-		totals := sumSteps(results, objective)
+		totals := sumSteps(results, nil, objective)
 		if len(totals) != 2 {
 			t.Fatalf("got %d totals of two nodes", len(totals))
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -30,6 +31,9 @@ var calendarNow = time.Date(2026, time.December, 5, 12, 0, 0, 0, time.UTC)
 
 const calendarDays = 130
 
+// calendarOutcomes is the number of kinds of result that a run must have met.
+const calendarOutcomes = 8
+
 // calendarTiers retain all widths for the time since some of the clock changes, and only days before September.
 func calendarTiers(scale int64) window.Tiers {
 	var tiers window.Tiers
@@ -44,6 +48,8 @@ type timedValue struct {
 	at    int64
 	node  string
 	value int64
+
+	hasFailed bool
 }
 
 // calendarModel has the same values in one cluster, and divided between two behind a gateway.
@@ -65,12 +71,20 @@ func startCalendarModel(t *testing.T, seed uint64) *calendarModel {
 		clusters = append(clusters, startCluster(t, 1, clustertest.Options{Raft: raftfsm.Options{Tiers: tiers, Precision: 7}}))
 	}
 
+	outages := m.randomOutages()
 	entries := make([][]*dmtv1.Entry, len(clusters))
 	for at := calendarNow.Unix() - calendarDays*86400; at < calendarNow.Unix(); at += 60 * (1 + m.random.Int64N(50)) {
-		v := timedValue{at, fmt.Sprint("n", m.random.IntN(3)), int64(1000 * math.Exp(m.random.NormFloat64()))}
+		v := timedValue{at: at, node: fmt.Sprint("n", m.random.IntN(3)), value: int64(1000 * math.Exp(m.random.NormFloat64()))}
+		if spanset.Overlaps(outages[v.node], window.Span{From: at, To: at + 1}) {
+			continue
+		}
+		metric := `lat{status="200"}`
+		if v.hasFailed = m.random.IntN(10) == 0; v.hasFailed {
+			metric = oneOf(m.random, `lat{status="503"}`, `lat{error_type="timeout"}`)
+		}
 		m.values = append(m.values, v)
 
-		e := &dmtv1.Entry{Metric: "lat", Node: v.node, Start: at, Sketch: sketchOf(t, 7, v.value)}
+		e := &dmtv1.Entry{Metric: metric, Node: v.node, Start: at, Sketch: sketchOf(t, 7, v.value)}
 		for _, i := range []int{0, 1 + m.random.IntN(2)} {
 			entries[i] = append(entries[i], e)
 		}
@@ -146,7 +160,7 @@ func (m *calendarModel) randomQuery() (window.Query, referenceCalendar) {
 		m.t.Fatal(err)
 	}
 	c := referenceCalendar{zone: zone}
-	q := window.Query{Metric: "lat", Zone: window.ZoneOf(zone), Quantiles: []float64{0.5, 0.99}, Method: window.NearestRank}
+	q := window.Query{Metric: "lat{*}", Zone: window.ZoneOf(zone), Quantiles: []float64{0.5, 0.99}, Method: window.NearestRank}
 
 	from := m.randomTime()
 	switch r.IntN(8) {
@@ -222,6 +236,8 @@ func (m *calendarModel) check(q window.Query, c referenceCalendar) {
 
 	m.checkAnswer(q, c, a)
 	m.checkAnswer(q, c, merged)
+	m.checkReport(m.one, q, c)
+	m.checkReport(m.gateway, q, c)
 	if merged.Span != a.Span || merged.UTCUntil != a.UTCUntil || len(merged.Results) != len(a.Results) {
 		m.t.Errorf("the gateway has %d results in %v, and UTC days until %d; want %d, %v and %d",
 			len(merged.Results), merged.Span, merged.UTCUntil, len(a.Results), a.Span, a.UTCUntil)
@@ -257,7 +273,8 @@ func (m *calendarModel) checkRejection(q window.Query, c referenceCalendar, refu
 	m.checkAnswer(q, c, a)
 }
 
-func (m *calendarModel) selectedValues(q window.Query, c referenceCalendar, node string, span window.Span) (values []int64) {
+// selected returns the values of a query in a span, oldest first.
+func (m *calendarModel) selected(q window.Query, c referenceCalendar, node string, span window.Span) (values []timedValue) {
 	first, _ := slices.BinarySearchFunc(m.values, span.From, func(v timedValue, t int64) int { return int(v.at - t) })
 	for _, v := range m.values[first:] {
 		if v.at >= span.To {
@@ -265,8 +282,15 @@ func (m *calendarModel) selectedValues(q window.Query, c referenceCalendar, node
 		}
 		isSelected := (node == window.AllNodes || v.node == node) && (len(q.Nodes) == 0 || v.node == q.Nodes[0])
 		if isSelected && c.selects(v.at) {
-			values = append(values, v.value)
+			values = append(values, v)
 		}
+	}
+	return values
+}
+
+func (m *calendarModel) selectedValues(q window.Query, c referenceCalendar, node string, span window.Span) (values []int64) {
+	for _, v := range m.selected(q, c, node, span) {
+		values = append(values, v.value)
 	}
 	slices.Sort(values)
 	return values
@@ -385,7 +409,7 @@ func TestCalendar_AgreesWithRawValuesAndClocks(t *testing.T) {
 	seed, queries := testenv.Seed(t), testenv.Rounds(30, 500)
 	inBubble(t, func(t *testing.T) {
 		m := startCalendarModel(t, seed)
-		for i := 0; i < queries || len(m.outcomes) < 4 && i < 3000; i++ {
+		for i := 0; i < queries || len(m.outcomes) < calendarOutcomes && i < 3000; i++ {
 			q, c := m.randomQuery()
 			m.check(q, c)
 			if t.Failed() {
@@ -394,7 +418,7 @@ func TestCalendar_AgreesWithRawValuesAndClocks(t *testing.T) {
 			}
 		}
 
-		if len(m.outcomes) < 4 {
+		if len(m.outcomes) < calendarOutcomes {
 			t.Errorf("the outcomes were only %v", m.outcomes)
 		}
 	})

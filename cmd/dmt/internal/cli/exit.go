@@ -140,6 +140,8 @@ func Failuref(format string, args ...any) error {
 type ExitError struct {
 	Code int
 	Err  error
+
+	IsInResult bool // the command's result has stated Err, so ReportError does not repeat it
 }
 
 func (o ExitError) Error() string { return o.Err.Error() }
@@ -147,6 +149,10 @@ func (o ExitError) Unwrap() error { return o.Err }
 
 // ReportError prints the error of cmd to w, followed by a suggested next step if there is one.
 func ReportError(w io.Writer, cmd *cobra.Command, err error) {
+	// Another error may have been joined to the stated one.
+	if ended, _ := errors.AsType[ExitError](err); ended.IsInResult && ended.Error() == err.Error() {
+		return
+	}
 	Notef(w, "dmt: %s", shortenLines(err.Error()))
 
 	var leaderless leaderlessError

@@ -1,0 +1,71 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+type queryFunc func(context.Context) (window.Answer, error)
+
+func (f queryFunc) Query(ctx context.Context, _ window.Query) (window.Answer, error) { return f(ctx) }
+
+func TestSLOExamine_OnlyWarnsOfAFailedCheck(t *testing.T) {
+	a := new(sloArgs)
+	clusters := map[string]queryFunc{
+		"no memory": func(context.Context) (window.Answer, error) {
+			return window.Answer{}, &client.RefusedError{Message: "no memory"}
+		},
+		"raise --timeout": func(ctx context.Context) (window.Answer, error) {
+			<-ctx.Done()
+			return window.Answer{}, ctx.Err()
+		},
+		"cluster us has stopped answering": func(context.Context) (window.Answer, error) {
+			a.MissingClusters = []string{"us"}
+			return window.Answer{MissingClusters: a.MissingClusters}, client.ErrNoData
+		},
+	}
+
+	week := window.Span{From: 0, To: 7 * 86400}
+	newReport := func() *sloReport {
+		answer := window.Answer{Span: week, Results: []window.Result{{Span: week}}}
+		return &sloReport{query: window.Query{Metric: "m{*}"}, answer: answer, budgets: make([]errorBudget, 1), now: time.Now()}
+	}
+	synctest.Test(t, func(t *testing.T) {
+		for want, cluster := range clusters {
+			ctx, cancel := context.WithTimeout(t.Context(), cli.RequestTimeout)
+			r := newReport()
+			err := errors.Join(a.examine(ctx, cluster, r), ctx.Err())
+			cancel()
+
+			notes := strings.Join(r.notes, "\n")
+			if err != nil || r.coverageJSON() != nil || a.MissingClusters != nil || strings.Count(notes, want) != 2 {
+				t.Errorf("got the error %v, the coverage %v, the missing clusters %v and the notes %q; want only two notes with %q",
+					err, r.coverage, a.MissingClusters, notes, want)
+			}
+		}
+
+		ctx, cancel := context.WithTimeout(t.Context(), cli.RequestTimeout)
+		cancel()
+		if err := a.examine(ctx, clusters["raise --timeout"], newReport()); !errors.Is(err, context.Canceled) {
+			t.Errorf("an interruption gives the error %v, want %v", err, context.Canceled)
+		}
+	})
+}
+
+func TestReportError_OmitsOnlyTheStatedError(t *testing.T) {
+	stated := cli.ExitError{Code: cli.ExitFailure, Err: errors.New("missed"), IsInResult: true}
+	var alone, joined strings.Builder
+	cli.ReportError(&alone, nil, errors.Join(stated, nil))
+	cli.ReportError(&joined, nil, errors.Join(stated, errors.New("close")))
+	if alone.Len() > 0 || !strings.Contains(joined.String(), "close") {
+		t.Errorf("ReportError prints %q, and %q with another error; want nothing, and that error", &alone, &joined)
+	}
+}

@@ -1,0 +1,155 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/query/failure"
+	"github.com/distributed-median-tracker/dmt/internal/slo"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// The possible verdicts on a service level objective.
+const (
+	sloMet       = "met"
+	sloMissed    = "missed"
+	sloUndecided = "undecided"
+)
+
+// sloReport holds all that "dmt slo" finds out about an objective.
+type sloReport struct {
+	query     window.Query // with one range, that of the good values
+	objective sketch.Billionths
+	rule      *failure.Rule // nil without --failed
+
+	now     time.Time     // when the answer arrived
+	answer  window.Answer // with a rule, its good values exclude the failed requests
+	budgets []errorBudget // one for each result
+	totals  []sloTotal    // one for each group and node
+
+	steps    *slo.Timeline // nil without steps
+	coverage *slo.Coverage // nil if its query has failed
+	notes    []string
+}
+
+// judge reads the counts of the report, and sets its budgets.
+func (r *sloReport) judge(ctx context.Context, c slo.Cluster) error {
+	answer, err := c.Query(ctx, r.query)
+	if err != nil && !errors.Is(err, client.ErrNoData) {
+		return err
+	}
+	r.answer = answer
+	r.now = time.Now()
+
+	for _, result := range r.answer.Results {
+		if len(result.Counts) != 1 {
+			return fmt.Errorf("the cluster returned %d counts instead of 1; it may be running an older version", len(result.Counts))
+		}
+	}
+
+	var failed []uint64
+	if r.rule != nil && len(r.answer.Results) > 0 {
+		f, err := slo.CountFailures(ctx, slo.Without(c, answer.MissingClusters), r.query, r.answer, *r.rule)
+		if err != nil {
+			return err
+		}
+		r.answer, failed = f.Answer, f.Failed
+		r.warnOfAbsentLabels(f.AbsentLabels)
+	}
+
+	r.budgets = newErrorBudgets(r.answer.Results, failed, r.objective)
+	r.totals = sumSteps(r.answer.Results, failed, r.objective)
+	if !r.query.HasSteps() {
+		return nil
+	}
+
+	r.steps, err = slo.StepsOf(r.query, r.answer, r.now)
+	return err
+}
+
+// sloVerdicts is a list of verdicts.
+type sloVerdicts []string
+
+func (r *sloReport) ofResults() sloVerdicts { return lists.Map(r.budgets, errorBudget.verdict) }
+
+func (r *sloReport) ofWholeWindow() sloVerdicts {
+	return lists.Map(r.totals, func(t sloTotal) string { return t.budget.verdict() })
+}
+
+// worst returns the combined verdict, or "" if the list is empty.
+func (l sloVerdicts) worst() string {
+	for _, verdict := range []string{sloMissed, sloUndecided, sloMet} {
+		if slices.Contains(l, verdict) {
+			return verdict
+		}
+	}
+	return ""
+}
+
+// worstOrNil returns nil instead of "", which is null in JSON.
+func (l sloVerdicts) worstOrNil() *string {
+	if len(l) == 0 {
+		return nil
+	}
+	return new(l.worst())
+}
+
+// tally counts the verdicts that are not "met". empty is the number of further items, which have no values.
+func (l sloVerdicts) tally(noun string, empty int64) string {
+	counts := make(map[string]int)
+	for _, verdict := range l {
+		counts[verdict]++
+	}
+
+	text := fmt.Sprintf("%d of %d %s missed, %d undecided", counts[sloMissed], int64(len(l))+empty, noun, counts[sloUndecided])
+	if empty > 0 {
+		text += fmt.Sprintf(", %d without values", empty)
+	}
+	return text
+}
+
+// describe returns the verdict of the whole window, whose time is span, and the tally of the steps if there
+// are several. The two are separate, because a bad day need not spoil the month.
+func (r *sloReport) describe(span string) (whole, steps string) {
+	var empty int64
+	for _, t := range r.totals {
+		empty += r.stepsOf(t).Empty()
+	}
+
+	verdicts := r.ofWholeWindow()
+	whole = verdicts.worst() + " " + span
+	if len(r.budgets) > len(r.totals) || empty > 0 {
+		whole = verdicts.worst() + " as a whole " + span
+		steps = r.ofResults().tally("steps", empty)
+	}
+
+	if len(verdicts) > 1 {
+		whole += ": " + verdicts.tally("results", 0)
+	}
+	return whole + r.qualifyByGaps(), steps
+}
+
+// exitError returns an error with the exit code for the worst verdict of any result, or nil if all are met.
+// isStated tells that the output already has its text.
+func (r *sloReport) exitError(span string, isStated bool) error {
+	whole, steps := r.describe(span)
+	text := fmt.Sprintf("the objective for %s is %s", r.answer.Metric, whole)
+	if steps != "" {
+		text = steps + "; " + text
+	}
+
+	switch r.ofResults().worst() {
+	case sloMissed:
+		return cli.ExitError{Code: cli.ExitFailure, Err: cli.Failuref("%s", text), IsInResult: isStated}
+	case sloUndecided:
+		return cli.ExitError{Code: cli.ExitUndecided, Err: errors.New(text), IsInResult: isStated}
+	}
+	return nil
+}

@@ -1,0 +1,102 @@
+// Package slo finds what a verdict on an objective needs beyond the count of good values: the failed requests,
+// the time without values, and the bin that leaves a verdict undecided.
+//
+// It uses only ordinary queries, so it works with gateways and older members. Each function starts from a query
+// and its answer, and reads the same window again in another way.
+package slo
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/query/translate"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Cluster runs queries. *client.Client implements it.
+type Cluster interface {
+	Query(context.Context, window.Query) (window.Answer, error)
+}
+
+// Without returns a gateway c without the clusters that an answer has missed, so that further answers describe the
+// same values. A query fails with client.ErrUnavailable if it misses another.
+func Without(c Cluster, missing []string) Cluster { return withoutClusters{c, missing} }
+
+type withoutClusters struct {
+	gateway Cluster
+	missing []string
+}
+
+func (c withoutClusters) Query(ctx context.Context, q window.Query) (window.Answer, error) {
+	// The gateway would wait for a silent cluster in every query. The selector of a single metric has to accept that.
+	for _, name := range c.missing {
+		q.Metric, _ = narrow(q.Metric, translate.Condition{Label: api.ClusterLabel, Op: "!=", Value: name}.String())
+	}
+
+	answer, err := c.gateway.Query(ctx, q)
+	for _, name := range answer.MissingClusters {
+		if !slices.Contains(c.missing, name) {
+			return window.Answer{}, fmt.Errorf("%w: cluster %s has stopped answering during the report", client.ErrUnavailable, name)
+		}
+	}
+	return answer, err
+}
+
+// query returns an answer without results, instead of an error, if nothing is selected.
+func query(ctx context.Context, c Cluster, q window.Query) (window.Answer, error) {
+	answer, err := c.Query(ctx, q)
+	if errors.Is(err, client.ErrNoData) || errors.Is(err, client.ErrUnknownMetric) {
+		return answer, nil
+	}
+	return answer, err
+}
+
+// over returns q for an absolute span, without steps and counts. The span does not move with the clock.
+func over(q window.Query, span window.Span) window.Query {
+	q.Span = span
+	q.Period = ""
+	q.Align = window.Outward
+
+	q.Step, q.CalendarStep = 0, 0
+	q.Counts = nil
+	return q
+}
+
+// narrow adds conditions to a selector. It returns false if the selector names a single metric, since a
+// condition would let it match further labels, or if the result exceeds the limits of a selector.
+func narrow(selector window.Metric, conditions ...string) (window.Metric, bool) {
+	sel, err := window.ParseSelector(string(selector))
+	if _, isSingle := sel.Metric(); err != nil || isSingle {
+		return selector, false
+	}
+
+	var text strings.Builder
+	for _, c := range sel.Conditions() {
+		text.WriteString(c.String() + ",")
+	}
+	for _, c := range conditions {
+		text.WriteString(c + ",")
+	}
+
+	sel, err = window.ParseSelector(sel.Name() + "{" + text.String() + "*}")
+	if err != nil {
+		return selector, false
+	}
+	return window.Metric(sel.String()), true
+}
+
+// seriesKey identifies a group and a node. No label value contains NUL.
+func seriesKey(labels []window.Label, node string) string {
+	var key strings.Builder
+	for _, l := range labels {
+		key.WriteString(l.Value)
+		key.WriteByte(0)
+	}
+	key.WriteString(node)
+	return key.String()
+}
