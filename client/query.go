@@ -99,11 +99,15 @@ func calendarUnsupportedError(field string) error {
 		"the responding member or gateway does not support calendar windows: upgrade it")
 }
 
-// explainRejectedStep replaces the error with which an older member rejects weeks and months as invalid
-// durations. It returns other errors unchanged.
+// explainRejectedStep replaces the error with which an older member rejects a newer step or period as invalid.
+// It returns other errors unchanged.
 func explainRejectedStep(q *dmtv1.QueryRequest, err error) error {
 	if api.RejectsCalendarStep(q, err) {
 		return calendarUnsupportedError("step")
+	}
+	if api.RejectsPeriod(q, err) {
+		return api.FieldError(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "period"},
+			"the responding member or gateway supports only weeks and months: upgrade it, or give the window's start and end")
 	}
 	return err
 }

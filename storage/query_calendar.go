@@ -3,7 +3,10 @@ package storage
 import (
 	"fmt"
 	"slices"
+	"strconv"
+	"strings"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -124,7 +127,7 @@ func (p *queryPlan) checkStrictAlignment() error {
 		return nil
 	}
 
-	err := alignmentError(p.grid, asked, covered)
+	err := alignmentError(p.grid, asked, covered, p.query.Zone)
 	if p.query.Period != "" {
 		return window.InField(err, "period")
 	}
@@ -180,8 +183,8 @@ func (p *planner) checkSelectedTime(plan *queryPlan) error {
 	return plan.splitBucketError(firstEnd)
 }
 
-// splitBucketError describes an end of the hours or an exception that splits a bucket, and names the earliest
-// time for which they work.
+// splitBucketError describes an end of the hours or an exception that splits a bucket. It names ends that work
+// for this window, and the earliest time for which the given ones work.
 func (p *queryPlan) splitBucketError(end int64) error {
 	earliest, err := p.findEarliestStart(end)
 	if err != nil {
@@ -193,15 +196,26 @@ func (p *queryPlan) splitBucketError(end int64) error {
 	if slices.ContainsFunc(p.query.Except, func(s window.Span) bool { return s.From == end || s.To == end }) {
 		e.Field, subject = "except", "such exceptions"
 	}
+
+	zone := p.query.Zone
+	bucket := p.grid.alignOutward(window.Span{From: end, To: end + 1})
+	width, finest := window.Width(bucket.Seconds()), "the finest kept for that time"
+	if width == p.grid.tiers.Base() {
+		finest = "the finest of this cluster"
+	}
+	e.Message = fmt.Sprintf("%s lies inside a bucket of %s, %s", zone.FormatTime(end), width, finest)
+	if advice := p.adviseOmittedTime(); advice != "" {
+		e.Message += "; " + advice
+	}
 	if earliest >= window.MaxTime {
-		e.Message = fmt.Sprintf("%s begin or end inside a bucket of %s, the finest of this cluster", subject, p.grid.tiers.Base())
+		if e.Field == "except" {
+			e.Limit = p.grid.tiers.Base().String()
+		}
 		return e
 	}
 
-	bucket := p.grid.alignOutward(window.Span{From: end, To: end + 1})
 	e.Limit = window.FormatTime(earliest)
-	e.Message = fmt.Sprintf("%s lies inside a bucket of %s, the finest kept for that time; %s work for windows from %s on",
-		window.FormatTime(end), window.Width(bucket.Seconds()), subject, e.Limit)
+	e.Message += fmt.Sprintf("; %s work for windows from %s on", subject, zone.FormatTime(earliest))
 	switch {
 	case p.rowKind == nodeRows:
 		e.Message += ", or perhaps earlier without selecting, listing or weighting nodes"
@@ -209,6 +223,66 @@ func (p *queryPlan) splitBucketError(end int64) error {
 		e.Message += "; a delete or quarantine of nodes has removed the finer buckets"
 	}
 	return e
+}
+
+// maxAdvisedSpans limits the exceptions that an error lists. With fewer, a report with many needs several attempts.
+const maxAdvisedSpans = 20
+
+// adviseOmittedTime names the nearest hours and exceptions that split no bucket in the window. It returns "" if
+// it finds none, as for times of the day where only whole days are kept.
+func (p *queryPlan) adviseOmittedTime() string {
+	q := p.query
+	q.Except = slices.Clone(q.Except)
+
+	var spans []string
+	for i, s := range q.Except {
+		if !s.Overlaps(p.resultSpan) {
+			continue
+		}
+		if q.Except[i] = p.widenException(s); q.Except[i] != s {
+			spans = append(spans, q.Zone.FormatTime(q.Except[i].From)+"/"+q.Zone.FormatTime(q.Except[i].To))
+		}
+	}
+	if rest := len(spans) - maxAdvisedSpans; rest > 0 {
+		spans = append(spans[:maxAdvisedSpans], fmt.Sprint(rest, " more"))
+	}
+
+	var advice []string
+	if len(spans) > 0 {
+		advice = append(advice, "leave out "+strings.Join(spans, " and "))
+	}
+
+	// The width that the hours need varies within the window, so try each, from the finest on.
+	for i := 0; !p.fitsBuckets(q); i++ {
+		if i == len(p.grid.tiers) {
+			return ""
+		}
+		q.Hours = q.Zone.WidenHours(p.query.Hours, p.grid.tiers[i].Width, p.resultSpan.From)
+	}
+	if !slices.Equal(q.Hours, p.query.Hours) {
+		advice = append(advice, "use the hours "+strings.Join(lists.Map(q.Hours, strconv.Quote), " or "))
+	}
+	return strings.Join(advice, " and ") + " instead"
+}
+
+// widenException moves each end of an exception that splits a retained bucket to the outer end of that bucket.
+func (p *queryPlan) widenException(s window.Span) window.Span {
+	if first := p.grid.alignOutward(window.Span{From: s.From, To: s.From + 1}); !first.Empty() {
+		s.From = first.From
+	}
+	if p.grid.splitsBucket(s.To) {
+		s.To = p.grid.alignOutward(window.Span{From: s.To, To: s.To + 1}).To
+	}
+	return s
+}
+
+// fitsBuckets reports whether the hours and exceptions of q split no bucket in the span of the results.
+func (p *queryPlan) fitsBuckets(q window.Query) bool {
+	within := p.grid.alignOutward(p.resultSpan)
+	spans, err := q.Spans(within)
+	return err == nil && !slices.ContainsFunc(spans, func(s window.Span) bool {
+		return s.Overlaps(p.resultSpan) && (p.grid.splitsBucket(s.From) || p.grid.splitsBucket(s.To))
+	})
 }
 
 // findEarliestStart returns the earliest start of a window in which the query's hours and exceptions split no

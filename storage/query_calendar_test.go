@@ -2,6 +2,8 @@ package storage
 
 import (
 	"errors"
+	"math/rand/v2"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -150,5 +152,104 @@ func TestCalendar_IsRejectedByReadsWithoutGaps(t *testing.T) {
 	_, err := f.Sketches(ctx, q, func([]Row) error { return nil })
 	if in, ok := errors.AsType[*window.InputError](err); !ok || in.Field != "except" {
 		t.Errorf("an export with an exception gave %v, want an error in the field except", err)
+	}
+}
+
+// advisedSpans returns the spans that an error names, and checks that they are written in zone.
+func advisedSpans(t *testing.T, message string, zone window.Zone) (spans []window.Span) {
+	t.Helper()
+	for _, ends := range regexp.MustCompile(`(\d{4}-\S+)/(\d{4}-[^\s;]+)`).FindAllStringSubmatch(message, -1) {
+		from, _ := window.ParseTime(ends[1], epoch) // compared below
+		to, _ := window.ParseTime(ends[2], epoch)
+		if want := zone.FormatTime(from) + "/" + zone.FormatTime(to); ends[0] != want {
+			t.Errorf("%q names %s, want %s", message, ends[0], want)
+		}
+		spans = append(spans, window.Span{From: from, To: to})
+	}
+	return spans
+}
+
+func TestCalendar_RejectionsNameSpansThatWork(t *testing.T) {
+	f := newCalendarFixture(t)
+	for day := range int64(50) {
+		f.ingest(newDelta("lat", "a", f.at(day+1, 5), 1))
+	}
+	f.settle()
+
+	random := rand.New(rand.NewPCG(1, 2))
+	randomSpan := func(maxSeconds int64) window.Span {
+		from := epoch.Unix() - random.Int64N([]int64{2, 60}[random.IntN(2)]*secondsPerDay)
+		return window.Span{From: from, To: from + 1 + random.Int64N(maxSeconds)}
+	}
+
+	rejections := make(map[string]int)
+	for i := range 400 {
+		q := window.Query{Metric: "lat", Span: randomSpan(60 * secondsPerDay), Zone: fixedZone([]int{0, 19800, -12600}[i%3]), ByNode: i%5 == 0}
+		if i%4 == 0 {
+			q.Align = window.Strict
+			q.Span = q.Span.Outward(window.TenSeconds) // or Check would reject it
+		} else {
+			q.Except = []window.Span{randomSpan(7200), randomSpan(20 * secondsPerDay)}
+		}
+
+		_, err := f.Query(ctx, checkedQuery(t, q))
+		if err == nil {
+			continue
+		}
+		in, ok := errors.AsType[*window.InputError](err)
+		if !ok || in.Reason != window.ReasonNotAligned {
+			t.Fatalf("Query(%+v) = %v, want a split bucket", q, err)
+		}
+		rejections[in.Field]++
+
+		advised := advisedSpans(t, in.Message, q.Zone)
+		if q.Align == window.Strict && len(advised) == 1 {
+			q.Span = advised[0]
+		} else {
+			q.Except = append(q.Except, advised...)
+		}
+		if _, err := f.Query(ctx, checkedQuery(t, q)); err != nil {
+			t.Errorf("after %q, Query(%+v) = %v, want success", in.Message, q, err)
+		}
+	}
+	if rejections["except"] < 50 || rejections["from"] < 40 {
+		t.Errorf("the rejections are %v, want more", rejections)
+	}
+}
+
+func TestCalendar_RejectsExceptionsInsideTheFinestBuckets(t *testing.T) {
+	db := newCalendarFixture(t)
+	start := window.Minute.Floor(epoch.Unix()) - 600
+	db.ingest(newDelta("lat", "a", start, 1))
+
+	q := window.Query{Metric: "lat", Span: window.Span{From: start - 600, To: start + 60}, Except: []window.Span{{From: start + 10, To: start + 25}}}
+	_, err := db.Query(ctx, checkedQuery(t, q))
+	if in, ok := errors.AsType[*window.InputError](err); !ok || in.Field != "except" || in.Reason != window.ReasonNotAligned || in.Limit != "10s" {
+		t.Errorf("Query(%+v) = %#v, want an exception that splits a bucket of 10s", q, err)
+	}
+
+	// No value can lie in a split bucket before the first one.
+	q.Except = []window.Span{{From: start - 95, To: start - 33}}
+	if a := mustQuery(t, db.DB, q); a.Count() != 1 {
+		t.Errorf("Query(%+v) has %d values, want 1", q, a.Count())
+	}
+}
+
+func TestCalendar_RejectionsNameHoursThatWork(t *testing.T) {
+	f := newCalendarFixture(t)
+	f.ingest(newDelta("lat", "a", f.at(60, 5), 1), newDelta("lat", "a", f.at(20, 5), 1))
+	f.settle()
+
+	q := window.Query{Metric: "lat", Span: window.Span{From: f.at(30, 0), To: f.at(10, 0)}, Zone: fixedZone(19800), Hours: []string{"Mon-Fri 09:00-17:00"}}
+	_, err := f.Query(ctx, checkedQuery(t, q))
+	if err == nil || !strings.Contains(err.Error(), `; use the hours "Mon-Fri 08:30-17:30" instead; `) || !strings.HasSuffix(err.Error(), "+05:30 on") {
+		t.Errorf("Query = %v, want other hours, and a start in the query's zone", err)
+	}
+	q.Hours = []string{"Mon-Fri 08:30-17:30"}
+	mustQuery(t, f.DB, q)
+
+	q.Span.From = f.at(70, 0)
+	if _, err := f.Query(ctx, checkedQuery(t, q)); err == nil || strings.Contains(err.Error(), "instead") {
+		t.Errorf("Query of daily buckets = %v, want a rejection without other hours", err)
 	}
 }

@@ -41,7 +41,10 @@ func (f missingNodeFinder) find(g metricGroup, reported *rows.NodeSet) (*window.
 		err = f.estimateMissingValues(c, missing)
 	}
 	if err == nil {
-		err = f.listMissingNodes(c, missing)
+		c.MissingNodes, err = f.listMissingNodes(missing, c.Before)
+	}
+	if err == nil {
+		err = f.describeReplacedNodes(c, missing)
 	}
 	if err != nil {
 		return nil, err
@@ -123,17 +126,32 @@ func (f missingNodeFinder) countPreviousValues(nodes []uint32) (counts []uint64,
 	return counts, before.Seconds(), f.eachBucket(metrics, grid.cover(before), func(b bucketRows) error { return reader.read(b, add) })
 }
 
-// listMissingNodes sets c.MissingNodes to the first window.MaxMissingNamed missing nodes in order
-// of ID. Each has the time at which it was last seen.
-func (f missingNodeFinder) listMissingNodes(c *window.Completeness, missing []uint32) (err error) {
+// listMissingNodes returns the first window.MaxMissingNamed missing nodes in order of ID. Each has the
+// time at which it was last seen.
+func (f missingNodeFinder) listMissingNodes(missing []uint32, before window.Span) (list []window.MissingNode, err error) {
 	missing = f.sortedByID(missing)[:min(len(missing), window.MaxMissingNamed)]
 	var lastSeen map[uint32]int64
 	if len(missing) > 0 && !f.plan.onlyNamesMissingNodes {
-		lastSeen, err = f.findLastSeen(missing, c.Before)
+		lastSeen, err = f.findLastSeen(missing, before)
 	}
 	for _, node := range missing {
-		c.MissingNodes = append(c.MissingNodes, window.MissingNode{Node: f.nodes.ID(node), LastSeen: lastSeen[node]})
+		list = append(list, window.MissingNode{Node: f.nodes.ID(node), LastSeen: lastSeen[node]})
 	}
+	return list, err
+}
+
+// describeReplacedNodes sets c.Replaced and c.NotReplaced.
+func (f missingNodeFinder) describeReplacedNodes(c *window.Completeness, missing []uint32) error {
+	replaced, err := f.findReplacedNodes(missing, c.Before)
+	if err != nil || replaced.Count == 0 {
+		return err
+	}
+
+	lost, err := f.listMissingNodes(slices.DeleteFunc(missing, replaced.Has), c.Before)
+	if f.reachedRowLimit(err) { // the complete list is still right
+		return nil
+	}
+	c.Replaced, c.NotReplaced = replaced.Count, lost
 	return err
 }
 

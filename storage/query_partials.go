@@ -219,6 +219,12 @@ func (f missingNodeFinder) examineSuspects(reported *rows.NodeSet) (*federation.
 	if err != nil {
 		return nil, err
 	}
+	replaced, err := f.findReplacedNodes(silent, a.Before)
+	if err != nil {
+		return nil, err
+	}
+	a.Replaced = f.idsOf(replaced.AppendTo(nil))
+
 	silent = f.ended.AppendTo(silent)
 	slices.Sort(silent)
 	a.Present, a.Ended = f.idsOf(slices.DeleteFunc(known, newNodeSet(silent).Has)), f.idsOf(f.ended.AppendTo(nil))

@@ -306,23 +306,27 @@ func (p *planner) checkMetricKnown() error {
 }
 
 // alignmentError describes why a span violates window.Strict: it splits a retained bucket or has
-// expired. Query validation cannot check this, because it knows only the base width.
-func alignmentError(grid *rowGrid, requested, aligned window.Span) error {
+// expired. It names the aligned span, unless that is empty.
+func alignmentError(grid *rowGrid, requested, aligned window.Span, zone window.Zone) error {
 	e := &window.InputError{Field: "from", Reason: window.ReasonNotAligned}
 	t := requested.From
 	if !aligned.Empty() && aligned.From == t {
 		e.Field, t = "to", requested.To
 	}
-	at := window.FormatTime(t)
-	if oldest := grid.cutoffs[len(grid.cutoffs)-1]; t < oldest {
-		e.Message = fmt.Sprintf("%s is not kept any more, the oldest kept is %s", at, window.FormatTime(oldest))
-		return e
-	}
+
+	at := zone.FormatTime(t)
 	e.Message = fmt.Sprintf("%s lies inside a bucket of %s, the finest kept for that time", at, grid.tiers[grid.finestTier(t)].Width)
 	for _, c := range grid.coarseSpans {
 		if c.splitsBucket(t) {
 			e.Message = fmt.Sprintf("%s lies inside a bucket of %s, and some values have no finer timestamp", at, c.Width)
 		}
+	}
+	if oldest := grid.cutoffs[len(grid.cutoffs)-1]; t < oldest {
+		e.Message = fmt.Sprintf("%s is not kept any more, the oldest kept is %s", at, zone.FormatTime(oldest))
+	}
+
+	if !aligned.Empty() {
+		e.Message += fmt.Sprintf("; the window %s/%s would work", zone.FormatTime(aligned.From), zone.FormatTime(aligned.To))
 	}
 	return e
 }

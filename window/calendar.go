@@ -118,7 +118,7 @@ func subtract(spans, omitted []Span) (rest []Span) {
 }
 
 // checkOmittedTime validates Hours, and replaces Except by its union.
-func (q *Query) checkOmittedTime(base Width) error {
+func (q *Query) checkOmittedTime() error {
 	if _, err := parseWeek(q.Hours); err != nil {
 		return err
 	}
@@ -134,13 +134,6 @@ func (q *Query) checkOmittedTime(base Width) error {
 			return inputErrorf("except", ReasonRange, "a span does not lie within the years 1 to 9999")
 		case s.Empty():
 			return inputErrorf("except", ReasonRange, "the start %s is not before the end %s", FormatTime(s.From), FormatTime(s.To))
-		case !s.Aligned(base):
-			// Widening would drop values that the caller has asked for.
-			wider := s.Outward(base)
-			e := inputErrorf("except", ReasonNotAligned, "%s/%s splits a bucket of %s, the finest; %s/%s would not",
-				FormatTime(s.From), FormatTime(s.To), base, FormatTime(wider.From), FormatTime(wider.To))
-			e.Limit = base.String()
-			return e
 		}
 	}
 	q.Except = unionOf(q.Except)

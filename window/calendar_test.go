@@ -49,6 +49,52 @@ func TestCalendarPeriod_SpanAndPrevious(t *testing.T) {
 	f("this-month", "Europe/Berlin", "[2026-12-31T23:00:00Z, 2027-01-31T23:00:00Z)", "2026-12")
 	f("Last-Month", "Europe/Berlin", "[2026-11-30T23:00:00Z, 2026-12-31T23:00:00Z)", "2026-11")
 	f("last-week", "UTC", "[2026-12-21T00:00:00Z, 2026-12-28T00:00:00Z)", "2026-W51")
+	f("2026-Q1", "Europe/Berlin", "[2025-12-31T23:00:00Z, 2026-03-31T22:00:00Z)", "2025-Q4")
+	f("last-quarter", "UTC", "[2026-07-01T00:00:00Z, 2026-10-01T00:00:00Z)", "2026-Q2")
+	f("this-quarter", "Europe/Berlin", "[2026-12-31T23:00:00Z, 2027-03-31T22:00:00Z)", "2026-Q4")
+	f("2026-03-29", "Europe/Berlin", "[2026-03-28T23:00:00Z, 2026-03-29T22:00:00Z)", "2026-03-28")
+	f("1969-12-31", "UTC", "[1969-12-31T00:00:00Z, 1970-01-01T00:00:00Z)", "1969-12-30")
+	f("yesterday", "Europe/Berlin", "[2026-12-30T23:00:00Z, 2026-12-31T23:00:00Z)", "2026-12-30")
+}
+
+func TestParseCalendarStep_RejectsUnitsOfPeriods(t *testing.T) {
+	for _, unit := range []CalendarStep{Daily, Quarterly} {
+		if step, err := ParseCalendarStep(unit.String()); err == nil {
+			t.Errorf("ParseCalendarStep(%q) = %v, want an error", unit, step)
+		}
+	}
+}
+
+func TestZone_FormatTime(t *testing.T) {
+	f := func(offset int, unix int64, want string) {
+		t.Helper()
+		if got := ZoneOf(time.FixedZone("", offset)).FormatTime(unix); got != want {
+			t.Errorf("FormatTime(%d) at the offset %d = %s, want %s", unix, offset, got, want)
+		}
+	}
+	f(0, 0, "1970-01-01T00:00:00Z")
+	f(-12600, 0, "1969-12-31T20:30:00-03:30")
+	f(5, 0, "1970-01-01T00:00:00Z")
+	f(-3600, MinTime, "0001-01-01T00:00:00Z")
+	f(3600, MaxTime-1, "9999-12-31T23:59:59Z")
+}
+
+func TestZone_WidenHours(t *testing.T) {
+	_, kolkata := zoneNamed(t, "Asia/Kolkata")
+	f := func(w Width, hours, want string) {
+		t.Helper()
+		if got := kolkata.WidenHours([]string{hours}, w, 1.8e9); got[0] != want {
+			t.Errorf("WidenHours(%q, %v) = %q, want %q", hours, w, got, want)
+		}
+	}
+	f(Hour, "Mon-Fri 09:00-17:00", "Mon-Fri 08:30-17:30")
+	f(Hour, "22:15-24:00", "21:30-00:30")
+	f(Hour, "Sat,Sun", "Sat,Sun 00:30-23:30")
+	f(Hour, "00:10-00:20", "00:10-00:20")
+	f(Minute, "Sat,Sun", "Sat,Sun")
+	f(Day, "09:00-17:00", "09:00-17:00")
+	f(7, "09:00-17:00", "09:00-17:00")
+	f(Hour, "9-5", "9-5")
 }
 
 func TestQueryCheck_RejectsInvalidCalendars(t *testing.T) {
@@ -59,10 +105,10 @@ func TestQueryCheck_RejectsInvalidCalendars(t *testing.T) {
 			t.Errorf("Check(%.300s) = %v, want %s", fmt.Sprintf("%+v", q), err, want)
 		}
 	}
-	for _, p := range []CalendarPeriod{"2026", "2026-1", "2026-11-01", "26-11", "november", "this-", "next-month", "last-day", "2026-W1", "+026-11"} {
+	for _, p := range []CalendarPeriod{"2026", "2026-1", "2026-11-31", "2026-11-1", "2026-Q01", "26-11", "november", "this-", "next-month", "last-day", "2026-W1", "+026-11"} {
 		f(Query{Period: p}, "period bad_time")
 	}
-	for _, p := range []CalendarPeriod{"2026-00", "2026-13", "2025-W53", "2026-W00", "0000-12", "0001-01", "9999-12"} {
+	for _, p := range []CalendarPeriod{"2026-00", "2026-13", "2025-W53", "2026-W00", "2026-Q0", "2026-Q5", "9999-12-31", "0000-12", "0001-01", "9999-12"} {
 		f(Query{Period: p}, "period range")
 	}
 	f(Query{Period: "2026-11", Span: Last(time.Hour)}, "period conflict")
@@ -82,7 +128,6 @@ func TestQueryCheck_RejectsInvalidCalendars(t *testing.T) {
 	for _, s := range []Span{{}, Last(time.Hour), {From: 20, To: 10}, {From: 10, To: 10}, {From: 10, To: MaxTime}} {
 		f(Query{Except: []Span{s}}, "except range")
 	}
-	f(Query{Except: []Span{{From: 10, To: 25}}}, "except not_aligned")
 	f(Query{Except: make([]Span, MaxSpans+1)}, "except too_many")
 }
 

@@ -24,6 +24,11 @@ type Completeness struct {
 	NodesUpperBound bool
 	// MissingNodes lists up to MaxMissingNamed missing nodes, sorted by name.
 	MissingNodes []MissingNode
+	// Replaced counts the missing nodes whose place a new node of the same service has taken, as in a
+	// roll-out. The other fields include them. Servers up to version 0.6.0 leave it 0.
+	Replaced int
+	// NotReplaced is like MissingNodes, without the replaced nodes. It is nil if Replaced is 0; see Lost.
+	NotReplaced []MissingNode
 	// Estimated is the number of values that the missing nodes would have sent, judging by the
 	// preceding window. With more than 256 missing nodes, it is extrapolated from a sample.
 	Estimated uint64
@@ -38,6 +43,14 @@ type Completeness struct {
 	// OpenBelow and OpenAbove are true if Lower or Upper is only a placeholder for an unbounded
 	// end.
 	OpenBelow, OpenAbove bool
+}
+
+// Lost returns the number of missing nodes that were not replaced, and up to MaxMissingNamed of them.
+func (c *Completeness) Lost() (count int, named []MissingNode) {
+	if c.Replaced == 0 {
+		return c.Missing, c.MissingNodes
+	}
+	return c.Missing - c.Replaced, c.NotReplaced
 }
 
 // MissingNode is a node that had values before the queried window but none in it, although its

@@ -1,6 +1,7 @@
 package window
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -66,6 +67,42 @@ func parseHours(text string) (days []int64, times Span, _ error) {
 		end += int64(Day)
 	}
 	return days, Span{From: start, To: end}, nil
+}
+
+// WidenHours returns entries of Query.Hours whose times lie between buckets of width w, at the zone's offset at
+// a Unix time. Times move outward, unless the start would then lie on the day before. An entry is unchanged
+// if it is invalid, needs no change, or has no such times.
+func (z Zone) WidenHours(hours []string, w Width, at int64) []string {
+	offset := z.offsetSeconds(at)
+	widened := slices.Clone(hours)
+	for i, text := range hours {
+		_, times, err := parseHours(text)
+		if err != nil {
+			continue
+		}
+
+		s := Span{From: w.Floor(times.From-offset) + offset, To: w.Ceil(times.To-offset) + offset}
+		if s == times {
+			continue
+		}
+		if s.From < 0 {
+			s.From += int64(w)
+		}
+		if s.Seconds() >= int64(Day) { // only 00:00-24:00 can express a whole day
+			s.To = s.From + int64(Day-w)
+		}
+		if s.Empty() || !s.Aligned(Minute) {
+			continue
+		}
+
+		days := text
+		if digit := strings.IndexAny(text, "0123456789"); digit >= 0 {
+			days = text[:digit]
+		}
+		clock := func(t int64) string { return time.Unix(t, 0).UTC().Format("15:04") }
+		widened[i] = strings.TrimSpace(strings.TrimSpace(days) + " " + clock(s.From) + "-" + clock(s.To))
+	}
+	return widened
 }
 
 // parseDays parses a list of days and ranges of days. A range may continue past Sunday.

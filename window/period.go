@@ -15,16 +15,20 @@ const (
 	Weekly CalendarStep = iota + 1
 	// Monthly steps begin on the first of a month at midnight.
 	Monthly
+
+	// Daily and Quarterly are only units of a CalendarPeriod. A query rejects them as its steps.
+	Daily
+	Quarterly
 )
 
-var calendarStepNames = [...]string{"", "week", "month"}
+var calendarStepNames = [...]string{"", "week", "month", "day", "quarter"}
 
-// String returns "week" or "month", or the empty string for the zero value.
+// String returns "week", "month", "day" or "quarter", or the empty string for the zero value.
 func (c CalendarStep) String() string { return enumName(calendarStepNames[:], int(c)) }
 
-// ParseCalendarStep is the inverse of CalendarStep.String.
+// ParseCalendarStep is the inverse of CalendarStep.String for the steps of a query.
 func ParseCalendarStep(s string) (CalendarStep, error) {
-	i, err := parseEnum("step", s, calendarStepNames[:])
+	i, err := parseEnum("step", s, calendarStepNames[:Monthly+1])
 	return CalendarStep(i), err
 }
 
@@ -35,25 +39,38 @@ const (
 	firstMonday = -3 * int64(Day)
 )
 
-// ordinalAt returns the ordinal of the week or month that contains a wall time; see Zone.wallToUnix.
+// ordinalAt returns the ordinal of the step that contains a wall time; see Zone.wallToUnix.
 func (c CalendarStep) ordinalAt(wall int64) int64 {
-	if c == Weekly {
+	switch c {
+	case Daily:
+		return Day.Floor(wall) / int64(Day)
+	case Weekly:
 		return weekWidth.Floor(wall-firstMonday) / int64(weekWidth)
 	}
+
 	year, month, _ := time.Unix(wall, 0).UTC().Date()
+	if c == Quarterly {
+		return int64(year)*4 + int64(month-time.January)/3
+	}
 	return int64(year)*12 + int64(month-time.January)
 }
 
-// startOf returns the wall time at which the week or month with an ordinal begins.
+// startOf returns the wall time at which the step with an ordinal begins.
 func (c CalendarStep) startOf(ordinal int64) int64 {
-	if c == Weekly {
+	switch c {
+	case Daily:
+		return ordinal * int64(Day)
+	case Weekly:
 		return firstMonday + ordinal*int64(weekWidth)
+	case Quarterly:
+		return Monthly.startOf(3 * ordinal)
 	}
 	return time.Date(0, time.January+time.Month(ordinal), 1, 0, 0, 0, 0, time.UTC).Unix()
 }
 
-// CalendarPeriod names a calendar month, such as "2026-11", or an ISO 8601 week, such as "2026-W48". It may
-// also be "this-month", "last-month", "this-week" or "last-week".
+// CalendarPeriod names a day ("2026-11-23"), an ISO 8601 week ("2026-W48"), a month ("2026-11") or a quarter
+// ("2026-Q4"). It may also be "today", "yesterday", or "this-" or "last-" followed by "week", "month" or
+// "quarter". Servers up to version 0.6.0 reject days and quarters.
 type CalendarPeriod string
 
 // Span returns the time of the period in a zone. Errors are *InputErrors with the field "period".
@@ -65,7 +82,7 @@ func (p CalendarPeriod) Span(now time.Time, zone Zone) (Span, error) {
 	return parsed.span(zone)
 }
 
-// Previous returns the month or week before p. Errors are as for Span.
+// Previous returns the period of the same unit before p. Errors are as for Span.
 func (p CalendarPeriod) Previous(now time.Time, zone Zone) (CalendarPeriod, error) {
 	parsed, err := p.parse(now, zone)
 	if err != nil {
@@ -79,7 +96,7 @@ func (p CalendarPeriod) Previous(now time.Time, zone Zone) (CalendarPeriod, erro
 	return parsed.name(), nil
 }
 
-// Unit returns Weekly or Monthly, or 0 if p is empty or invalid.
+// Unit returns Daily, Weekly, Monthly or Quarterly, or 0 if p is empty or invalid.
 func (p CalendarPeriod) Unit() CalendarStep {
 	parsed, _ := p.parse(time.Time{}, Zone{}) // the zero value after an error
 	return parsed.unit
@@ -91,31 +108,43 @@ type parsedPeriod struct {
 	ordinal int64
 }
 
+// relativePeriods holds the periods that depend on the present. Their ordinals count from the current one.
+var relativePeriods = map[string]parsedPeriod{
+	"today": {Daily, 0}, "yesterday": {Daily, -1},
+	"this-week": {Weekly, 0}, "last-week": {Weekly, -1},
+	"this-month": {Monthly, 0}, "last-month": {Monthly, -1},
+	"this-quarter": {Quarterly, 0}, "last-quarter": {Quarterly, -1},
+}
+
 func (p CalendarPeriod) parse(now time.Time, zone Zone) (parsedPeriod, error) {
 	text := strings.ToLower(string(p))
-	first, second, _ := strings.Cut(text, "-")
-
-	if unit, _ := ParseCalendarStep(second); unit != 0 && (first == "this" || first == "last") {
-		current := Query{CalendarStep: unit, Zone: zone}.Steps(nil).Number(now.Unix())
-		if first == "last" {
-			current--
-		}
-		return parsedPeriod{unit, current}, nil
+	if parsed, ok := relativePeriods[text]; ok {
+		parsed.ordinal += Query{CalendarStep: parsed.unit, Zone: zone}.Steps(nil).Number(now.Unix())
+		return parsed, nil
+	}
+	if day, err := time.Parse(time.DateOnly, text); err == nil {
+		return parsedPeriod{Daily, Daily.ordinalAt(day.Unix())}, nil
 	}
 
-	digits, isWeek := strings.CutPrefix(second, "w")
-	if len(first) != len("2026") || len(digits) != len("11") || !allDigits(first+digits) {
+	first, second, _ := strings.Cut(text, "-")
+	parsed := parsedPeriod{unit: Monthly}
+	digits, numDigits := second, 2
+	switch {
+	case strings.HasPrefix(second, "w"):
+		parsed.unit = Weekly
+		digits = second[1:]
+	case strings.HasPrefix(second, "q"):
+		parsed.unit = Quarterly
+		digits, numDigits = second[1:], 1
+	}
+	if len(first) != len("2026") || len(digits) != numDigits || !allDigits(first+digits) {
 		return parsedPeriod{}, inputErrorf("period", ReasonBadTime,
-			"%.40q is not a period; use 2026-11, 2026-W48, this-month, last-month, this-week or last-week", p)
+			"%.40q is not a period; use 2026-11-23, 2026-W48, 2026-11, 2026-Q4, yesterday, this-week, last-month or last-quarter", p)
 	}
 	year, _ := strconv.Atoi(first) // both are short numbers
 	number, _ := strconv.Atoi(digits)
 
 	// The first week of a year is the one with 4 January.
-	parsed := parsedPeriod{unit: Monthly}
-	if isWeek {
-		parsed.unit = Weekly
-	}
 	fourth := time.Date(year, time.January, 4, 0, 0, 0, 0, time.UTC)
 	parsed.ordinal = parsed.unit.ordinalAt(fourth.Unix()) + int64(number) - 1
 
@@ -127,8 +156,13 @@ func (p CalendarPeriod) parse(now time.Time, zone Zone) (parsedPeriod, error) {
 
 func (p parsedPeriod) name() CalendarPeriod {
 	start := time.Unix(p.unit.startOf(p.ordinal), 0).UTC()
-	if p.unit == Monthly {
+	switch p.unit {
+	case Daily:
+		return CalendarPeriod(start.Format(time.DateOnly))
+	case Monthly:
 		return CalendarPeriod(start.Format("2006-01"))
+	case Quarterly:
+		return CalendarPeriod(fmt.Sprintf("%04d-Q%d", start.Year(), (start.Month()+2)/3))
 	}
 	year, week := start.ISOWeek()
 	return CalendarPeriod(fmt.Sprintf("%04d-W%02d", year, week))

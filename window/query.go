@@ -88,7 +88,7 @@ type Query struct {
 	// Span is the window; the zero Span is all time. A span that cuts a bucket is widened according
 	// to Align, and Answer.Span reports the result.
 	Span Span
-	// Period gives the window as a calendar month or week in Zone, instead of Span. Check sets Span to
+	// Period gives the window as a day, week, month or quarter in Zone, instead of Span. Check sets Span to
 	// it. Where old buckets are too wide, its ends move to midnight UTC; see Zone.
 	Period CalendarPeriod
 	// Hours restricts the window to times of the week, by the clocks of Zone. An entry has days, times or
@@ -96,7 +96,8 @@ type Query struct {
 	// which they begin. The window has the times that any entry selects.
 	//
 	// The ends of Hours and Except are never moved. If one would split a stored bucket, the query is rejected
-	// with ReasonNotAligned, and the error's Limit is the earliest time for which they work.
+	// with ReasonNotAligned. The error's Limit is the earliest time for which they work, and its Message names
+	// ends that work for this window.
 	Hours []string
 	// Except lists absolute spans to leave out of the window. Offset does not move them.
 	Except []Span
@@ -178,7 +179,8 @@ type Query struct {
 // rejects it if there is no such node. Use PatternNodes to reject it here.
 //
 // MaxPoints is not checked for a CalendarStep or a query of all time, whose number of steps depends on
-// the data. Nor is MaxSpans for Hours.
+// the data. Nor is MaxSpans for Hours. Only the cluster rejects Hours and Except that split a bucket,
+// because only it knows which buckets are retained.
 func (q Query) Check(now time.Time, base Width) (Query, error) {
 	selector, err := ParseSelector(string(q.Metric))
 	if err != nil {
@@ -198,7 +200,7 @@ func (q Query) Check(now time.Time, base Width) (Query, error) {
 	if err = q.resolveSpan(now); err != nil {
 		return Query{}, err
 	}
-	if err = q.checkOmittedTime(base); err != nil {
+	if err = q.checkOmittedTime(); err != nil {
 		return Query{}, err
 	}
 	if q.Quantiles, err = checkQuantiles(q.Quantiles); err != nil {
@@ -263,7 +265,7 @@ func checkQuantiles(qs []float64) ([]float64, error) {
 func (q Query) checkCalendarStep() error {
 	switch {
 	case q.CalendarStep > Monthly:
-		return inputErrorf("step", ReasonUnknown, "%v is not one of %q", q.CalendarStep, calendarStepNames[1:])
+		return inputErrorf("step", ReasonUnknown, "%v is not one of %q", q.CalendarStep, calendarStepNames[1:Monthly+1])
 	case q.CalendarStep != 0 && q.Step != 0:
 		return inputErrorf("step", ReasonConflict, "cannot be both a %s and %s", q.CalendarStep, FormatDuration(q.Step))
 	}
@@ -308,7 +310,7 @@ func (q Query) checkAlign(base Width, relative bool) error {
 	if q.Period != "" {
 		field = "period"
 	}
-	return inputErrorf(field, ReasonNotAligned, "%s lies inside a bucket of %s", FormatTime(t), base)
+	return inputErrorf(field, ReasonNotAligned, "%s lies inside a bucket of %s", q.Zone.FormatTime(t), base)
 }
 
 func (q Query) checkReadLevel() error {

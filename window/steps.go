@@ -57,6 +57,15 @@ func ZoneOf(l *time.Location) Zone {
 // IsUTC reports whether the zone is always equal to UTC.
 func (z Zone) IsUTC() bool { return len(z.Offsets) == 0 }
 
+// FormatTime formats Unix seconds as RFC 3339, with the zone's offset at that time: "2026-11-23T11:00:00+01:00".
+func (z Zone) FormatTime(unix int64) string {
+	offset := z.offsetSeconds(unix)
+	if offset%60 != 0 || unix+offset < MinTime || unix+offset >= MaxTime { // RFC 3339 cannot express these
+		return FormatTime(unix)
+	}
+	return time.Unix(unix, 0).In(time.FixedZone("", int(offset))).Format(time.RFC3339)
+}
+
 func (z Zone) check() error {
 	if len(z.Offsets) > maxZoneOffsets {
 		return limitExceededError("tz", ReasonTooMany, len(z.Offsets), maxZoneOffsets, "offsets")

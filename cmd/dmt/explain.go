@@ -114,8 +114,8 @@ func runExplain(ctx context.Context, s cli.Streams, a *explainArgs, sharedFlags 
 			noteMovers(s.Err, e)
 		}
 		a.NotePeriod(s.Err, a.period, e.Current.Span)
-		if a.basePeriod.Name != "" {
-			cli.Notef(s.Err, "base: %s", a.PeriodNote(a.basePeriod, e.Base.Span))
+		if note := a.PeriodNote(a.basePeriod, e.Base.Span); note != "" {
+			cli.Notef(s.Err, "base: %s", note)
 		}
 		querycmd.WarnUnmatched(s.Err, e.Current.Unmatched)
 		if len(q.BaseNodes) > 0 {

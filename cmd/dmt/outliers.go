@@ -95,7 +95,7 @@ func runOutliers(ctx context.Context, s cli.Streams, a *outliersArgs) error {
 		querycmd.WarnSenders(s.Err, o.Warnings)
 		querycmd.WarnAllUnits(s.Err, o.Metric, o.AllUnits, o.Units)
 		var widths display.Widths
-		widths.Add(o.Resolutions)
+		widths.AddOutliers(&o)
 		querycmd.ExplainWideIntervals(s.Err, &a.Output, &widths)
 		if err != nil {
 			return querycmd.NoData(window.Answer{Metric: o.Metric, Asked: o.Asked, ExpiredBefore: o.ExpiredBefore})

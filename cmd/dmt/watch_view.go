@@ -63,8 +63,9 @@ func (v *watchView) plotFits() bool {
 	if err != nil || span.IsAll() || !v.isTerminal || v.query.Step < time.Second {
 		return false
 	}
-	if v.query.Period.Unit() == window.Monthly { // a later month may be longer
-		span.To = span.From + int64(31*window.Day+window.Hour)
+	longest := map[window.CalendarStep]window.Width{window.Daily: window.Day, window.Monthly: 31 * window.Day, window.Quarterly: 92 * window.Day}
+	if length, ok := longest[v.query.Period.Unit()]; ok { // a later period may be longer
+		span.To = span.From + int64(length+window.Hour)
 	}
 
 	columns, _ := v.terminalSize()

@@ -30,28 +30,20 @@ func isCalendarStep(text string) bool {
 	return calendar != 0
 }
 
-// parseExcept parses spans of the form FROM/TO. Times that specify no zone are interpreted in zone.
+// parseExcept parses the spans of the field "except"; see ReadSpan.
 func parseExcept(texts []string, now time.Time, zone *time.Location) (spans []window.Span, _ error) {
 	for _, text := range texts {
-		from, to, _ := strings.Cut(text, "/")
-		from, to = strings.TrimSpace(from), strings.TrimSpace(to)
-		if from == "" || to == "" {
-			return nil, &window.InputError{
-				Field: "except", Reason: window.ReasonBadTime,
-				Message: fmt.Sprintf("%.80q is not a span; use FROM/TO, such as 2026-11-23T22:00/2026-11-24T02:00", text),
-			}
-		}
-
-		span, err := parseSpan("", from, to, now, zone)
+		written, err := ReadSpan(text, now, zone)
 		if err != nil {
 			return nil, window.InField(err, "except")
 		}
 
 		// An age falls on an arbitrary second, so widen it to a time that recent buckets can resolve.
-		if isAge(from) {
+		span := written.Span
+		if written.fromForm == window.TimeAge {
 			span.From = window.Minute.Floor(span.From)
 		}
-		if isAge(to) {
+		if written.toForm == window.TimeAge {
 			span.To = window.Minute.Ceil(span.To)
 		}
 		spans = append(spans, span)
@@ -59,9 +51,84 @@ func parseExcept(texts []string, now time.Time, zone *time.Location) (spans []wi
 	return spans, nil
 }
 
-func isAge(text string) bool {
-	_, form, _ := window.ReadTime(text, time.Time{}, time.UTC) // the form is known even if the time is out of range
-	return form == window.TimeAge
+// rejectAgesAsLengths rejects an exception such as 2026-04-08T14:00/2h if its age would leave out all the rest
+// of the window, or lies before its start. q has the window, which need not be valid.
+func rejectAgesAsLengths(texts []string, q window.Query, now time.Time, zone *time.Location) error {
+	if len(texts) == 0 {
+		return nil
+	}
+	valid, err := window.Query{Metric: "any", Span: q.Span, Period: q.Period, Offset: q.Offset, Zone: q.Zone}.Check(now, 1)
+	if err != nil {
+		return err
+	}
+
+	for _, text := range texts {
+		written, _ := ReadSpan(text, now, zone) // parseExcept has accepted it
+		var problem string
+		switch {
+		case written.meant.Empty():
+			continue
+		case written.Span.To > valid.Span.To:
+			problem = "after the end of the window"
+		case written.Span.To <= window.Minute.Floor(written.Span.From):
+			problem = "before its start"
+		default:
+			continue
+		}
+		return &window.InputError{Field: "except", Reason: ReasonRange, Message: written.describeAge(q.Zone, problem)}
+	}
+	return nil
+}
+
+// The warnings of CalendarWarnings begin with their field, like errors.
+const (
+	exceptWarningPrefix = "except: "
+	hoursWarningPrefix  = "hours: "
+)
+
+// CalendarWarnings describes the hours and exceptions of a valid request that probably do not mean what their
+// author intended. It gives at most one warning for each field.
+func CalendarWarnings(r *dmtv1.QueryRequest, now time.Time, zone *time.Location) (warnings []string) {
+	for _, text := range r.GetExcept() {
+		if written, _ := ReadSpan(text, now, zone); !written.meant.Empty() {
+			warnings = append(warnings, exceptWarningPrefix+written.describeAge(window.ZoneOf(zone), "and leaves out everything until then"))
+			break
+		}
+	}
+
+	var onlyDays, onlyTimes string
+	for _, entry := range r.GetHours() {
+		entry = strings.TrimSpace(entry)
+		switch strings.IndexAny(entry, "0123456789") {
+		case -1:
+			onlyDays = cmp.Or(onlyDays, entry)
+		case 0:
+			onlyTimes = cmp.Or(onlyTimes, entry)
+		}
+	}
+	if onlyDays != "" && onlyTimes != "" {
+		warnings = append(warnings, fmt.Sprintf("%s%q or %q selects those whole days, and those times on every other day; for both at once, write %q",
+			hoursWarningPrefix, onlyDays, onlyTimes, onlyDays+" "+onlyTimes))
+	}
+	return warnings
+}
+
+// RequestWarnings is CalendarWarnings for a request that QueryFromProto has accepted.
+func RequestWarnings(r *dmtv1.QueryRequest, now time.Time) []string {
+	if len(r.GetHours())+len(r.GetExcept()) == 0 {
+		return nil
+	}
+
+	zone, err := LoadZone(r.GetTz())
+	if err != nil || len(r.GetTzOffsets()) > 0 { // the name is then only for display
+		zone = time.UTC
+	}
+	return CalendarWarnings(r, now, zone)
+}
+
+// IsCalendarWarning reports whether a warning of a response comes from CalendarWarnings.
+func IsCalendarWarning(warning string) bool {
+	return strings.HasPrefix(warning, exceptWarningPrefix) || strings.HasPrefix(warning, hoursWarningPrefix)
 }
 
 func formatExcept(s window.Span) string {
@@ -102,6 +169,13 @@ func CalendarField(r *dmtv1.QueryRequest) string {
 func RejectsCalendarStep(r *dmtv1.QueryRequest, err error) bool {
 	detail, _ := FromError(err) // nil if there is none
 	return isCalendarStep(r.GetStep()) && detail.GetField() == "step" && detail.GetReason() == window.ReasonBadTime
+}
+
+// RejectsPeriod reports whether err is the response of version 0.6.0 to a day or a quarter, which it takes for
+// an invalid period.
+func RejectsPeriod(r *dmtv1.QueryRequest, err error) bool {
+	detail, _ := FromError(err) // nil if there is none
+	return window.CalendarPeriod(r.GetPeriod()).Unit() != 0 && detail.GetField() == "period" && detail.GetReason() == window.ReasonBadTime
 }
 
 func calendarToProto(c *window.Calendar) *dmtv1.Calendar {

@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"fmt"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -12,12 +13,18 @@ import (
 )
 
 // LoadZone returns the time zone of a name like Europe/Berlin, or of an offset like
-// +01:00. The empty name is UTC. The error is a *window.InputError in the field "tz".
+// +01:00 or +0100. The empty name is UTC. The error is a *window.InputError in the field "tz".
 func LoadZone(name string) (*time.Location, error) {
-	if t, err := time.Parse("-07:00", name); err == nil {
-		_, offset := t.Zone()
-		return time.FixedZone(name, offset), nil
+	if strings.EqualFold(name, "UTC") {
+		return time.UTC, nil
 	}
+	for _, layout := range []string{"-07:00", "-0700"} {
+		if t, err := time.Parse(layout, name); err == nil {
+			_, offset := t.Zone()
+			return time.FixedZone(name[:3]+":"+name[len(name)-2:], offset), nil
+		}
+	}
+
 	l, err := time.LoadLocation(name)
 	if err != nil || name == "Local" { // the local zone differs between members
 		return nil, &window.InputError{

@@ -91,6 +91,8 @@ type Absence struct {
 	Present []string
 	// Ended lists the suspects whose series have ended. Another cluster may have seen them later.
 	Ended []string
+	// Replaced lists the suspects that new nodes of this cluster have replaced; see window.Completeness.
+	Replaced []string
 	// CountedSeconds is the length of the time that SilentNode.Count covers. It is 0 if that has expired.
 	CountedSeconds int64
 }

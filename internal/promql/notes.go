@@ -260,7 +260,7 @@ func (v *evaluation) planMissingNodesNote(r *sketchQuery, windows []window.Span)
 			c = a.Completeness
 			v.Merge(Notes{Warnings: a.Warnings})
 		}
-		if c != nil && c.Missing > 0 && !r.areNodesGone(c, span) {
+		if c != nil && c.Missing > c.Replaced && !r.areNodesGone(c, span) {
 			v.warnMissingNodes(c)
 			return nil
 		}
@@ -275,27 +275,29 @@ func (v *evaluation) planMissingNodesNote(r *sketchQuery, windows []window.Span)
 
 // areNodesGone reports whether the upstream has no samples of the missing nodes in span either.
 func (r *sketchQuery) areNodesGone(c *window.Completeness, span window.Span) bool {
-	if r.coverage == nil || len(c.MissingNodes) < c.Missing {
+	lost, named := c.Lost()
+	if r.coverage == nil || len(named) < lost {
 		return false
 	}
-	return !slices.ContainsFunc(c.MissingNodes, func(n window.MissingNode) bool {
+	return !slices.ContainsFunc(named, func(n window.MissingNode) bool {
 		return !r.coverage.HasAllOf(n.Node, span)
 	})
 }
 
 func (v *evaluation) warnMissingNodes(c *window.Completeness) {
+	lost, named := c.Lost()
 	var names []string
-	for _, n := range c.MissingNodes[:min(maxListedMissingNodes, len(c.MissingNodes))] {
+	for _, n := range named[:min(maxListedMissingNodes, len(named))] {
 		names = append(names, n.Node)
 	}
-	if len(names) < c.Missing {
+	if len(names) < lost {
 		names = append(names, "..")
 	}
 	expected := strconv.Itoa(c.Expected)
 	if c.NodesUpperBound {
 		expected = "at most " + expected
 	}
-	v.Warn("%d of %s nodes are missing at the end: %s", c.Missing, expected, strings.Join(names, ", "))
+	v.Warn("%d of %s nodes are missing at the end: %s", lost, expected, strings.Join(names, ", "))
 }
 
 // ignoreUnknownMetric returns err, or nil if err is window.ErrUnknownMetric. A metric that was

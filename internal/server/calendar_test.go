@@ -54,7 +54,10 @@ func TestCalendar_OverHTTP(t *testing.T) {
 		f("Query", `"step":"month","hours":["Mon-Fri 09:00-17:00"]`, 200, `"count":"1"`, `"step":"month"`)
 		f("Query", `"period":"2026-02","tz":"+01:00","except":["2026-02-16 11:00/2026-02-16 12:00"]`, 200,
 			`"results":[]`, `"except":["2026-02-16T10:00:00Z/2026-02-16T11:00:00Z"]`)
-		f("Query", `"except":["2026-02-16"]`, 400, `"except"`, "FROM/TO")
+		f("Query", `"except":["2026-02-16T10:00"]`, 400, `"except"`, "FROM/TO")
+		f("Query", `"period":"2026-Q1","tz":"utc","except":["2026-02-16","2026-01-15T10:00/PT1H"]`, 200, `"count":"1"`, `"period":"2026-Q1"`)
+		f("Query", `"period":"2026-02","except":["2026-02-16T10:00/2h"]`, 400, "2026-02-16T10:00:00Z/2026-02-16T12:00:00Z")
+		f("Query", `"except":["2026-02-16T10:00/2h"],"hours":["Thu","09:00-17:00"]`, 200, `"warnings":["except: `, `"hours: `)
 		f("Query", `"step":"year"`, 400, "or week or month")
 		f("Query", `"from":"0002-01-01","step":"week"`, 400, "more than 11000 points")
 		f("Query", `"from":"0002-01-01","hours":["Mon"]`, 400, "more than 100000 spans")
@@ -64,6 +67,9 @@ func TestCalendar_OverHTTP(t *testing.T) {
 		f("Query", `"period":"2026-01","except":["2026-01-15T11:05Z/2026-01-15T12:00Z"]`, 400, `"except"`, "from 2026-02-02T12:30:00Z on")
 		f("Query", `"from":"2020-01-01","hours":["Mon-Fri 09:30-17:00"]`, 200, `"count":"2"`)
 		f("Query", `"period":"2026-01","tz":"Asia/Kathmandu","align":"strict"`, 400, "not_aligned", "period: ")
+		f("Query", `"from":"2026-01-15T10:03:27","to":"2026-02-01","tz":"+0530","align":"strict"`, 400, "not_aligned",
+			"the window 2026-01-15T10:00:00+05:30/2026-02-01T00:00:00+05:30 would work")
+		f("Query", `"last":"1h","align":"strict"`, 400, "not_aligned", "last: ")
 		f("Query", `"to":"2026-02-01","step":"month","align":"strict"`, 200, `"count":"1"`)
 		f("Query", `"last":"1h","except":["30m/now"]`, 200, `"except":["2026-03-04T12:04:00Z/2026-03-04T12:3`)
 
@@ -159,6 +165,7 @@ func TestCalendar_OtherReadsResolvePeriodsAndRejectGaps(t *testing.T) {
 }
 
 // serveWithoutCalendar returns the address of a proxy that makes a member treat queries as version 0.5.0 does.
+// It rejects quarters, as version 0.6.0 does.
 func serveWithoutCalendar(t *testing.T, address string) string {
 	proxy := proxyTo(t, address)
 	return serveInBubble(t, func(w http.ResponseWriter, r *http.Request) {
@@ -185,7 +192,9 @@ func serveWithoutCalendar(t *testing.T, address string) string {
 			t.Error(err)
 		}
 		for _, q := range []*dmtv1.QueryRequest{query, read.Query, watch.Query} {
-			if q != nil {
+			if strings.Contains(q.GetPeriod(), "Q") {
+				q.Period = "no period"
+			} else if q != nil {
 				q.Period, q.Hours, q.Except = "", nil, nil
 				q.Step = strings.Replace(q.Step, "month", "no duration", 1)
 			}
@@ -250,6 +259,20 @@ func TestCalendar_IsNotIgnoredByAnOlderCluster(t *testing.T) {
 	})
 }
 
+func TestCalendar_NamesAMemberThatIsTooOldForQuarters(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		old := serveWithoutCalendar(t, startWithMonths(t).Addr(0))
+		gateway := startGateway(t, withCluster("far", old), startWithMonths(t)).Addr()
+		for _, address := range []string{old, gateway} {
+			_, err := connectTo(t, address, "").Query(t.Context(), window.Query{Metric: "lat", Period: "2026-Q1"})
+			if err == nil || !strings.Contains(err.Error(), "supports only weeks and months") {
+				t.Errorf("a quarter at %s gives %v, want the advice to upgrade", address, err)
+			}
+		}
+	})
+}
+
 func TestPage_OffersPeriods(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -261,6 +284,8 @@ func TestPage_OffersPeriods(t *testing.T) {
 		wantPage(t, c, "/metric?metric=lat&period=last-month&at=2026-02-16/2026-02-17", 200, "1 value of 1 node from 2026-02-16")
 		wantPage(t, c, "/metric?metric=lat&period=last-month&from=2026-01-01", 200, "3 values")
 		wantPage(t, c, "/metric?metric=lat&period=last-month", 200, `period=2026-01">Earlier`, `period=2026-03">Later`)
+		wantPage(t, c, "/metric?metric=lat&period=2026-02-16&at=2026-02-16T10:00/PT1H", 200, `period=2026-02-15">Earlier`, "to 2026-02-16 11:00:00")
+		wantPage(t, c, "/metric?metric=lat&period=2026-Q1&tz=utc", 200, `period=2025-Q4&amp;tz=utc">Earlier`, "3 values")
 		wantPage(t, c, "/explain?metric=lat&period=last-month", 200, "2026-01-01")
 		wantPage(t, c, "/plot.svg?metric=lat&period=2026-W08", 200, "<svg")
 		wantPage(t, c, "/metric?metric=lat&period=2026-13", 400, "has no month 13")

@@ -70,11 +70,11 @@ func (s *readService) Query(ctx context.Context, req *connect.Request[dmtv1.Quer
 	if err != nil {
 		return nil, s.errors.Map(err)
 	}
-	return respondWithList(ctx, s, requestOf(req.Msg), resultList, queryReader(q, now))
+	return respondWithList(ctx, s, requestOf(req.Msg), resultList, queryReader(q, now, api.RequestWarnings(req.Msg, now)))
 }
 
-// queryReader returns the read of a query.
-func queryReader(q window.Query, now time.Time) func(context.Context, query.Source) (*dmtv1.QueryResponse, [][]window.Result, error) {
+// queryReader returns the read of a query. The response repeats the warnings about its request.
+func queryReader(q window.Query, now time.Time, warnings []string) func(context.Context, query.Source) (*dmtv1.QueryResponse, [][]window.Result, error) {
 	return func(ctx context.Context, source query.Source) (*dmtv1.QueryResponse, [][]window.Result, error) {
 		hints := hint.CatalogueOf(source)
 		partsCtx, later := evaluate.WithLaterParts(ctx)
@@ -84,7 +84,7 @@ func queryReader(q window.Query, now time.Time) func(context.Context, query.Sour
 		}
 
 		advice := hints.Advise(ctx, q, now, res.Results)
-		res.Warnings = append(res.Warnings, advice.Warnings...)
+		res.Warnings = slices.Concat(res.Warnings, warnings, advice.Warnings)
 		res.Warnings = append(res.Warnings, retentionWarnings(source, res.Metric, res.ExpiredBefore)...)
 
 		results := slices.Insert(later.All(), 0, res.Results)
@@ -198,7 +198,7 @@ func (s *readService) QueryStream(ctx context.Context, req *connect.Request[dmtv
 		return s.errors.Map(err)
 	}
 	return streamResult(ctx, s, senderOf(ctx, stream), func(ctx context.Context, send func(*dmtv1.QueryStreamResponse) error) error {
-		return streamQuery(ctx, s.sources.Open(ctx, requestOf(req.Msg)), q, now, send)
+		return streamQuery(ctx, s.sources.Open(ctx, requestOf(req.Msg)), q, now, api.RequestWarnings(req.Msg, now), send)
 	})
 }
 
@@ -208,7 +208,7 @@ var errNeedsHints = errors.New("the hints need a listing")
 // streamQuery sends all messages of a QueryStream. It delays the header until the first results, on which
 // its warnings depend.
 func streamQuery(
-	ctx context.Context, source query.Source, q window.Query, now time.Time, send func(*dmtv1.QueryStreamResponse) error,
+	ctx context.Context, source query.Source, q window.Query, now time.Time, warnings []string, send func(*dmtv1.QueryStreamResponse) error,
 ) error {
 	var (
 		hints   = hint.CatalogueOf(source)
@@ -224,7 +224,7 @@ func streamQuery(
 
 		part := *header
 		header = nil
-		part.Warnings = slices.Concat(part.Warnings, advice.Warnings, retentionWarnings(source, part.Metric, part.ExpiredBefore))
+		part.Warnings = slices.Concat(part.Warnings, warnings, advice.Warnings, retentionWarnings(source, part.Metric, part.ExpiredBefore))
 
 		head := api.AnswerToProto(part)
 		head.Hint = advice.Hint

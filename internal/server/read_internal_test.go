@@ -51,7 +51,7 @@ func TestStreamQuery_OpensOneReadTransactionAtATime(t *testing.T) {
 
 			ctx := &viewCounter{Context: t.Context(), db: srv.raftNode.Store()}
 			var messages []*dmtv1.QueryStreamResponse
-			err := streamQuery(ctx, srv.reader, q, time.Now(), func(m *dmtv1.QueryStreamResponse) error {
+			err := streamQuery(ctx, srv.reader, q, time.Now(), nil, func(m *dmtv1.QueryStreamResponse) error {
 				messages = append(messages, m)
 				return nil
 			})

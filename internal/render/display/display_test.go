@@ -65,3 +65,37 @@ func TestWidths_Line(t *testing.T) {
 	w = Widths{}
 	f("")
 }
+
+func TestWidths_NeedAnImpreciseEstimate(t *testing.T) {
+	explicit := []sketch.Resolution{{Explicit: true, Count: 1000}}
+	scale := func(n int) []sketch.Resolution { return []sketch.Resolution{{Scale: n, Count: 1000}} }
+	f := func(r window.Result, want bool) {
+		t.Helper()
+		var w Widths
+		if w.AddResult(&r); w.Wide() != want {
+			t.Errorf("Wide() = %v for %+v, want %v", w.Wide(), r, want)
+		}
+	}
+	quantile := func(bound float64) []window.QuantileEstimate {
+		return []window.QuantileEstimate{{Estimate: sketch.Estimate{MaxRelativeError: bound}}}
+	}
+	count := func(lower, value, upper uint64) []window.RangeCount {
+		return []window.RangeCount{{Ranks: sketch.Ranks{Lower: lower, Value: value, Upper: upper}}}
+	}
+
+	f(window.Result{Resolutions: scale(3), Estimates: quantile(0.05)}, false)
+	f(window.Result{Resolutions: scale(3), Estimates: quantile(0.051)}, true)
+	f(window.Result{Estimates: quantile(1)}, false)
+	f(window.Result{Resolutions: explicit, Stats: []window.StatMeasure{{Measure: sketch.Measure{MaxRelativeError: 0.2}}}}, true)
+	f(window.Result{Resolutions: explicit, Counts: count(900, 920, 940)}, false)
+	f(window.Result{Resolutions: explicit, Counts: count(800, 920, 940)}, true)
+	f(window.Result{Resolutions: explicit, Counts: count(900, 920, 1000)}, true)
+	f(window.Result{Resolutions: scale(4), Counts: count(1, 5, 10)}, false)
+
+	var w Widths
+	w.Add(scale(4))
+	w.AddOutliers(&window.Outliers{Resolutions: scale(3), Median: sketch.Estimate{MaxRelativeError: 0.045}})
+	if w.Wide() {
+		t.Errorf("narrow bins and medians give the note %q, want none", w.Line())
+	}
+}

@@ -22,6 +22,11 @@ const OpenBucketsManual = "docs/histograms.md#values-outside-the-buckets"
 // sorts before every real scale.
 const explicitScale = math.MinInt
 
+// maxQuietError is the relative error up to which an estimate needs no note. It admits scale 4, which the 160
+// buckets of an OpenTelemetry SDK give for three orders of magnitude. A smaller value would send users who
+// have followed the Manual back to it.
+const maxQuietError = 0.05
+
 // Widths builds a note that explains why some query results have wide intervals. To do so, it
 // counts the values of those results by histogram scale. The zero value is ready for use.
 type Widths struct {
@@ -38,17 +43,54 @@ func LacksBuckets(r *window.Result) bool {
 	return r.Extremes != nil && r.Extremes.Min.OpenAbove && r.Extremes.Max.OpenBelow
 }
 
-func (w *Widths) addResult(r *window.Result) {
-	w.Add(r.Resolutions)
-	if len(r.Resolutions) > 0 && LacksBuckets(r) {
+// AddResult records a result, as wide only if one of its estimates can be off by more than maxQuietError.
+func (w *Widths) AddResult(r *window.Result) {
+	isWide := slices.ContainsFunc(r.Estimates, func(e window.QuantileEstimate) bool { return isImprecise(e.Estimate) }) ||
+		slices.ContainsFunc(r.Stats, func(s window.StatMeasure) bool { return s.MaxRelativeError > maxQuietError })
+	w.addResult(r, isWide || hasImpreciseCount(r))
+}
+
+func (w *Widths) addResult(r *window.Result, isWide bool) {
+	w.add(r.Resolutions, isWide)
+	if isWide && len(r.Resolutions) > 0 && LacksBuckets(r) {
 		w.numWithoutBuckets++
 	}
 }
 
-// Add records one result. resolutions is nil unless the result has a wide interval.
-func (w *Widths) Add(resolutions []sketch.Resolution) {
+func isImprecise(e sketch.Estimate) bool { return e.MaxRelativeError > maxQuietError }
+
+// hasImpreciseCount reports whether wide bins have made a count of r imprecise. A threshold that cuts a narrow
+// bin does that too, to a small count, but is no reason to change the senders.
+func hasImpreciseCount(r *window.Result) bool {
+	isImprecise := func(c sketch.Ranks) bool {
+		return float64(c.Value-c.Lower) > maxQuietError*float64(c.Lower) || float64(c.Upper-c.Value) > maxQuietError*float64(c.Upper)
+	}
+	return hasWideBins(r.Resolutions) &&
+		(slices.ContainsFunc(r.Counts, func(c window.RangeCount) bool { return isImprecise(c.Ranks) }) ||
+			r.Histogram != nil && slices.ContainsFunc(r.Histogram.Counts, isImprecise))
+}
+
+// hasWideBins reports whether some values came in bins that may be wider than maxQuietError.
+func hasWideBins(resolutions []sketch.Resolution) bool {
+	return slices.ContainsFunc(resolutions, func(r sketch.Resolution) bool { return r.Explicit || binWidth(r.Scale) > maxQuietError })
+}
+
+// binWidth returns the relative width of a bin of an exponential histogram.
+func binWidth(scale int) float64 { return math.Exp2(math.Exp2(float64(-scale))) - 1 }
+
+// Add records a result whose estimates are not at hand, and judges it by the width of its bins. resolutions
+// is window.Result.Resolutions.
+func (w *Widths) Add(resolutions []sketch.Resolution) { w.add(resolutions, hasWideBins(resolutions)) }
+
+// AddOutliers records a ranking of nodes, as wide only if one of its medians can be off by more than maxQuietError.
+func (w *Widths) AddOutliers(o *window.Outliers) {
+	w.add(o.Resolutions, isImprecise(o.Median) ||
+		slices.ContainsFunc(o.List, func(n window.Outlier) bool { return isImprecise(n.Median) || isImprecise(n.Without) }))
+}
+
+func (w *Widths) add(resolutions []sketch.Resolution, isWide bool) {
 	w.numResults++
-	if len(resolutions) == 0 {
+	if !isWide || len(resolutions) == 0 {
 		return
 	}
 	w.numWideResults++
@@ -66,21 +108,14 @@ func (w *Widths) Add(resolutions []sketch.Resolution) {
 // AddResults records each of the results.
 func (w *Widths) AddResults(results []window.Result) {
 	for i := range results {
-		w.addResult(&results[i])
+		w.AddResult(&results[i])
 	}
 }
 
-// AddCounts is like AddResults, but ignores quantiles. It treats a result as wide only if one of
-// its counts is inexact.
+// AddCounts is like AddResults, but considers only counts.
 func (w *Widths) AddCounts(results []window.Result) {
 	for i := range results {
-		r := &results[i]
-		if slices.ContainsFunc(r.Counts, func(c window.RangeCount) bool { return !c.Exact() }) ||
-			r.Histogram != nil && slices.ContainsFunc(r.Histogram.Counts, func(c sketch.Ranks) bool { return !c.Exact() }) {
-			w.addResult(r)
-		} else {
-			w.Add(nil)
-		}
+		w.addResult(&results[i], hasImpreciseCount(&results[i]))
 	}
 }
 
@@ -148,6 +183,6 @@ func describeScale(scale int) string {
 	if scale < 0 {
 		return fmt.Sprintf("at scale %d (bins of %d octaves)", scale, 1<<min(-scale, 30))
 	}
-	percent, _ := strconv.ParseFloat(fmt.Sprintf("%.2g", 100*(math.Exp2(math.Exp2(float64(-scale)))-1)), 64)
+	percent, _ := strconv.ParseFloat(fmt.Sprintf("%.2g", 100*binWidth(scale)), 64)
 	return fmt.Sprintf("at scale %d (bins of %v %%)", scale, percent)
 }

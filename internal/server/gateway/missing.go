@@ -73,28 +73,37 @@ func (r *mergeRun) findMissingNodes() (*window.Completeness, error) {
 		return nil, nil
 	}
 
-	if ok, err := r.examineSuspects(known, &c, missing); !ok {
+	replaced, ok, err := r.examineSuspects(known, &c, missing)
+	if !ok {
 		return nil, err
 	}
 
 	c.Missing = len(missing)
-	nodes := slices.Sorted(maps.Keys(missing))
-	for _, node := range nodes[:min(c.Missing, window.MaxMissingNamed)] {
-		c.MissingNodes = append(c.MissingNodes, window.MissingNode{
-			Node:     node,
-			LastSeen: missing[node],
-		})
+	c.MissingNodes = listMissingNodes(missing)
+
+	maps.DeleteFunc(missing, func(node string, _ int64) bool { return replaced[node] })
+	if c.Replaced = c.Missing - len(missing); c.Replaced > 0 {
+		c.NotReplaced = listMissingNodes(missing)
 	}
 	return &c, nil
 }
 
+// listMissingNodes returns the first window.MaxMissingNamed nodes by name.
+func listMissingNodes(lastSeen map[string]int64) (list []window.MissingNode) {
+	nodes := slices.Sorted(maps.Keys(lastSeen))
+	for _, node := range nodes[:min(len(nodes), window.MaxMissingNamed)] {
+		list = append(list, window.MissingNode{Node: node, LastSeen: lastSeen[node]})
+	}
+	return list
+}
+
 // examineSuspects removes the nodes that are present in any cluster, or have ended in the one that saw them last.
-// It sets the details of the others.
+// It sets the details of the others, and returns which were replaced in every cluster that misses them.
 func (r *mergeRun) examineSuspects(
 	clusters []*participant,
 	c *window.Completeness,
 	lastSeen map[string]int64,
-) (ok bool, _ error) {
+) (replaced map[string]bool, ok bool, _ error) {
 	req := proto.CloneOf(r.request)
 	req.Partials.Suspects = slices.Collect(maps.Keys(lastSeen))
 	req.Partials.CountsOnly = true
@@ -103,13 +112,13 @@ func (r *mergeRun) examineSuspects(
 	// Only the ends of the streams matter.
 	f, err := r.session.collect(r.ctx, clusters, req, func(*stream, *dmtv1.Row) {})
 	if err != nil {
-		return false, err
+		return nil, false, err
 	}
 
 	for _, st := range f.streams {
 		if warnings := st.end.GetWarnings(); len(warnings) > 0 {
 			r.warnings = warnings
-			return false, nil
+			return nil, false, nil
 		}
 		for _, node := range st.end.GetAbsence().GetPresent() {
 			delete(lastSeen, node)
@@ -118,10 +127,11 @@ func (r *mergeRun) examineSuspects(
 
 	counts := make(map[string]uint64)
 	endedAt := make(map[string]int64)
+	replaced = make(map[string]bool)
 	var countedSeconds int64
 	for _, st := range f.streams {
 		a := st.end.GetAbsence()
-		ended := sortedSet(a.GetEnded())
+		ended, replacedHere := sortedSet(a.GetEnded()), sortedSet(a.GetReplaced())
 		countedSeconds = max(countedSeconds, a.GetCountedS())
 
 		for _, n := range a.GetSilent() {
@@ -132,6 +142,8 @@ func (r *mergeRun) examineSuspects(
 			}
 			if _, hasEnded := slices.BinarySearch(ended, node); hasEnded {
 				endedAt[node] = max(n.GetTo(), cmp.Or(endedAt[node], window.MinTime))
+			} else if soFar, isKnown := replaced[node]; soFar || !isKnown {
+				_, replaced[node] = slices.BinarySearch(replacedHere, node)
 			}
 		}
 	}
@@ -148,7 +160,7 @@ func (r *mergeRun) examineSuspects(
 
 	// Listed windows only name the missing nodes.
 	if len(lastSeen) == 0 || len(req.GetPartials().GetWindows()) > 0 {
-		return true, nil
+		return replaced, true, nil
 	}
 
 	c.Unknown = countedSeconds <= 0
@@ -156,5 +168,5 @@ func (r *mergeRun) examineSuspects(
 		span := parts.SpanFromProto(r.plan().GetSpan())
 		c.Estimated = evaluate.ScaleCount(count, big.NewRat(span.Seconds(), countedSeconds))
 	}
-	return true, nil
+	return replaced, true, nil
 }

@@ -223,6 +223,7 @@ func absenceToProto(a *federation.Absence) *dmtv1.Absence {
 		Silent:   lists.Map(a.Silent, toProto),
 		Present:  a.Present,
 		Ended:    a.Ended,
+		Replaced: a.Replaced,
 		CountedS: a.CountedSeconds,
 	}
 }

@@ -9,6 +9,7 @@ package query
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -109,11 +110,26 @@ func runQuery[Q selfValidatingQuery[Q], T any](ctx context.Context, r *Reader, q
 			return zero, err
 		}
 		valid, err := q.Check(now, tiers.Base())
+
+		// Only the planner knows the retained buckets, so let it reject the window, and name one that works.
+		if splitsBucket(err) {
+			if unaligned, otherErr := q.Check(now, 1); otherErr == nil {
+				if res, planErr := read(ctx, unaligned); planErr == nil || splitsBucket(planErr) {
+					return res, planErr
+				}
+			}
+		}
 		if err != nil {
 			return zero, err
 		}
 		return read(ctx, valid)
 	})
+}
+
+// splitsBucket reports whether err rejects an absolute time inside a bucket.
+func splitsBucket(err error) bool {
+	in, ok := errors.AsType[*window.InputError](err)
+	return ok && in.Reason == window.ReasonNotAligned && in.Field != "last"
 }
 
 // runStreamingQuery validates q and runs a query whose result is sent in parts. A part that was

@@ -184,7 +184,7 @@ func (ui *UI) queryGroups(
 	measured := ui.measuredSpan(ctx, res)
 	v.Omitted = max(0, len(groups)-maxGroupRows)
 	for _, r := range groups[:len(groups)-v.Omitted] {
-		v.Widths.Add(r.Resolutions)
+		v.Widths.AddResult(&r.Result)
 
 		line := groupRow{pageLink{Text: groupName(r)}, groupCells(r, shown, s, measured)}
 		if own := groupForm(form, r); own != nil {

@@ -113,6 +113,9 @@ func panAndZoomLinks(form url.Values, span, marked window.Span, now int64) []pag
 func periodAt(form url.Values, unix int64) string {
 	unit := window.CalendarPeriod(form.Get("period")).Unit()
 	request := &dmtv1.QueryRequest{Metric: form.Get("metric"), Period: "this-" + unit.String(), Tz: form.Get("tz")}
+	if unit == window.Daily {
+		request.Period = "today"
+	}
 	q, _ := api.QueryFromProto(request, time.Unix(unix, 0)) // the zero Query without a unit
 	return string(q.Period)
 }
@@ -138,7 +141,12 @@ func parseMarkedSpan(form url.Values, now time.Time) (window.Span, error) {
 	if text == "" {
 		return window.Span{}, nil
 	}
+
+	// Unlike an exception, this span may lack an end. The query reports its errors.
 	from, to, _ := strings.Cut(text, "/")
+	if written, err := api.ReadSpan(text, now, time.UTC); err == nil && strings.Contains(text, "/") {
+		from, to = formatURLTime(written.Span.From), formatURLTime(written.Span.To)
+	}
 	marked := url.Values{"metric": form["metric"], "from": {from}, "to": {to}}
 	q, err := api.QueryFromProto(queryFromForm(marked), now)
 	if err != nil {

@@ -373,7 +373,7 @@ func (ui *UI) fillSummary(
 		return err
 	}
 	var widths display.Widths
-	widths.Add(r.Resolutions)
+	widths.AddResult(&r)
 	if !widths.Wide() && v.Groups != nil {
 		widths = v.Groups.Widths
 	}

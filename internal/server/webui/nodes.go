@@ -41,6 +41,7 @@ const (
 // without ending their series.
 type missingNodesView struct {
 	Missing  int
+	Replaced int    // further nodes, which Values and Bounds include
 	Expected string // includes ended and idle nodes, which are not missing although they have no values
 	From, To string // the span before the window; a node with values in it is expected in the window too
 	Nodes    []missingNodeRow
@@ -61,10 +62,11 @@ func (ui *UI) listMissingNodes(ctx context.Context, a window.Answer, zone *time.
 	if c == nil || c.Expected == 0 {
 		return nil
 	}
-	v := &missingNodesView{Missing: c.Missing, From: formatPageTime(c.Before.From, zone), To: formatPageTime(c.Before.To, zone)}
+	lost, listed := c.Lost()
+	v := &missingNodesView{Missing: lost, Replaced: c.Replaced, From: formatPageTime(c.Before.From, zone), To: formatPageTime(c.Before.To, zone)}
 	v.Expected = formatNodeCount(c.Expected, c.NodesUpperBound)
 
-	listed := c.MissingNodes[:min(maxMissingRows, len(c.MissingNodes))]
+	listed = listed[:min(maxMissingRows, len(listed))]
 	services, err := ui.findServices(ctx, a.Metric, c.Before, lists.Map(listed, func(n window.MissingNode) string { return n.Node }))
 	if err != nil {
 		v.ServicesProblem = messageOf(err) // the table is useful without them
@@ -73,7 +75,7 @@ func (ui *UI) listMissingNodes(ctx context.Context, a window.Answer, zone *time.
 	for _, n := range listed {
 		v.Nodes = append(v.Nodes, missingNodeRow{n.Node, services[n.Node], formatPageTime(n.LastSeen, zone)})
 	}
-	v.Omitted = c.Missing - len(v.Nodes)
+	v.Omitted = lost - len(v.Nodes)
 
 	if !c.Unknown {
 		v.Values = strconv.FormatUint(c.Estimated, 10)

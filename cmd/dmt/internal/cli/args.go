@@ -75,6 +75,9 @@ func NameFlag(cmd *cobra.Command, err error) error {
 	}
 	if refused := (*client.RefusedError)(nil); errors.As(err, &refused) {
 		RenameField(refused, flag(refused.Field))
+		if refused.Reason == window.ReasonNotAligned {
+			refused.Message = inZoneOfFlag(cmd, refused.Message)
+		}
 	}
 	return addFlagSourceToError(cmd, err)
 }

@@ -14,13 +14,14 @@ import (
 // maxNotedExceptions limits the spans of --except in a note. JSON output lists all.
 const maxNotedExceptions = 10
 
-// CalendarNotes returns the notes on the time that a result covers: its calendar, and the days that are in
-// UTC instead of the requested zone. There are none for JSON output, which has fields for both.
+// CalendarNotes returns the notes on the time that a result covers: its calendar, unless that only repeats
+// the flags, and the days that are in UTC instead of the requested zone.
+// There are none for JSON output, which has fields for both.
 func (o *Output) CalendarNotes(answer window.Answer) (notes []string) {
 	if o.Format == "json" {
 		return nil
 	}
-	if answer.Calendar != nil {
+	if answer.Calendar != nil && o.needsCalendarNote(answer) {
 		notes = append(notes, o.describeCalendar(answer))
 	}
 	switch {
@@ -39,6 +40,13 @@ func (o *Output) NoteCalendar(to io.Writer, answer window.Answer) {
 	}
 }
 
+// needsCalendarNote reports whether the time that a result covers is not evident from the flags.
+func (o *Output) needsCalendarNote(answer window.Answer) bool {
+	c := answer.Calendar
+	hasMoved := c.Period != "" && answer.Span != answer.Asked
+	return o.hasRelativeCalendar || len(c.Hours) > 1 || hasMoved || c.CoveredSeconds == 0
+}
+
 func (o *Output) describeCalendar(answer window.Answer) string {
 	c := answer.Calendar
 
@@ -52,7 +60,7 @@ func (o *Output) describeCalendar(answer window.Answer) string {
 	}
 
 	if len(c.Hours) > 0 {
-		parts = append(parts, "during "+Cell(strings.Join(c.Hours, " and ")))
+		parts = append(parts, "during "+Cell(strings.Join(c.Hours, " or ")))
 	}
 	if len(c.Except) > 0 {
 		spans := lists.Map(c.Except[:min(len(c.Except), maxNotedExceptions)], o.formatSpan)
@@ -100,20 +108,25 @@ func hasMovedToUTC(asked, covered int64) bool {
 	return asked != covered && window.Day.Floor(covered) == covered && max(asked-covered, covered-asked) < int64(window.Day)
 }
 
-// PeriodNote returns the note for a result whose period has been replaced by its span. covered is the span of
-// the result, or empty if that is unknown. No output format has fields for this.
+// PeriodNote returns the note for a result whose period has been replaced by its span, or "" if it would only
+// repeat the flags. covered is the span of the result, or empty if that is unknown. No output format has
+// fields for this.
 func (o *Output) PeriodNote(p Period, covered window.Span) string {
 	note := fmt.Sprintf("%s in %s is %s", p.Name, cmp.Or(p.Zone.Name, "UTC"), o.formatSpan(p.Span))
-	if !covered.Empty() && (covered.From != p.Span.From || covered.To != p.Span.To) {
-		note += ", but the result covers " + o.formatSpan(covered)
+	switch {
+	case p.Name == "":
+	case !covered.Empty() && (covered.From != p.Span.From || covered.To != p.Span.To):
+		return note + ", but the result covers " + o.formatSpan(covered)
+	case o.hasRelativeCalendar:
+		return note
 	}
-	return note
+	return ""
 }
 
-// NotePeriod prints the PeriodNote if there is a period.
+// NotePeriod prints the PeriodNote if there is one.
 func (o *Output) NotePeriod(to io.Writer, p Period, covered window.Span) {
-	if p.Name != "" {
-		Notef(to, "%s", o.PeriodNote(p, covered))
+	if note := o.PeriodNote(p, covered); note != "" {
+		Notef(to, "%s", note)
 	}
 }
 

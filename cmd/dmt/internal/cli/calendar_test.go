@@ -23,3 +23,18 @@ func TestCalendarNotes_DescribeUnusualResults(t *testing.T) {
 	f(window.Span{}, window.Calendar{Period: "2026-11"}, "2026-11 in UTC: covers no time")
 	f(day, window.Calendar{Except: slices.Repeat([]window.Span{day}, maxNotedExceptions+2)}, " and 2 more: covers")
 }
+
+func TestCalendarNotes_DoNotRepeatTheFlags(t *testing.T) {
+	day := window.Span{From: 0, To: int64(window.Day)}
+	f := func(o Output, asked window.Span, c window.Calendar, want int) {
+		t.Helper()
+		c.CoveredSeconds = 3600
+		if notes := o.CalendarNotes(window.Answer{Asked: asked, Span: day, Calendar: &c}); len(notes) != want {
+			t.Errorf("the notes for %+v are %q, want %d", c, notes, want)
+		}
+	}
+	f(Output{}, day, window.Calendar{Period: "1970-01-01", Step: window.Weekly, Hours: []string{"Thu"}, Except: []window.Span{{From: 0, To: 60}}}, 0)
+	f(Output{}, day, window.Calendar{Hours: []string{"Thu", "Fri"}}, 1)
+	f(Output{}, window.Span{From: 60, To: day.To}, window.Calendar{Period: "1970-01-01"}, 1)
+	f(Output{Times: Times{hasRelativeCalendar: true}}, day, window.Calendar{Period: "1970-01-01"}, 1)
+}

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -24,6 +25,9 @@ type Times struct {
 	times []timeText
 
 	last, from, to, period *string // nil if the command lacks the flag
+
+	hasRelativeCalendar bool     // ReadQuery has read a period or an exception that depends on the present
+	warnings            []string // that ReadQuery has printed
 }
 
 // timeText is a flag or an argument that is a time.
@@ -64,11 +68,11 @@ func (t *Times) WindowVars(cmd *cobra.Command, last, from, to *string) {
 func (t *Times) PeriodVar(cmd *cobra.Command, p *string) {
 	t.period = p
 	cmd.Flags().StringVar(p, "period", "",
-		"use this calendar `period` as the window: 2026-11, 2026-W48, this-month, last-month, this-week or last-week")
+		"use this calendar `period` as the window: 2026-11-23, 2026-W48, 2026-11, 2026-Q4, today, yesterday, or this- or last-week, -month or -quarter")
 	cmd.Flags().Lookup("tz").Usage = "time zone of the calendar, tables and times without one: local, UTC, Europe/Berlin, +01:00 " +
 		"(default: times are read as UTC, or as local time with a calendar flag such as --period)"
 
-	words := []string{"this-month", "last-month", "this-week", "last-week"}
+	words := []string{"this-month", "last-month", "this-week", "last-week", "this-quarter", "last-quarter", "today", "yesterday"}
 	Must(cmd.RegisterFlagCompletionFunc("period", cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp)))
 }
 
@@ -157,7 +161,7 @@ func (t *Times) warnOfUTC(now time.Time) {
 }
 
 // ReadQuery parses a query request. Its calendar and its steps of whole days follow the zone in which its
-// times are read.
+// times are read. It warns of hours and exceptions that are probably mistaken.
 func (t *Times) ReadQuery(r *dmtv1.QueryRequest, now time.Time) (window.Query, error) {
 	zone, err := t.resolve(now, api.CalendarField(r) != "")
 	if err != nil {
@@ -165,10 +169,28 @@ func (t *Times) ReadQuery(r *dmtv1.QueryRequest, now time.Time) (window.Query, e
 	}
 
 	q, err := api.QueryIn(r, now, zone)
+	if err != nil {
+		return q, err
+	}
 	if q.UsesCalendar() && !q.Zone.IsUTC() {
 		q.Zone.Name = zoneName(zone)
 	}
-	return q, err
+
+	isRelative := func(text string) bool {
+		written, _ := api.ReadSpan(text, now, zone) // QueryIn has accepted it
+		return written.IsRelative()
+	}
+	if !strings.EqualFold(r.Period, string(q.Period)) || slices.ContainsFunc(r.Except, isRelative) {
+		t.hasRelativeCalendar = true
+	}
+
+	for _, warning := range api.CalendarWarnings(r, now, zone) {
+		if !slices.Contains(t.warnings, warning) { // a command may read several queries
+			t.warnings = append(t.warnings, warning)
+			Notef(t.cmd.ErrOrStderr(), "warning: --%s", warning)
+		}
+	}
+	return q, nil
 }
 
 // ReadQueryWithLocalDays is ReadQuery for the commands whose days are also local if nothing else gives a
@@ -188,7 +210,7 @@ func (t *Times) ReadQueryWithLocalDays(r *dmtv1.QueryRequest, now time.Time) (wi
 	return q, err
 }
 
-// Period is the month or week of --period. The zero value stands for a window without one.
+// Period is the value of --period. The zero value stands for a window without one.
 type Period struct {
 	Name window.CalendarPeriod // absolute
 	Span window.Span
@@ -212,7 +234,7 @@ func (t *Times) ReplacePeriod(now time.Time, offset string) (Period, error) {
 	return Period{Name: q.Period, Span: q.Span, Zone: q.Zone}, nil
 }
 
-// Previous returns the month or week before p.
+// Previous returns the period before p.
 func (p Period) Previous() (_ Period, err error) {
 	// An absolute name does not depend on the present.
 	if p.Name, err = p.Name.Previous(time.Time{}, p.Zone); err != nil {

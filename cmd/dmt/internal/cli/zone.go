@@ -69,6 +69,29 @@ func formatZoneFlag(l *time.Location) string {
 	return l.String()
 }
 
+var utcTime = regexp.MustCompile(`\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ`)
+
+// inZoneOfFlag rewrites the UTC times in a member's message in the zone of --tz, if that is set. The member knows
+// the zone only if the request has a calendar.
+func inZoneOfFlag(cmd *cobra.Command, message string) string {
+	f := cmd.Flags().Lookup("tz")
+	if f == nil || !f.Changed {
+		return message
+	}
+	location, err := parseZoneFlag(f.Value.String())
+	if err != nil {
+		return message
+	}
+
+	zone := window.ZoneOf(location)
+	return utcTime.ReplaceAllStringFunc(message, func(text string) string {
+		if unix, err := window.ParseTime(text, time.Time{}); err == nil {
+			return zone.FormatTime(unix)
+		}
+		return text
+	})
+}
+
 // zoneName returns a name such as Europe/Berlin. Go names the local zone "Local", or by the path of its file,
 // unless TZ is a name.
 func zoneName(l *time.Location) string {

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -33,7 +34,9 @@ func PrintNotes(to io.Writer, o *cli.Output, answer window.Answer) {
 // WarnSenders prints the cluster's warnings about the senders of a queried metric.
 func WarnSenders(to io.Writer, warnings []string) {
 	for _, w := range warnings {
-		cli.Notef(to, "warning: %s", w)
+		if !api.IsCalendarWarning(w) { // cli.Times has printed it, with the name of the flag
+			cli.Notef(to, "warning: %s", w)
+		}
 	}
 }
 
@@ -147,31 +150,35 @@ func NoteCounts(to io.Writer, o *cli.Output, answer window.Answer) {
 const maxMissingNames = 3
 
 // missingNodesNote returns a one-line note about nodes that stopped reporting, and their possible effect
-// on the median. It is empty if no node is missing, and for JSON output, which has fields for this.
+// on the median. It is empty if all such nodes were replaced, and for JSON output, which has fields for this.
 func missingNodesNote(o *cli.Output, answer window.Answer) string {
 	c := answer.Completeness
-	if c == nil || c.Missing == 0 || o.Format == "json" {
+	if c == nil || c.Missing == c.Replaced || o.Format == "json" {
 		return ""
 	}
+	lost, named := c.Lost()
 	var b strings.Builder
 	expected := strconv.Itoa(c.Expected)
 	if c.NodesUpperBound {
 		expected = "≤" + expected
 	}
-	fmt.Fprintf(&b, "missing %d of the %s nodes seen from %s to %s:", c.Missing, expected, o.Time(c.Before.From), o.Time(c.Before.To))
-	named := c.MissingNodes[:min(maxMissingNames, len(c.MissingNodes))]
+	fmt.Fprintf(&b, "missing %d of the %s nodes seen from %s to %s:", lost, expected, o.Time(c.Before.From), o.Time(c.Before.To))
+	named = named[:min(maxMissingNames, len(named))]
 	for i, n := range named {
 		if i > 0 {
 			b.WriteByte(',')
 		}
 		fmt.Fprintf(&b, " %s (last seen %s)", cli.Cell(n.Node), o.Time(n.LastSeen))
 	}
-	if rest := c.Missing - len(named); rest > 0 {
+	if rest := lost - len(named); rest > 0 {
 		fmt.Fprintf(&b, " and %d more", rest)
 	}
 	with := fmt.Sprintf("with as many values as before (%s)", cli.WithThousands(c.Estimated))
 	if answer.Vote == window.PerNode {
 		with = "with one vote each"
+	}
+	if c.Replaced > 0 { // the estimate and the bounds include them
+		with = fmt.Sprintf("together with %s and %s", cli.Count(uint64(c.Replaced), "replaced node"), with)
 	}
 	switch {
 	case c.Bounded:

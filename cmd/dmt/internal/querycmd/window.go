@@ -24,9 +24,9 @@ func QueryFlags(cmd *cobra.Command, t *cli.Times, r *dmtv1.QueryRequest) {
 // HoursFlags declares --hours and --except.
 func HoursFlags(cmd *cobra.Command, r *dmtv1.QueryRequest) {
 	cmd.Flags().StringArrayVar(&r.Hours, "hours", nil,
-		"use only these `times` of the week, such as 'Mon-Fri 09:00-17:00', Sat,Sun or 22:00-06:00; may be repeated")
+		"use only these `times` of the week, such as 'Mon-Fri 09:00-17:00', Sat,Sun or 22:00-06:00; repeat it to add more times")
 	cmd.Flags().StringArrayVar(&r.Except, "except", nil,
-		"leave out the span `FROM/TO`, such as 2026-11-23T22:00/2026-11-24T02:00; may be repeated")
+		"leave out the span `FROM/TO`, such as 2026-11-23T22:00/2026-11-24T02:00 or 2026-11-23T22:00/PT4H, or a day; may be repeated")
 }
 
 // FreshFlags declares --read and --max-staleness.

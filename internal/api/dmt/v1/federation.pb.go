@@ -1822,6 +1822,7 @@ type Absence struct {
 	Present       []string               `protobuf:"bytes,5,rep,name=present,proto3" json:"present,omitempty"`
 	CountedS      int64                  `protobuf:"varint,6,opt,name=counted_s,json=countedS,proto3" json:"counted_s,omitempty"`
 	Ended         []string               `protobuf:"bytes,7,rep,name=ended,proto3" json:"ended,omitempty"`
+	Replaced      []string               `protobuf:"bytes,8,rep,name=replaced,proto3" json:"replaced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1901,6 +1902,13 @@ func (x *Absence) GetCountedS() int64 {
 func (x *Absence) GetEnded() []string {
 	if x != nil {
 		return x.Ended
+	}
+	return nil
+}
+
+func (x *Absence) GetReplaced() []string {
+	if x != nil {
+		return x.Replaced
 	}
 	return nil
 }
@@ -2169,7 +2177,7 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\vrows_merged\x18\x02 \x01(\x04R\n" +
 	"rowsMerged\x12\x1a\n" +
 	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12)\n" +
-	"\aabsence\x18\x04 \x01(\v2\x0f.dmt.v1.AbsenceR\aabsence\"\xdd\x01\n" +
+	"\aabsence\x18\x04 \x01(\v2\x0f.dmt.v1.AbsenceR\aabsence\"\xf9\x01\n" +
 	"\aAbsence\x12(\n" +
 	"\x06before\x18\x01 \x01(\v2\x10.dmt.v1.TimeSpanR\x06before\x12\x1a\n" +
 	"\breported\x18\x02 \x01(\rR\breported\x12\x1a\n" +
@@ -2177,7 +2185,8 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\x06silent\x18\x04 \x03(\v2\v.dmt.v1.RowR\x06silent\x12\x18\n" +
 	"\apresent\x18\x05 \x03(\tR\apresent\x12\x1b\n" +
 	"\tcounted_s\x18\x06 \x01(\x03R\bcountedS\x12\x14\n" +
-	"\x05ended\x18\a \x03(\tR\x05ended\"\xb1\x01\n" +
+	"\x05ended\x18\a \x03(\tR\x05ended\x12\x1a\n" +
+	"\breplaced\x18\b \x03(\tR\breplaced\"\xb1\x01\n" +
 	"\tNameNotes\x12\x1a\n" +
 	"\bwarnings\x18\x01 \x03(\tR\bwarnings\x12 \n" +
 	"\vexplanation\x18\x02 \x01(\tR\vexplanation\x126\n" +

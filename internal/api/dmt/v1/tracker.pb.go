@@ -1464,13 +1464,15 @@ type QueryRequest struct {
 	Offset string `protobuf:"bytes,14,opt,name=offset,proto3" json:"offset,omitempty"`
 	// Label names: one result per combination of their values.
 	GroupBy []string `protobuf:"bytes,15,rep,name=group_by,json=groupBy,proto3" json:"group_by,omitempty"`
-	// The window as a calendar month or week in tz: "2026-11", "2026-W48", "this-month", "last-month",
-	// "this-week" or "last-week". Cannot be combined with offset, or with another window.
+	// The window as a day, week, month or quarter in tz: "2026-11-23", "2026-W48", "2026-11", "2026-Q4",
+	// "today", "yesterday", or "this-" or "last-" followed by "week", "month" or "quarter". Cannot be
+	// combined with offset, or with another window.
 	Period string `protobuf:"bytes,16,opt,name=period,proto3" json:"period,omitempty"`
 	// Times of the week by the clocks of tz, such as "Mon-Fri 09:00-17:00". The window has only the
 	// times that any entry selects.
 	Hours []string `protobuf:"bytes,17,rep,name=hours,proto3" json:"hours,omitempty"`
-	// Spans to leave out of the window, each as FROM/TO.
+	// Spans to leave out of the window, each as FROM/TO or a single day. One end may be an ISO 8601
+	// length, as in "2026-11-23T22:00/PT2H".
 	Except []string `protobuf:"bytes,18,rep,name=except,proto3" json:"except,omitempty"`
 	// Thresholds. The result has the number of values at most (at_most) or less than (below) each
 	// threshold. Decimal numbers, "inf" or "-inf".
@@ -1502,7 +1504,7 @@ type QueryRequest struct {
 	MaxShare string `protobuf:"bytes,31,opt,name=max_share,json=maxShare,proto3" json:"max_share,omitempty"`
 	// Queries only the quarantined values.
 	Quarantined bool `protobuf:"varint,35,opt,name=quarantined,proto3" json:"quarantined,omitempty"`
-	// A time zone, such as Europe/Berlin or +01:00. Period, hours and steps of a day or more follow it.
+	// A time zone, such as Europe/Berlin, +01:00 or +0100. Period, hours and steps of a day or more follow it.
 	// It applies to from, to and except unless they specify a zone. Empty means UTC.
 	Tz string `protobuf:"bytes,36,opt,name=tz,proto3" json:"tz,omitempty"`
 	// The UTC offsets of the zone tz, in pairs: a time in Unix seconds, and the seconds by which the
@@ -2500,8 +2502,10 @@ type Completeness struct {
 	OpenAbove *bool `protobuf:"varint,11,opt,name=open_above,json=openAbove,proto3,oneof" json:"open_above,omitempty"`
 	// Set if reported and expected are sums over several clusters, as in Result.
 	NodesUpperBound *bool `protobuf:"varint,12,opt,name=nodes_upper_bound,json=nodesUpperBound,proto3,oneof" json:"nodes_upper_bound,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Absent unless new nodes of the same service have replaced missing ones.
+	Replaced      *ReplacedNodes `protobuf:"bytes,13,opt,name=replaced,proto3" json:"replaced,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Completeness) Reset() {
@@ -2618,6 +2622,68 @@ func (x *Completeness) GetNodesUpperBound() bool {
 	return false
 }
 
+func (x *Completeness) GetReplaced() *ReplacedNodes {
+	if x != nil {
+		return x.Replaced
+	}
+	return nil
+}
+
+// ReplacedNodes tells a roll-out from a loss. The other fields of Completeness include the replaced nodes.
+type ReplacedNodes struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of missing nodes that were replaced.
+	Count int32 `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
+	// The first 100 of the other missing nodes, sorted by name.
+	NotReplaced   []*MissingNode `protobuf:"bytes,2,rep,name=not_replaced,json=notReplaced,proto3" json:"not_replaced,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReplacedNodes) Reset() {
+	*x = ReplacedNodes{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReplacedNodes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReplacedNodes) ProtoMessage() {}
+
+func (x *ReplacedNodes) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReplacedNodes.ProtoReflect.Descriptor instead.
+func (*ReplacedNodes) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *ReplacedNodes) GetCount() int32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *ReplacedNodes) GetNotReplaced() []*MissingNode {
+	if x != nil {
+		return x.NotReplaced
+	}
+	return nil
+}
+
 type MissingNode struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Node  string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
@@ -2629,7 +2695,7 @@ type MissingNode struct {
 
 func (x *MissingNode) Reset() {
 	*x = MissingNode{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2641,7 +2707,7 @@ func (x *MissingNode) String() string {
 func (*MissingNode) ProtoMessage() {}
 
 func (x *MissingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2654,7 +2720,7 @@ func (x *MissingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingNode.ProtoReflect.Descriptor instead.
 func (*MissingNode) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{30}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *MissingNode) GetNode() string {
@@ -2708,7 +2774,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2720,7 +2786,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2733,7 +2799,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{31}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Result) GetNode() string {
@@ -2859,7 +2925,7 @@ type Extremes struct {
 
 func (x *Extremes) Reset() {
 	*x = Extremes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2871,7 +2937,7 @@ func (x *Extremes) String() string {
 func (*Extremes) ProtoMessage() {}
 
 func (x *Extremes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2884,7 +2950,7 @@ func (x *Extremes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Extremes.ProtoReflect.Descriptor instead.
 func (*Extremes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{32}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Extremes) GetMin() *QuantileEstimate {
@@ -2912,7 +2978,7 @@ type Resolutions struct {
 
 func (x *Resolutions) Reset() {
 	*x = Resolutions{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2924,7 +2990,7 @@ func (x *Resolutions) String() string {
 func (*Resolutions) ProtoMessage() {}
 
 func (x *Resolutions) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2937,7 +3003,7 @@ func (x *Resolutions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolutions.ProtoReflect.Descriptor instead.
 func (*Resolutions) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{33}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Resolutions) GetParts() []*Resolution {
@@ -2962,7 +3028,7 @@ type Resolution struct {
 
 func (x *Resolution) Reset() {
 	*x = Resolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2974,7 +3040,7 @@ func (x *Resolution) String() string {
 func (*Resolution) ProtoMessage() {}
 
 func (x *Resolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2987,7 +3053,7 @@ func (x *Resolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolution.ProtoReflect.Descriptor instead.
 func (*Resolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{34}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Resolution) GetExplicit() bool {
@@ -3036,7 +3102,7 @@ type Votes struct {
 
 func (x *Votes) Reset() {
 	*x = Votes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3048,7 +3114,7 @@ func (x *Votes) String() string {
 func (*Votes) ProtoMessage() {}
 
 func (x *Votes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3061,7 +3127,7 @@ func (x *Votes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Votes.ProtoReflect.Descriptor instead.
 func (*Votes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{35}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Votes) GetNode() string {
@@ -3112,7 +3178,7 @@ type Shape struct {
 
 func (x *Shape) Reset() {
 	*x = Shape{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3124,7 +3190,7 @@ func (x *Shape) String() string {
 func (*Shape) ProtoMessage() {}
 
 func (x *Shape) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3137,7 +3203,7 @@ func (x *Shape) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shape.ProtoReflect.Descriptor instead.
 func (*Shape) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Shape) GetCounts() []*RangeCount {
@@ -3181,7 +3247,7 @@ type RangeCount struct {
 
 func (x *RangeCount) Reset() {
 	*x = RangeCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3193,7 +3259,7 @@ func (x *RangeCount) String() string {
 func (*RangeCount) ProtoMessage() {}
 
 func (x *RangeCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3206,7 +3272,7 @@ func (x *RangeCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeCount.ProtoReflect.Descriptor instead.
 func (*RangeCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RangeCount) GetRange() string {
@@ -3288,7 +3354,7 @@ type StatEstimate struct {
 
 func (x *StatEstimate) Reset() {
 	*x = StatEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3300,7 +3366,7 @@ func (x *StatEstimate) String() string {
 func (*StatEstimate) ProtoMessage() {}
 
 func (x *StatEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3313,7 +3379,7 @@ func (x *StatEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatEstimate.ProtoReflect.Descriptor instead.
 func (*StatEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *StatEstimate) GetStat() string {
@@ -3392,7 +3458,7 @@ type Histogram struct {
 
 func (x *Histogram) Reset() {
 	*x = Histogram{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3404,7 +3470,7 @@ func (x *Histogram) String() string {
 func (*Histogram) ProtoMessage() {}
 
 func (x *Histogram) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3417,7 +3483,7 @@ func (x *Histogram) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Histogram.ProtoReflect.Descriptor instead.
 func (*Histogram) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Histogram) GetEdges() []*structpb.Value {
@@ -3460,7 +3526,7 @@ type BinCount struct {
 
 func (x *BinCount) Reset() {
 	*x = BinCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3472,7 +3538,7 @@ func (x *BinCount) String() string {
 func (*BinCount) ProtoMessage() {}
 
 func (x *BinCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3485,7 +3551,7 @@ func (x *BinCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BinCount.ProtoReflect.Descriptor instead.
 func (*BinCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *BinCount) GetCount() uint64 {
@@ -3534,7 +3600,7 @@ type QuantileEstimate struct {
 
 func (x *QuantileEstimate) Reset() {
 	*x = QuantileEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3546,7 +3612,7 @@ func (x *QuantileEstimate) String() string {
 func (*QuantileEstimate) ProtoMessage() {}
 
 func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3559,7 +3625,7 @@ func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileEstimate.ProtoReflect.Descriptor instead.
 func (*QuantileEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *QuantileEstimate) GetQ() float64 {
@@ -3640,7 +3706,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3652,7 +3718,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3665,7 +3731,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *WatchRequest) GetQuery() *QueryRequest {
@@ -3702,7 +3768,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3714,7 +3780,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3727,7 +3793,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *WatchResponse) GetAnswer() *QueryResponse {
@@ -3767,7 +3833,7 @@ type MetricsRequest struct {
 
 func (x *MetricsRequest) Reset() {
 	*x = MetricsRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3779,7 +3845,7 @@ func (x *MetricsRequest) String() string {
 func (*MetricsRequest) ProtoMessage() {}
 
 func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3792,7 +3858,7 @@ func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsRequest.ProtoReflect.Descriptor instead.
 func (*MetricsRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *MetricsRequest) GetRead() string {
@@ -3861,7 +3927,7 @@ type MetricsResponse struct {
 
 func (x *MetricsResponse) Reset() {
 	*x = MetricsResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3873,7 +3939,7 @@ func (x *MetricsResponse) String() string {
 func (*MetricsResponse) ProtoMessage() {}
 
 func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3886,7 +3952,7 @@ func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsResponse.ProtoReflect.Descriptor instead.
 func (*MetricsResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *MetricsResponse) GetMetrics() []*MetricInfo {
@@ -3938,7 +4004,7 @@ type LabelSetMatch struct {
 
 func (x *LabelSetMatch) Reset() {
 	*x = LabelSetMatch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3950,7 +4016,7 @@ func (x *LabelSetMatch) String() string {
 func (*LabelSetMatch) ProtoMessage() {}
 
 func (x *LabelSetMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3963,7 +4029,7 @@ func (x *LabelSetMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LabelSetMatch.ProtoReflect.Descriptor instead.
 func (*LabelSetMatch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *LabelSetMatch) GetVisible() *LabelSetCount {
@@ -3999,7 +4065,7 @@ type LabelSetCount struct {
 
 func (x *LabelSetCount) Reset() {
 	*x = LabelSetCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4011,7 +4077,7 @@ func (x *LabelSetCount) String() string {
 func (*LabelSetCount) ProtoMessage() {}
 
 func (x *LabelSetCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4024,7 +4090,7 @@ func (x *LabelSetCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LabelSetCount.ProtoReflect.Descriptor instead.
 func (*LabelSetCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *LabelSetCount) GetMatched() uint32 {
@@ -4065,7 +4131,7 @@ type MetricInfo struct {
 
 func (x *MetricInfo) Reset() {
 	*x = MetricInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4077,7 +4143,7 @@ func (x *MetricInfo) String() string {
 func (*MetricInfo) ProtoMessage() {}
 
 func (x *MetricInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4090,7 +4156,7 @@ func (x *MetricInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricInfo.ProtoReflect.Descriptor instead.
 func (*MetricInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *MetricInfo) GetMetric() string {
@@ -4157,7 +4223,7 @@ type NodesRequest struct {
 
 func (x *NodesRequest) Reset() {
 	*x = NodesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4169,7 +4235,7 @@ func (x *NodesRequest) String() string {
 func (*NodesRequest) ProtoMessage() {}
 
 func (x *NodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4182,7 +4248,7 @@ func (x *NodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesRequest.ProtoReflect.Descriptor instead.
 func (*NodesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *NodesRequest) GetMetric() string {
@@ -4227,7 +4293,7 @@ type NodesResponse struct {
 
 func (x *NodesResponse) Reset() {
 	*x = NodesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4239,7 +4305,7 @@ func (x *NodesResponse) String() string {
 func (*NodesResponse) ProtoMessage() {}
 
 func (x *NodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4252,7 +4318,7 @@ func (x *NodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesResponse.ProtoReflect.Descriptor instead.
 func (*NodesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *NodesResponse) GetNodes() []*NodeInfo {
@@ -4297,7 +4363,7 @@ type NodeInfo struct {
 
 func (x *NodeInfo) Reset() {
 	*x = NodeInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4309,7 +4375,7 @@ func (x *NodeInfo) String() string {
 func (*NodeInfo) ProtoMessage() {}
 
 func (x *NodeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4322,7 +4388,7 @@ func (x *NodeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeInfo.ProtoReflect.Descriptor instead.
 func (*NodeInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *NodeInfo) GetNode() string {
@@ -4388,7 +4454,7 @@ type SketchesRequest struct {
 
 func (x *SketchesRequest) Reset() {
 	*x = SketchesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4400,7 +4466,7 @@ func (x *SketchesRequest) String() string {
 func (*SketchesRequest) ProtoMessage() {}
 
 func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4413,7 +4479,7 @@ func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesRequest.ProtoReflect.Descriptor instead.
 func (*SketchesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *SketchesRequest) GetMetric() string {
@@ -4532,7 +4598,7 @@ type SketchesResponse struct {
 
 func (x *SketchesResponse) Reset() {
 	*x = SketchesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4544,7 +4610,7 @@ func (x *SketchesResponse) String() string {
 func (*SketchesResponse) ProtoMessage() {}
 
 func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4557,7 +4623,7 @@ func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesResponse.ProtoReflect.Descriptor instead.
 func (*SketchesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SketchesResponse) GetSketches() []*BucketSketch {
@@ -4617,7 +4683,7 @@ type BucketSketch struct {
 
 func (x *BucketSketch) Reset() {
 	*x = BucketSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4629,7 +4695,7 @@ func (x *BucketSketch) String() string {
 func (*BucketSketch) ProtoMessage() {}
 
 func (x *BucketSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4642,7 +4708,7 @@ func (x *BucketSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketSketch.ProtoReflect.Descriptor instead.
 func (*BucketSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *BucketSketch) GetMetric() string {
@@ -4707,7 +4773,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4719,7 +4785,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4732,7 +4798,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DeleteRequest) GetMetric() string {
@@ -4820,7 +4886,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4832,7 +4898,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4845,7 +4911,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DeleteResponse) GetFrom() *timestamppb.Timestamp {
@@ -4930,7 +4996,7 @@ type LostResolution struct {
 
 func (x *LostResolution) Reset() {
 	*x = LostResolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4942,7 +5008,7 @@ func (x *LostResolution) String() string {
 func (*LostResolution) ProtoMessage() {}
 
 func (x *LostResolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4955,7 +5021,7 @@ func (x *LostResolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostResolution.ProtoReflect.Descriptor instead.
 func (*LostResolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *LostResolution) GetFrom() *timestamppb.Timestamp {
@@ -5003,7 +5069,7 @@ type QuarantineRequest struct {
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5015,7 +5081,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5028,7 +5094,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *QuarantineRequest) GetMetric() string {
@@ -5122,7 +5188,7 @@ type QuarantineResponse struct {
 
 func (x *QuarantineResponse) Reset() {
 	*x = QuarantineResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5134,7 +5200,7 @@ func (x *QuarantineResponse) String() string {
 func (*QuarantineResponse) ProtoMessage() {}
 
 func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5147,7 +5213,7 @@ func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineResponse.ProtoReflect.Descriptor instead.
 func (*QuarantineResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *QuarantineResponse) GetFrom() *timestamppb.Timestamp {
@@ -5233,7 +5299,7 @@ type QuarantinesRequest struct {
 
 func (x *QuarantinesRequest) Reset() {
 	*x = QuarantinesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5245,7 +5311,7 @@ func (x *QuarantinesRequest) String() string {
 func (*QuarantinesRequest) ProtoMessage() {}
 
 func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5258,7 +5324,7 @@ func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesRequest.ProtoReflect.Descriptor instead.
 func (*QuarantinesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *QuarantinesRequest) GetRead() string {
@@ -5295,7 +5361,7 @@ type QuarantinesResponse struct {
 
 func (x *QuarantinesResponse) Reset() {
 	*x = QuarantinesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5307,7 +5373,7 @@ func (x *QuarantinesResponse) String() string {
 func (*QuarantinesResponse) ProtoMessage() {}
 
 func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5320,7 +5386,7 @@ func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesResponse.ProtoReflect.Descriptor instead.
 func (*QuarantinesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *QuarantinesResponse) GetQuarantines() []*QuarantineInfo {
@@ -5369,7 +5435,7 @@ type QuarantineInfo struct {
 
 func (x *QuarantineInfo) Reset() {
 	*x = QuarantineInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5381,7 +5447,7 @@ func (x *QuarantineInfo) String() string {
 func (*QuarantineInfo) ProtoMessage() {}
 
 func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5394,7 +5460,7 @@ func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineInfo.ProtoReflect.Descriptor instead.
 func (*QuarantineInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *QuarantineInfo) GetMetric() string {
@@ -5506,7 +5572,7 @@ type OutliersRequest struct {
 
 func (x *OutliersRequest) Reset() {
 	*x = OutliersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5518,7 +5584,7 @@ func (x *OutliersRequest) String() string {
 func (*OutliersRequest) ProtoMessage() {}
 
 func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5531,7 +5597,7 @@ func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersRequest.ProtoReflect.Descriptor instead.
 func (*OutliersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *OutliersRequest) GetMetric() string {
@@ -5690,7 +5756,7 @@ type OutliersResponse struct {
 
 func (x *OutliersResponse) Reset() {
 	*x = OutliersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5702,7 +5768,7 @@ func (x *OutliersResponse) String() string {
 func (*OutliersResponse) ProtoMessage() {}
 
 func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5715,7 +5781,7 @@ func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersResponse.ProtoReflect.Descriptor instead.
 func (*OutliersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *OutliersResponse) GetMetric() string {
@@ -5900,7 +5966,7 @@ type Outlier struct {
 
 func (x *Outlier) Reset() {
 	*x = Outlier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5912,7 +5978,7 @@ func (x *Outlier) String() string {
 func (*Outlier) ProtoMessage() {}
 
 func (x *Outlier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5925,7 +5991,7 @@ func (x *Outlier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outlier.ProtoReflect.Descriptor instead.
 func (*Outlier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Outlier) GetNode() string {
@@ -5994,7 +6060,7 @@ type Interval struct {
 
 func (x *Interval) Reset() {
 	*x = Interval{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6006,7 +6072,7 @@ func (x *Interval) String() string {
 func (*Interval) ProtoMessage() {}
 
 func (x *Interval) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6019,7 +6085,7 @@ func (x *Interval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interval.ProtoReflect.Descriptor instead.
 func (*Interval) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Interval) GetValue() *structpb.Value {
@@ -6091,7 +6157,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6103,7 +6169,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6116,7 +6182,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ExplainRequest) GetMetric() string {
@@ -6301,7 +6367,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6313,7 +6379,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6326,7 +6392,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ExplainResponse) GetVerdict() string {
@@ -6485,7 +6551,7 @@ type ComparedWindow struct {
 
 func (x *ComparedWindow) Reset() {
 	*x = ComparedWindow{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6497,7 +6563,7 @@ func (x *ComparedWindow) String() string {
 func (*ComparedWindow) ProtoMessage() {}
 
 func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6510,7 +6576,7 @@ func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ComparedWindow.ProtoReflect.Descriptor instead.
 func (*ComparedWindow) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ComparedWindow) GetMetric() string {
@@ -6585,7 +6651,7 @@ type Cause struct {
 
 func (x *Cause) Reset() {
 	*x = Cause{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6597,7 +6663,7 @@ func (x *Cause) String() string {
 func (*Cause) ProtoMessage() {}
 
 func (x *Cause) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6610,7 +6676,7 @@ func (x *Cause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cause.ProtoReflect.Descriptor instead.
 func (*Cause) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Cause) GetLabels() map[string]string {
@@ -6689,7 +6755,7 @@ type Mover struct {
 
 func (x *Mover) Reset() {
 	*x = Mover{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6701,7 +6767,7 @@ func (x *Mover) String() string {
 func (*Mover) ProtoMessage() {}
 
 func (x *Mover) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6714,7 +6780,7 @@ func (x *Mover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mover.ProtoReflect.Descriptor instead.
 func (*Mover) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Mover) GetLabels() map[string]string {
@@ -6784,7 +6850,7 @@ type QuantileChange struct {
 
 func (x *QuantileChange) Reset() {
 	*x = QuantileChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6796,7 +6862,7 @@ func (x *QuantileChange) String() string {
 func (*QuantileChange) ProtoMessage() {}
 
 func (x *QuantileChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6809,7 +6875,7 @@ func (x *QuantileChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileChange.ProtoReflect.Descriptor instead.
 func (*QuantileChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *QuantileChange) GetQ() float64 {
@@ -6837,7 +6903,7 @@ type Comparison struct {
 
 func (x *Comparison) Reset() {
 	*x = Comparison{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6849,7 +6915,7 @@ func (x *Comparison) String() string {
 func (*Comparison) ProtoMessage() {}
 
 func (x *Comparison) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6862,7 +6928,7 @@ func (x *Comparison) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Comparison.ProtoReflect.Descriptor instead.
 func (*Comparison) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Comparison) GetBase() *Portion {
@@ -6892,7 +6958,7 @@ type Portion struct {
 
 func (x *Portion) Reset() {
 	*x = Portion{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6904,7 +6970,7 @@ func (x *Portion) String() string {
 func (*Portion) ProtoMessage() {}
 
 func (x *Portion) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6917,7 +6983,7 @@ func (x *Portion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Portion.ProtoReflect.Descriptor instead.
 func (*Portion) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Portion) GetCount() uint64 {
@@ -6952,7 +7018,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6964,7 +7030,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6977,7 +7043,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *StatusRequest) GetClusters() string {
@@ -7055,7 +7121,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7067,7 +7133,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7080,7 +7146,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -7310,7 +7376,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7322,7 +7388,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7335,7 +7401,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *GatewayStatus) GetClusters() []*ClusterStatus {
@@ -7365,7 +7431,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7377,7 +7443,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7390,7 +7456,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ClusterStatus) GetName() string {
@@ -7443,7 +7509,7 @@ type SharedSeriesRequest struct {
 
 func (x *SharedSeriesRequest) Reset() {
 	*x = SharedSeriesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7455,7 +7521,7 @@ func (x *SharedSeriesRequest) String() string {
 func (*SharedSeriesRequest) ProtoMessage() {}
 
 func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7468,7 +7534,7 @@ func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesRequest.ProtoReflect.Descriptor instead.
 func (*SharedSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
 }
 
 type SharedSeriesResponse struct {
@@ -7485,7 +7551,7 @@ type SharedSeriesResponse struct {
 
 func (x *SharedSeriesResponse) Reset() {
 	*x = SharedSeriesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7497,7 +7563,7 @@ func (x *SharedSeriesResponse) String() string {
 func (*SharedSeriesResponse) ProtoMessage() {}
 
 func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7510,7 +7576,7 @@ func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesResponse.ProtoReflect.Descriptor instead.
 func (*SharedSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *SharedSeriesResponse) GetSeries() []*SharedSeries {
@@ -7546,7 +7612,7 @@ type SharedSeries struct {
 
 func (x *SharedSeries) Reset() {
 	*x = SharedSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7558,7 +7624,7 @@ func (x *SharedSeries) String() string {
 func (*SharedSeries) ProtoMessage() {}
 
 func (x *SharedSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7571,7 +7637,7 @@ func (x *SharedSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeries.ProtoReflect.Descriptor instead.
 func (*SharedSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *SharedSeries) GetMetric() string {
@@ -7608,7 +7674,7 @@ type LogHold struct {
 
 func (x *LogHold) Reset() {
 	*x = LogHold{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7620,7 +7686,7 @@ func (x *LogHold) String() string {
 func (*LogHold) ProtoMessage() {}
 
 func (x *LogHold) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7633,7 +7699,7 @@ func (x *LogHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogHold.ProtoReflect.Descriptor instead.
 func (*LogHold) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *LogHold) GetMember() string {
@@ -7668,7 +7734,7 @@ type AlarmDetail struct {
 
 func (x *AlarmDetail) Reset() {
 	*x = AlarmDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7680,7 +7746,7 @@ func (x *AlarmDetail) String() string {
 func (*AlarmDetail) ProtoMessage() {}
 
 func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7693,7 +7759,7 @@ func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlarmDetail.ProtoReflect.Descriptor instead.
 func (*AlarmDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *AlarmDetail) GetAlarm() string {
@@ -7722,7 +7788,7 @@ type HeldBack struct {
 
 func (x *HeldBack) Reset() {
 	*x = HeldBack{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7734,7 +7800,7 @@ func (x *HeldBack) String() string {
 func (*HeldBack) ProtoMessage() {}
 
 func (x *HeldBack) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7747,7 +7813,7 @@ func (x *HeldBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldBack.ProtoReflect.Descriptor instead.
 func (*HeldBack) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *HeldBack) GetEntry() string {
@@ -7777,7 +7843,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7789,7 +7855,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7802,7 +7868,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *Limit) GetName() string {
@@ -7838,7 +7904,7 @@ type Tier struct {
 
 func (x *Tier) Reset() {
 	*x = Tier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7850,7 +7916,7 @@ func (x *Tier) String() string {
 func (*Tier) ProtoMessage() {}
 
 func (x *Tier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7863,7 +7929,7 @@ func (x *Tier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tier.ProtoReflect.Descriptor instead.
 func (*Tier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *Tier) GetWidth() string {
@@ -7908,7 +7974,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7920,7 +7986,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7933,7 +7999,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *Member) GetId() string {
@@ -8028,7 +8094,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8040,7 +8106,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8053,7 +8119,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *JoinRequest) GetId() string {
@@ -8125,7 +8191,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8137,7 +8203,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8150,7 +8216,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -8190,7 +8256,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8202,7 +8268,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8215,7 +8281,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *RemoveRequest) GetId() string {
@@ -8233,7 +8299,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8245,7 +8311,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8258,7 +8324,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
 }
 
 type TransferRequest struct {
@@ -8271,7 +8337,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8283,7 +8349,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8296,7 +8362,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *TransferRequest) GetId() string {
@@ -8315,7 +8381,7 @@ type TransferResponse struct {
 
 func (x *TransferResponse) Reset() {
 	*x = TransferResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8327,7 +8393,7 @@ func (x *TransferResponse) String() string {
 func (*TransferResponse) ProtoMessage() {}
 
 func (x *TransferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8340,7 +8406,7 @@ func (x *TransferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferResponse.ProtoReflect.Descriptor instead.
 func (*TransferResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *TransferResponse) GetLeaderId() string {
@@ -8358,7 +8424,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8370,7 +8436,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8383,7 +8449,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
 }
 
 type TokensResponse struct {
@@ -8396,7 +8462,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8408,7 +8474,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8421,7 +8487,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *TokensResponse) GetTokens() []*Token {
@@ -8454,7 +8520,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8466,7 +8532,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8479,7 +8545,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *Token) GetName() string {
@@ -8547,7 +8613,7 @@ type SetTokenRequest struct {
 
 func (x *SetTokenRequest) Reset() {
 	*x = SetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8559,7 +8625,7 @@ func (x *SetTokenRequest) String() string {
 func (*SetTokenRequest) ProtoMessage() {}
 
 func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8572,7 +8638,7 @@ func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTokenRequest.ProtoReflect.Descriptor instead.
 func (*SetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *SetTokenRequest) GetToken() *Token {
@@ -8614,7 +8680,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8626,7 +8692,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8639,7 +8705,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *RevokeTokenRequest) GetName() string {
@@ -8664,7 +8730,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8676,7 +8742,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8689,7 +8755,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
 }
 
 type PeerExportRequest struct {
@@ -8712,7 +8778,7 @@ type PeerExportRequest struct {
 
 func (x *PeerExportRequest) Reset() {
 	*x = PeerExportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8724,7 +8790,7 @@ func (x *PeerExportRequest) String() string {
 func (*PeerExportRequest) ProtoMessage() {}
 
 func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8737,7 +8803,7 @@ func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportRequest.ProtoReflect.Descriptor instead.
 func (*PeerExportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *PeerExportRequest) GetBody() []byte {
@@ -8795,7 +8861,7 @@ type PeerExportResponse struct {
 
 func (x *PeerExportResponse) Reset() {
 	*x = PeerExportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8807,7 +8873,7 @@ func (x *PeerExportResponse) String() string {
 func (*PeerExportResponse) ProtoMessage() {}
 
 func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8820,7 +8886,7 @@ func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportResponse.ProtoReflect.Descriptor instead.
 func (*PeerExportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *PeerExportResponse) GetBody() []byte {
@@ -8851,7 +8917,7 @@ type PeerRefusal struct {
 
 func (x *PeerRefusal) Reset() {
 	*x = PeerRefusal{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8863,7 +8929,7 @@ func (x *PeerRefusal) String() string {
 func (*PeerRefusal) ProtoMessage() {}
 
 func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8876,7 +8942,7 @@ func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerRefusal.ProtoReflect.Descriptor instead.
 func (*PeerRefusal) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *PeerRefusal) GetReason() string {
@@ -8917,7 +8983,7 @@ type PeerResetTokenRequest struct {
 
 func (x *PeerResetTokenRequest) Reset() {
 	*x = PeerResetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8929,7 +8995,7 @@ func (x *PeerResetTokenRequest) String() string {
 func (*PeerResetTokenRequest) ProtoMessage() {}
 
 func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8942,7 +9008,7 @@ func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenRequest.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *PeerResetTokenRequest) GetName() string {
@@ -8967,7 +9033,7 @@ type PeerResetTokenResponse struct {
 
 func (x *PeerResetTokenResponse) Reset() {
 	*x = PeerResetTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8979,7 +9045,7 @@ func (x *PeerResetTokenResponse) String() string {
 func (*PeerResetTokenResponse) ProtoMessage() {}
 
 func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8992,7 +9058,7 @@ func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenResponse.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
 }
 
 type RetentionRequest struct {
@@ -9006,7 +9072,7 @@ type RetentionRequest struct {
 
 func (x *RetentionRequest) Reset() {
 	*x = RetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9018,7 +9084,7 @@ func (x *RetentionRequest) String() string {
 func (*RetentionRequest) ProtoMessage() {}
 
 func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9031,7 +9097,7 @@ func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *RetentionRequest) GetRetention() string {
@@ -9051,7 +9117,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9063,7 +9129,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9076,7 +9142,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *SetRetentionRequest) GetRetention() string {
@@ -9096,7 +9162,7 @@ type RetentionResponse struct {
 
 func (x *RetentionResponse) Reset() {
 	*x = RetentionResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9108,7 +9174,7 @@ func (x *RetentionResponse) String() string {
 func (*RetentionResponse) ProtoMessage() {}
 
 func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9121,7 +9187,7 @@ func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionResponse.ProtoReflect.Descriptor instead.
 func (*RetentionResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *RetentionResponse) GetTiers() []*KeptTier {
@@ -9145,7 +9211,7 @@ type RetentionRule struct {
 
 func (x *RetentionRule) Reset() {
 	*x = RetentionRule{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9157,7 +9223,7 @@ func (x *RetentionRule) String() string {
 func (*RetentionRule) ProtoMessage() {}
 
 func (x *RetentionRule) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9170,7 +9236,7 @@ func (x *RetentionRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRule.ProtoReflect.Descriptor instead.
 func (*RetentionRule) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *RetentionRule) GetPattern() string {
@@ -9197,7 +9263,7 @@ type RetentionRulesRequest struct {
 
 func (x *RetentionRulesRequest) Reset() {
 	*x = RetentionRulesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9209,7 +9275,7 @@ func (x *RetentionRulesRequest) String() string {
 func (*RetentionRulesRequest) ProtoMessage() {}
 
 func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9222,7 +9288,7 @@ func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRulesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *RetentionRulesRequest) GetPreview() *RetentionRule {
@@ -9241,7 +9307,7 @@ type SetRetentionRuleRequest struct {
 
 func (x *SetRetentionRuleRequest) Reset() {
 	*x = SetRetentionRuleRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9253,7 +9319,7 @@ func (x *SetRetentionRuleRequest) String() string {
 func (*SetRetentionRuleRequest) ProtoMessage() {}
 
 func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9266,7 +9332,7 @@ func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRuleRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRuleRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *SetRetentionRuleRequest) GetRule() *RetentionRule {
@@ -9290,7 +9356,7 @@ type RetentionRulesResponse struct {
 
 func (x *RetentionRulesResponse) Reset() {
 	*x = RetentionRulesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9302,7 +9368,7 @@ func (x *RetentionRulesResponse) String() string {
 func (*RetentionRulesResponse) ProtoMessage() {}
 
 func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9315,7 +9381,7 @@ func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesResponse.ProtoReflect.Descriptor instead.
 func (*RetentionRulesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *RetentionRulesResponse) GetRules() []*RetentionRule {
@@ -9356,7 +9422,7 @@ type NameRetention struct {
 
 func (x *NameRetention) Reset() {
 	*x = NameRetention{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9368,7 +9434,7 @@ func (x *NameRetention) String() string {
 func (*NameRetention) ProtoMessage() {}
 
 func (x *NameRetention) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9381,7 +9447,7 @@ func (x *NameRetention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameRetention.ProtoReflect.Descriptor instead.
 func (*NameRetention) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *NameRetention) GetName() string {
@@ -9440,7 +9506,7 @@ type KeptTier struct {
 
 func (x *KeptTier) Reset() {
 	*x = KeptTier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9452,7 +9518,7 @@ func (x *KeptTier) String() string {
 func (*KeptTier) ProtoMessage() {}
 
 func (x *KeptTier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9465,7 +9531,7 @@ func (x *KeptTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptTier.ProtoReflect.Descriptor instead.
 func (*KeptTier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *KeptTier) GetWidth() string {
@@ -9539,7 +9605,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9551,7 +9617,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9564,7 +9630,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
 }
 
 type ClockResponse struct {
@@ -9586,7 +9652,7 @@ type ClockResponse struct {
 
 func (x *ClockResponse) Reset() {
 	*x = ClockResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9598,7 +9664,7 @@ func (x *ClockResponse) String() string {
 func (*ClockResponse) ProtoMessage() {}
 
 func (x *ClockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9611,7 +9677,7 @@ func (x *ClockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockResponse.ProtoReflect.Descriptor instead.
 func (*ClockResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *ClockResponse) GetClock() *timestamppb.Timestamp {
@@ -9657,7 +9723,7 @@ type AcceptClockRequest struct {
 
 func (x *AcceptClockRequest) Reset() {
 	*x = AcceptClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9669,7 +9735,7 @@ func (x *AcceptClockRequest) String() string {
 func (*AcceptClockRequest) ProtoMessage() {}
 
 func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9682,7 +9748,7 @@ func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
 }
 
 type SetClockRequest struct {
@@ -9695,7 +9761,7 @@ type SetClockRequest struct {
 
 func (x *SetClockRequest) Reset() {
 	*x = SetClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9707,7 +9773,7 @@ func (x *SetClockRequest) String() string {
 func (*SetClockRequest) ProtoMessage() {}
 
 func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9720,7 +9786,7 @@ func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClockRequest.ProtoReflect.Descriptor instead.
 func (*SetClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *SetClockRequest) GetTime() string {
@@ -9738,7 +9804,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9750,7 +9816,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9763,7 +9829,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
 }
 
 type VerifyResponse struct {
@@ -9778,7 +9844,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9790,7 +9856,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9803,7 +9869,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *VerifyResponse) GetId() string {
@@ -9829,7 +9895,7 @@ type VerificationRequest struct {
 
 func (x *VerificationRequest) Reset() {
 	*x = VerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9841,7 +9907,7 @@ func (x *VerificationRequest) String() string {
 func (*VerificationRequest) ProtoMessage() {}
 
 func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9854,7 +9920,7 @@ func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationRequest.ProtoReflect.Descriptor instead.
 func (*VerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *VerificationRequest) GetId() string {
@@ -9879,7 +9945,7 @@ type VerificationResponse struct {
 
 func (x *VerificationResponse) Reset() {
 	*x = VerificationResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9891,7 +9957,7 @@ func (x *VerificationResponse) String() string {
 func (*VerificationResponse) ProtoMessage() {}
 
 func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9904,7 +9970,7 @@ func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationResponse.ProtoReflect.Descriptor instead.
 func (*VerificationResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *VerificationResponse) GetId() string {
@@ -9967,7 +10033,7 @@ type MemberVerification struct {
 
 func (x *MemberVerification) Reset() {
 	*x = MemberVerification{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9979,7 +10045,7 @@ func (x *MemberVerification) String() string {
 func (*MemberVerification) ProtoMessage() {}
 
 func (x *MemberVerification) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9992,7 +10058,7 @@ func (x *MemberVerification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberVerification.ProtoReflect.Descriptor instead.
 func (*MemberVerification) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *MemberVerification) GetId() string {
@@ -10105,7 +10171,7 @@ type DamagedRecord struct {
 
 func (x *DamagedRecord) Reset() {
 	*x = DamagedRecord{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10117,7 +10183,7 @@ func (x *DamagedRecord) String() string {
 func (*DamagedRecord) ProtoMessage() {}
 
 func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10130,7 +10196,7 @@ func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRecord.ProtoReflect.Descriptor instead.
 func (*DamagedRecord) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *DamagedRecord) GetTable() string {
@@ -10165,7 +10231,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10177,7 +10243,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10190,7 +10256,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *CompactRequest) GetRun() uint64 {
@@ -10223,7 +10289,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10235,7 +10301,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10248,7 +10314,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *CompactResponse) GetId() string {
@@ -10317,7 +10383,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10329,7 +10395,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10342,7 +10408,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *BackupRequest) GetRead() string {
@@ -10365,7 +10431,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10377,7 +10443,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10390,7 +10456,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *BackupResponse) GetHead() *BackupHead {
@@ -10431,7 +10497,7 @@ type BackupHead struct {
 
 func (x *BackupHead) Reset() {
 	*x = BackupHead{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10443,7 +10509,7 @@ func (x *BackupHead) String() string {
 func (*BackupHead) ProtoMessage() {}
 
 func (x *BackupHead) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10456,7 +10522,7 @@ func (x *BackupHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHead.ProtoReflect.Descriptor instead.
 func (*BackupHead) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *BackupHead) GetId() string {
@@ -10504,7 +10570,7 @@ type BackupEnd struct {
 
 func (x *BackupEnd) Reset() {
 	*x = BackupEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10516,7 +10582,7 @@ func (x *BackupEnd) String() string {
 func (*BackupEnd) ProtoMessage() {}
 
 func (x *BackupEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10529,7 +10595,7 @@ func (x *BackupEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupEnd.ProtoReflect.Descriptor instead.
 func (*BackupEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *BackupEnd) GetSha256() []byte {
@@ -10551,7 +10617,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10563,7 +10629,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10576,7 +10642,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *UsageRequest) GetPattern() string {
@@ -10609,7 +10675,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10621,7 +10687,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10634,7 +10700,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *UsageResponse) GetId() string {
@@ -10688,7 +10754,7 @@ type NameUsage struct {
 
 func (x *NameUsage) Reset() {
 	*x = NameUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10700,7 +10766,7 @@ func (x *NameUsage) String() string {
 func (*NameUsage) ProtoMessage() {}
 
 func (x *NameUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10713,7 +10779,7 @@ func (x *NameUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameUsage.ProtoReflect.Descriptor instead.
 func (*NameUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *NameUsage) GetName() string {
@@ -10805,7 +10871,7 @@ type MemberUsage struct {
 
 func (x *MemberUsage) Reset() {
 	*x = MemberUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10817,7 +10883,7 @@ func (x *MemberUsage) String() string {
 func (*MemberUsage) ProtoMessage() {}
 
 func (x *MemberUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10830,7 +10896,7 @@ func (x *MemberUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberUsage.ProtoReflect.Descriptor instead.
 func (*MemberUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *MemberUsage) GetFileBytes() int64 {
@@ -10918,7 +10984,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10930,7 +10996,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10943,7 +11009,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -11049,7 +11115,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11061,7 +11127,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11074,7 +11140,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -11197,7 +11263,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11209,7 +11275,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11222,7 +11288,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -11270,7 +11336,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11282,7 +11348,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11295,7 +11361,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -11341,7 +11407,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11353,7 +11419,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11366,7 +11432,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -11498,7 +11564,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11510,7 +11576,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11523,7 +11589,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -11654,7 +11720,7 @@ type LaterEpoch struct {
 
 func (x *LaterEpoch) Reset() {
 	*x = LaterEpoch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11666,7 +11732,7 @@ func (x *LaterEpoch) String() string {
 func (*LaterEpoch) ProtoMessage() {}
 
 func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11679,7 +11745,7 @@ func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LaterEpoch.ProtoReflect.Descriptor instead.
 func (*LaterEpoch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *LaterEpoch) GetHistory() string {
@@ -11744,7 +11810,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11756,7 +11822,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11769,7 +11835,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -11808,7 +11874,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11820,7 +11886,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11833,7 +11899,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -11896,7 +11962,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11908,7 +11974,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11921,7 +11987,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -12038,7 +12104,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12050,7 +12116,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12063,7 +12129,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -12087,7 +12153,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12099,7 +12165,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12112,7 +12178,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -12175,7 +12241,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12187,7 +12253,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12200,7 +12266,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -12289,7 +12355,7 @@ type Hint struct {
 
 func (x *Hint) Reset() {
 	*x = Hint{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12301,7 +12367,7 @@ func (x *Hint) String() string {
 func (*Hint) ProtoMessage() {}
 
 func (x *Hint) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12314,7 +12380,7 @@ func (x *Hint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hint.ProtoReflect.Descriptor instead.
 func (*Hint) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *Hint) GetGiven() string {
@@ -12434,7 +12500,7 @@ type HintCondition struct {
 
 func (x *HintCondition) Reset() {
 	*x = HintCondition{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12446,7 +12512,7 @@ func (x *HintCondition) String() string {
 func (*HintCondition) ProtoMessage() {}
 
 func (x *HintCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12459,7 +12525,7 @@ func (x *HintCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintCondition.ProtoReflect.Descriptor instead.
 func (*HintCondition) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *HintCondition) GetLabel() string {
@@ -12495,7 +12561,7 @@ type SendersRequest struct {
 
 func (x *SendersRequest) Reset() {
 	*x = SendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12507,7 +12573,7 @@ func (x *SendersRequest) String() string {
 func (*SendersRequest) ProtoMessage() {}
 
 func (x *SendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12520,7 +12586,7 @@ func (x *SendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersRequest.ProtoReflect.Descriptor instead.
 func (*SendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *SendersRequest) GetName() string {
@@ -12551,7 +12617,7 @@ type SendersResponse struct {
 
 func (x *SendersResponse) Reset() {
 	*x = SendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12563,7 +12629,7 @@ func (x *SendersResponse) String() string {
 func (*SendersResponse) ProtoMessage() {}
 
 func (x *SendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12576,7 +12642,7 @@ func (x *SendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersResponse.ProtoReflect.Descriptor instead.
 func (*SendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
@@ -12635,7 +12701,7 @@ type SenderOutcome struct {
 
 func (x *SenderOutcome) Reset() {
 	*x = SenderOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12647,7 +12713,7 @@ func (x *SenderOutcome) String() string {
 func (*SenderOutcome) ProtoMessage() {}
 
 func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12660,7 +12726,7 @@ func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SenderOutcome.ProtoReflect.Descriptor instead.
 func (*SenderOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *SenderOutcome) GetName() string {
@@ -12775,7 +12841,7 @@ type SendersMember struct {
 
 func (x *SendersMember) Reset() {
 	*x = SendersMember{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12787,7 +12853,7 @@ func (x *SendersMember) String() string {
 func (*SendersMember) ProtoMessage() {}
 
 func (x *SendersMember) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12800,7 +12866,7 @@ func (x *SendersMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersMember.ProtoReflect.Descriptor instead.
 func (*SendersMember) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *SendersMember) GetId() string {
@@ -12837,7 +12903,7 @@ type PeerSendersRequest struct {
 
 func (x *PeerSendersRequest) Reset() {
 	*x = PeerSendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12849,7 +12915,7 @@ func (x *PeerSendersRequest) String() string {
 func (*PeerSendersRequest) ProtoMessage() {}
 
 func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12862,7 +12928,7 @@ func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersRequest.ProtoReflect.Descriptor instead.
 func (*PeerSendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *PeerSendersRequest) GetClusterId() string {
@@ -12896,7 +12962,7 @@ type PeerSendersResponse struct {
 
 func (x *PeerSendersResponse) Reset() {
 	*x = PeerSendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12908,7 +12974,7 @@ func (x *PeerSendersResponse) String() string {
 func (*PeerSendersResponse) ProtoMessage() {}
 
 func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12921,7 +12987,7 @@ func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersResponse.ProtoReflect.Descriptor instead.
 func (*PeerSendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *PeerSendersResponse) GetOutcomes() []*SenderOutcome {
@@ -12967,7 +13033,7 @@ type ChangesRequest struct {
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12979,7 +13045,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12992,7 +13058,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *ChangesRequest) GetNames() []string {
@@ -13109,7 +13175,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13121,7 +13187,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13134,7 +13200,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *ChangesResponse) GetChanges() []*MetricChange {
@@ -13255,7 +13321,7 @@ type MetricChange struct {
 
 func (x *MetricChange) Reset() {
 	*x = MetricChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13267,7 +13333,7 @@ func (x *MetricChange) String() string {
 func (*MetricChange) ProtoMessage() {}
 
 func (x *MetricChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13280,7 +13346,7 @@ func (x *MetricChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricChange.ProtoReflect.Descriptor instead.
 func (*MetricChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *MetricChange) GetName() string {
@@ -13395,7 +13461,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13407,7 +13473,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13420,7 +13486,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *Period) GetFrom() *timestamppb.Timestamp {
@@ -13673,7 +13739,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\aresults\x18\x02 \x03(\v2\x0e.dmt.v1.ResultR\aresults\x12(\n" +
 	"\x03end\x18\x03 \x01(\v2\x16.dmt.v1.QueryStreamEndR\x03end\"*\n" +
 	"\x0eQueryStreamEnd\x12\x18\n" +
-	"\aresults\x18\x01 \x01(\x04R\aresults\"\x8d\x05\n" +
+	"\aresults\x18\x01 \x01(\x04R\aresults\"\xc0\x05\n" +
 	"\fCompleteness\x12?\n" +
 	"\rexpected_from\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\fexpectedFrom\x12;\n" +
 	"\vexpected_to\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
@@ -13690,10 +13756,14 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	" \x01(\bH\x00R\topenBelow\x88\x01\x01\x12\"\n" +
 	"\n" +
 	"open_above\x18\v \x01(\bH\x01R\topenAbove\x88\x01\x01\x12/\n" +
-	"\x11nodes_upper_bound\x18\f \x01(\bH\x02R\x0fnodesUpperBound\x88\x01\x01B\r\n" +
+	"\x11nodes_upper_bound\x18\f \x01(\bH\x02R\x0fnodesUpperBound\x88\x01\x01\x121\n" +
+	"\breplaced\x18\r \x01(\v2\x15.dmt.v1.ReplacedNodesR\breplacedB\r\n" +
 	"\v_open_belowB\r\n" +
 	"\v_open_aboveB\x14\n" +
-	"\x12_nodes_upper_bound\"Z\n" +
+	"\x12_nodes_upper_bound\"]\n" +
+	"\rReplacedNodes\x12\x14\n" +
+	"\x05count\x18\x01 \x01(\x05R\x05count\x126\n" +
+	"\fnot_replaced\x18\x02 \x03(\v2\x13.dmt.v1.MissingNodeR\vnotReplaced\"Z\n" +
 	"\vMissingNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x127\n" +
 	"\tlast_seen\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\blastSeen\"\xb9\x05\n" +
@@ -14779,7 +14849,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 165)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 166)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -14812,151 +14882,152 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*QueryStreamResponse)(nil),     // 28: dmt.v1.QueryStreamResponse
 	(*QueryStreamEnd)(nil),          // 29: dmt.v1.QueryStreamEnd
 	(*Completeness)(nil),            // 30: dmt.v1.Completeness
-	(*MissingNode)(nil),             // 31: dmt.v1.MissingNode
-	(*Result)(nil),                  // 32: dmt.v1.Result
-	(*Extremes)(nil),                // 33: dmt.v1.Extremes
-	(*Resolutions)(nil),             // 34: dmt.v1.Resolutions
-	(*Resolution)(nil),              // 35: dmt.v1.Resolution
-	(*Votes)(nil),                   // 36: dmt.v1.Votes
-	(*Shape)(nil),                   // 37: dmt.v1.Shape
-	(*RangeCount)(nil),              // 38: dmt.v1.RangeCount
-	(*StatEstimate)(nil),            // 39: dmt.v1.StatEstimate
-	(*Histogram)(nil),               // 40: dmt.v1.Histogram
-	(*BinCount)(nil),                // 41: dmt.v1.BinCount
-	(*QuantileEstimate)(nil),        // 42: dmt.v1.QuantileEstimate
-	(*WatchRequest)(nil),            // 43: dmt.v1.WatchRequest
-	(*WatchResponse)(nil),           // 44: dmt.v1.WatchResponse
-	(*MetricsRequest)(nil),          // 45: dmt.v1.MetricsRequest
-	(*MetricsResponse)(nil),         // 46: dmt.v1.MetricsResponse
-	(*LabelSetMatch)(nil),           // 47: dmt.v1.LabelSetMatch
-	(*LabelSetCount)(nil),           // 48: dmt.v1.LabelSetCount
-	(*MetricInfo)(nil),              // 49: dmt.v1.MetricInfo
-	(*NodesRequest)(nil),            // 50: dmt.v1.NodesRequest
-	(*NodesResponse)(nil),           // 51: dmt.v1.NodesResponse
-	(*NodeInfo)(nil),                // 52: dmt.v1.NodeInfo
-	(*SketchesRequest)(nil),         // 53: dmt.v1.SketchesRequest
-	(*SketchesResponse)(nil),        // 54: dmt.v1.SketchesResponse
-	(*BucketSketch)(nil),            // 55: dmt.v1.BucketSketch
-	(*DeleteRequest)(nil),           // 56: dmt.v1.DeleteRequest
-	(*DeleteResponse)(nil),          // 57: dmt.v1.DeleteResponse
-	(*LostResolution)(nil),          // 58: dmt.v1.LostResolution
-	(*QuarantineRequest)(nil),       // 59: dmt.v1.QuarantineRequest
-	(*QuarantineResponse)(nil),      // 60: dmt.v1.QuarantineResponse
-	(*QuarantinesRequest)(nil),      // 61: dmt.v1.QuarantinesRequest
-	(*QuarantinesResponse)(nil),     // 62: dmt.v1.QuarantinesResponse
-	(*QuarantineInfo)(nil),          // 63: dmt.v1.QuarantineInfo
-	(*OutliersRequest)(nil),         // 64: dmt.v1.OutliersRequest
-	(*OutliersResponse)(nil),        // 65: dmt.v1.OutliersResponse
-	(*Outlier)(nil),                 // 66: dmt.v1.Outlier
-	(*Interval)(nil),                // 67: dmt.v1.Interval
-	(*ExplainRequest)(nil),          // 68: dmt.v1.ExplainRequest
-	(*ExplainResponse)(nil),         // 69: dmt.v1.ExplainResponse
-	(*ComparedWindow)(nil),          // 70: dmt.v1.ComparedWindow
-	(*Cause)(nil),                   // 71: dmt.v1.Cause
-	(*Mover)(nil),                   // 72: dmt.v1.Mover
-	(*QuantileChange)(nil),          // 73: dmt.v1.QuantileChange
-	(*Comparison)(nil),              // 74: dmt.v1.Comparison
-	(*Portion)(nil),                 // 75: dmt.v1.Portion
-	(*StatusRequest)(nil),           // 76: dmt.v1.StatusRequest
-	(*StatusResponse)(nil),          // 77: dmt.v1.StatusResponse
-	(*GatewayStatus)(nil),           // 78: dmt.v1.GatewayStatus
-	(*ClusterStatus)(nil),           // 79: dmt.v1.ClusterStatus
-	(*SharedSeriesRequest)(nil),     // 80: dmt.v1.SharedSeriesRequest
-	(*SharedSeriesResponse)(nil),    // 81: dmt.v1.SharedSeriesResponse
-	(*SharedSeries)(nil),            // 82: dmt.v1.SharedSeries
-	(*LogHold)(nil),                 // 83: dmt.v1.LogHold
-	(*AlarmDetail)(nil),             // 84: dmt.v1.AlarmDetail
-	(*HeldBack)(nil),                // 85: dmt.v1.HeldBack
-	(*Limit)(nil),                   // 86: dmt.v1.Limit
-	(*Tier)(nil),                    // 87: dmt.v1.Tier
-	(*Member)(nil),                  // 88: dmt.v1.Member
-	(*JoinRequest)(nil),             // 89: dmt.v1.JoinRequest
-	(*JoinResponse)(nil),            // 90: dmt.v1.JoinResponse
-	(*RemoveRequest)(nil),           // 91: dmt.v1.RemoveRequest
-	(*RemoveResponse)(nil),          // 92: dmt.v1.RemoveResponse
-	(*TransferRequest)(nil),         // 93: dmt.v1.TransferRequest
-	(*TransferResponse)(nil),        // 94: dmt.v1.TransferResponse
-	(*TokensRequest)(nil),           // 95: dmt.v1.TokensRequest
-	(*TokensResponse)(nil),          // 96: dmt.v1.TokensResponse
-	(*Token)(nil),                   // 97: dmt.v1.Token
-	(*SetTokenRequest)(nil),         // 98: dmt.v1.SetTokenRequest
-	(*RevokeTokenRequest)(nil),      // 99: dmt.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),     // 100: dmt.v1.RevokeTokenResponse
-	(*PeerExportRequest)(nil),       // 101: dmt.v1.PeerExportRequest
-	(*PeerExportResponse)(nil),      // 102: dmt.v1.PeerExportResponse
-	(*PeerRefusal)(nil),             // 103: dmt.v1.PeerRefusal
-	(*PeerResetTokenRequest)(nil),   // 104: dmt.v1.PeerResetTokenRequest
-	(*PeerResetTokenResponse)(nil),  // 105: dmt.v1.PeerResetTokenResponse
-	(*RetentionRequest)(nil),        // 106: dmt.v1.RetentionRequest
-	(*SetRetentionRequest)(nil),     // 107: dmt.v1.SetRetentionRequest
-	(*RetentionResponse)(nil),       // 108: dmt.v1.RetentionResponse
-	(*RetentionRule)(nil),           // 109: dmt.v1.RetentionRule
-	(*RetentionRulesRequest)(nil),   // 110: dmt.v1.RetentionRulesRequest
-	(*SetRetentionRuleRequest)(nil), // 111: dmt.v1.SetRetentionRuleRequest
-	(*RetentionRulesResponse)(nil),  // 112: dmt.v1.RetentionRulesResponse
-	(*NameRetention)(nil),           // 113: dmt.v1.NameRetention
-	(*KeptTier)(nil),                // 114: dmt.v1.KeptTier
-	(*ClockRequest)(nil),            // 115: dmt.v1.ClockRequest
-	(*ClockResponse)(nil),           // 116: dmt.v1.ClockResponse
-	(*AcceptClockRequest)(nil),      // 117: dmt.v1.AcceptClockRequest
-	(*SetClockRequest)(nil),         // 118: dmt.v1.SetClockRequest
-	(*VerifyRequest)(nil),           // 119: dmt.v1.VerifyRequest
-	(*VerifyResponse)(nil),          // 120: dmt.v1.VerifyResponse
-	(*VerificationRequest)(nil),     // 121: dmt.v1.VerificationRequest
-	(*VerificationResponse)(nil),    // 122: dmt.v1.VerificationResponse
-	(*MemberVerification)(nil),      // 123: dmt.v1.MemberVerification
-	(*DamagedRecord)(nil),           // 124: dmt.v1.DamagedRecord
-	(*CompactRequest)(nil),          // 125: dmt.v1.CompactRequest
-	(*CompactResponse)(nil),         // 126: dmt.v1.CompactResponse
-	(*BackupRequest)(nil),           // 127: dmt.v1.BackupRequest
-	(*BackupResponse)(nil),          // 128: dmt.v1.BackupResponse
-	(*BackupHead)(nil),              // 129: dmt.v1.BackupHead
-	(*BackupEnd)(nil),               // 130: dmt.v1.BackupEnd
-	(*UsageRequest)(nil),            // 131: dmt.v1.UsageRequest
-	(*UsageResponse)(nil),           // 132: dmt.v1.UsageResponse
-	(*NameUsage)(nil),               // 133: dmt.v1.NameUsage
-	(*MemberUsage)(nil),             // 134: dmt.v1.MemberUsage
-	(*StoredFile)(nil),              // 135: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 136: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 137: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 138: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 139: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 140: dmt.v1.HelloResponse
-	(*LaterEpoch)(nil),              // 141: dmt.v1.LaterEpoch
-	(*EntryMark)(nil),               // 142: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 143: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 144: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 145: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 146: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 147: dmt.v1.ErrorDetail
-	(*Hint)(nil),                    // 148: dmt.v1.Hint
-	(*HintCondition)(nil),           // 149: dmt.v1.HintCondition
-	(*SendersRequest)(nil),          // 150: dmt.v1.SendersRequest
-	(*SendersResponse)(nil),         // 151: dmt.v1.SendersResponse
-	(*SenderOutcome)(nil),           // 152: dmt.v1.SenderOutcome
-	(*SendersMember)(nil),           // 153: dmt.v1.SendersMember
-	(*PeerSendersRequest)(nil),      // 154: dmt.v1.PeerSendersRequest
-	(*PeerSendersResponse)(nil),     // 155: dmt.v1.PeerSendersResponse
-	(*ChangesRequest)(nil),          // 156: dmt.v1.ChangesRequest
-	(*ChangesResponse)(nil),         // 157: dmt.v1.ChangesResponse
-	(*MetricChange)(nil),            // 158: dmt.v1.MetricChange
-	(*Period)(nil),                  // 159: dmt.v1.Period
-	nil,                             // 160: dmt.v1.Cause.LabelsEntry
-	nil,                             // 161: dmt.v1.Cause.AliasesEntry
-	nil,                             // 162: dmt.v1.Mover.LabelsEntry
-	nil,                             // 163: dmt.v1.Mover.AliasesEntry
-	nil,                             // 164: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 165: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	(*timestamppb.Timestamp)(nil),   // 166: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 167: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 168: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 169: google.protobuf.Struct
+	(*ReplacedNodes)(nil),           // 31: dmt.v1.ReplacedNodes
+	(*MissingNode)(nil),             // 32: dmt.v1.MissingNode
+	(*Result)(nil),                  // 33: dmt.v1.Result
+	(*Extremes)(nil),                // 34: dmt.v1.Extremes
+	(*Resolutions)(nil),             // 35: dmt.v1.Resolutions
+	(*Resolution)(nil),              // 36: dmt.v1.Resolution
+	(*Votes)(nil),                   // 37: dmt.v1.Votes
+	(*Shape)(nil),                   // 38: dmt.v1.Shape
+	(*RangeCount)(nil),              // 39: dmt.v1.RangeCount
+	(*StatEstimate)(nil),            // 40: dmt.v1.StatEstimate
+	(*Histogram)(nil),               // 41: dmt.v1.Histogram
+	(*BinCount)(nil),                // 42: dmt.v1.BinCount
+	(*QuantileEstimate)(nil),        // 43: dmt.v1.QuantileEstimate
+	(*WatchRequest)(nil),            // 44: dmt.v1.WatchRequest
+	(*WatchResponse)(nil),           // 45: dmt.v1.WatchResponse
+	(*MetricsRequest)(nil),          // 46: dmt.v1.MetricsRequest
+	(*MetricsResponse)(nil),         // 47: dmt.v1.MetricsResponse
+	(*LabelSetMatch)(nil),           // 48: dmt.v1.LabelSetMatch
+	(*LabelSetCount)(nil),           // 49: dmt.v1.LabelSetCount
+	(*MetricInfo)(nil),              // 50: dmt.v1.MetricInfo
+	(*NodesRequest)(nil),            // 51: dmt.v1.NodesRequest
+	(*NodesResponse)(nil),           // 52: dmt.v1.NodesResponse
+	(*NodeInfo)(nil),                // 53: dmt.v1.NodeInfo
+	(*SketchesRequest)(nil),         // 54: dmt.v1.SketchesRequest
+	(*SketchesResponse)(nil),        // 55: dmt.v1.SketchesResponse
+	(*BucketSketch)(nil),            // 56: dmt.v1.BucketSketch
+	(*DeleteRequest)(nil),           // 57: dmt.v1.DeleteRequest
+	(*DeleteResponse)(nil),          // 58: dmt.v1.DeleteResponse
+	(*LostResolution)(nil),          // 59: dmt.v1.LostResolution
+	(*QuarantineRequest)(nil),       // 60: dmt.v1.QuarantineRequest
+	(*QuarantineResponse)(nil),      // 61: dmt.v1.QuarantineResponse
+	(*QuarantinesRequest)(nil),      // 62: dmt.v1.QuarantinesRequest
+	(*QuarantinesResponse)(nil),     // 63: dmt.v1.QuarantinesResponse
+	(*QuarantineInfo)(nil),          // 64: dmt.v1.QuarantineInfo
+	(*OutliersRequest)(nil),         // 65: dmt.v1.OutliersRequest
+	(*OutliersResponse)(nil),        // 66: dmt.v1.OutliersResponse
+	(*Outlier)(nil),                 // 67: dmt.v1.Outlier
+	(*Interval)(nil),                // 68: dmt.v1.Interval
+	(*ExplainRequest)(nil),          // 69: dmt.v1.ExplainRequest
+	(*ExplainResponse)(nil),         // 70: dmt.v1.ExplainResponse
+	(*ComparedWindow)(nil),          // 71: dmt.v1.ComparedWindow
+	(*Cause)(nil),                   // 72: dmt.v1.Cause
+	(*Mover)(nil),                   // 73: dmt.v1.Mover
+	(*QuantileChange)(nil),          // 74: dmt.v1.QuantileChange
+	(*Comparison)(nil),              // 75: dmt.v1.Comparison
+	(*Portion)(nil),                 // 76: dmt.v1.Portion
+	(*StatusRequest)(nil),           // 77: dmt.v1.StatusRequest
+	(*StatusResponse)(nil),          // 78: dmt.v1.StatusResponse
+	(*GatewayStatus)(nil),           // 79: dmt.v1.GatewayStatus
+	(*ClusterStatus)(nil),           // 80: dmt.v1.ClusterStatus
+	(*SharedSeriesRequest)(nil),     // 81: dmt.v1.SharedSeriesRequest
+	(*SharedSeriesResponse)(nil),    // 82: dmt.v1.SharedSeriesResponse
+	(*SharedSeries)(nil),            // 83: dmt.v1.SharedSeries
+	(*LogHold)(nil),                 // 84: dmt.v1.LogHold
+	(*AlarmDetail)(nil),             // 85: dmt.v1.AlarmDetail
+	(*HeldBack)(nil),                // 86: dmt.v1.HeldBack
+	(*Limit)(nil),                   // 87: dmt.v1.Limit
+	(*Tier)(nil),                    // 88: dmt.v1.Tier
+	(*Member)(nil),                  // 89: dmt.v1.Member
+	(*JoinRequest)(nil),             // 90: dmt.v1.JoinRequest
+	(*JoinResponse)(nil),            // 91: dmt.v1.JoinResponse
+	(*RemoveRequest)(nil),           // 92: dmt.v1.RemoveRequest
+	(*RemoveResponse)(nil),          // 93: dmt.v1.RemoveResponse
+	(*TransferRequest)(nil),         // 94: dmt.v1.TransferRequest
+	(*TransferResponse)(nil),        // 95: dmt.v1.TransferResponse
+	(*TokensRequest)(nil),           // 96: dmt.v1.TokensRequest
+	(*TokensResponse)(nil),          // 97: dmt.v1.TokensResponse
+	(*Token)(nil),                   // 98: dmt.v1.Token
+	(*SetTokenRequest)(nil),         // 99: dmt.v1.SetTokenRequest
+	(*RevokeTokenRequest)(nil),      // 100: dmt.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),     // 101: dmt.v1.RevokeTokenResponse
+	(*PeerExportRequest)(nil),       // 102: dmt.v1.PeerExportRequest
+	(*PeerExportResponse)(nil),      // 103: dmt.v1.PeerExportResponse
+	(*PeerRefusal)(nil),             // 104: dmt.v1.PeerRefusal
+	(*PeerResetTokenRequest)(nil),   // 105: dmt.v1.PeerResetTokenRequest
+	(*PeerResetTokenResponse)(nil),  // 106: dmt.v1.PeerResetTokenResponse
+	(*RetentionRequest)(nil),        // 107: dmt.v1.RetentionRequest
+	(*SetRetentionRequest)(nil),     // 108: dmt.v1.SetRetentionRequest
+	(*RetentionResponse)(nil),       // 109: dmt.v1.RetentionResponse
+	(*RetentionRule)(nil),           // 110: dmt.v1.RetentionRule
+	(*RetentionRulesRequest)(nil),   // 111: dmt.v1.RetentionRulesRequest
+	(*SetRetentionRuleRequest)(nil), // 112: dmt.v1.SetRetentionRuleRequest
+	(*RetentionRulesResponse)(nil),  // 113: dmt.v1.RetentionRulesResponse
+	(*NameRetention)(nil),           // 114: dmt.v1.NameRetention
+	(*KeptTier)(nil),                // 115: dmt.v1.KeptTier
+	(*ClockRequest)(nil),            // 116: dmt.v1.ClockRequest
+	(*ClockResponse)(nil),           // 117: dmt.v1.ClockResponse
+	(*AcceptClockRequest)(nil),      // 118: dmt.v1.AcceptClockRequest
+	(*SetClockRequest)(nil),         // 119: dmt.v1.SetClockRequest
+	(*VerifyRequest)(nil),           // 120: dmt.v1.VerifyRequest
+	(*VerifyResponse)(nil),          // 121: dmt.v1.VerifyResponse
+	(*VerificationRequest)(nil),     // 122: dmt.v1.VerificationRequest
+	(*VerificationResponse)(nil),    // 123: dmt.v1.VerificationResponse
+	(*MemberVerification)(nil),      // 124: dmt.v1.MemberVerification
+	(*DamagedRecord)(nil),           // 125: dmt.v1.DamagedRecord
+	(*CompactRequest)(nil),          // 126: dmt.v1.CompactRequest
+	(*CompactResponse)(nil),         // 127: dmt.v1.CompactResponse
+	(*BackupRequest)(nil),           // 128: dmt.v1.BackupRequest
+	(*BackupResponse)(nil),          // 129: dmt.v1.BackupResponse
+	(*BackupHead)(nil),              // 130: dmt.v1.BackupHead
+	(*BackupEnd)(nil),               // 131: dmt.v1.BackupEnd
+	(*UsageRequest)(nil),            // 132: dmt.v1.UsageRequest
+	(*UsageResponse)(nil),           // 133: dmt.v1.UsageResponse
+	(*NameUsage)(nil),               // 134: dmt.v1.NameUsage
+	(*MemberUsage)(nil),             // 135: dmt.v1.MemberUsage
+	(*StoredFile)(nil),              // 136: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 137: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 138: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 139: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 140: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 141: dmt.v1.HelloResponse
+	(*LaterEpoch)(nil),              // 142: dmt.v1.LaterEpoch
+	(*EntryMark)(nil),               // 143: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 144: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 145: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 146: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 147: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 148: dmt.v1.ErrorDetail
+	(*Hint)(nil),                    // 149: dmt.v1.Hint
+	(*HintCondition)(nil),           // 150: dmt.v1.HintCondition
+	(*SendersRequest)(nil),          // 151: dmt.v1.SendersRequest
+	(*SendersResponse)(nil),         // 152: dmt.v1.SendersResponse
+	(*SenderOutcome)(nil),           // 153: dmt.v1.SenderOutcome
+	(*SendersMember)(nil),           // 154: dmt.v1.SendersMember
+	(*PeerSendersRequest)(nil),      // 155: dmt.v1.PeerSendersRequest
+	(*PeerSendersResponse)(nil),     // 156: dmt.v1.PeerSendersResponse
+	(*ChangesRequest)(nil),          // 157: dmt.v1.ChangesRequest
+	(*ChangesResponse)(nil),         // 158: dmt.v1.ChangesResponse
+	(*MetricChange)(nil),            // 159: dmt.v1.MetricChange
+	(*Period)(nil),                  // 160: dmt.v1.Period
+	nil,                             // 161: dmt.v1.Cause.LabelsEntry
+	nil,                             // 162: dmt.v1.Cause.AliasesEntry
+	nil,                             // 163: dmt.v1.Mover.LabelsEntry
+	nil,                             // 164: dmt.v1.Mover.AliasesEntry
+	nil,                             // 165: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 166: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	(*timestamppb.Timestamp)(nil),   // 167: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 168: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 169: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 170: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	5,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
 	1,   // 1: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	4,   // 2: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	147, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	148, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	9,   // 4: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	8,   // 5: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	7,   // 6: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -14969,334 +15040,336 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	8,   // 13: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
 	18,  // 14: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
 	11,  // 15: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
-	166, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	166, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	166, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	166, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
-	32,  // 20: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
+	167, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	167, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	167, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	167, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	33,  // 20: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
 	30,  // 21: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
 	23,  // 22: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
-	166, // 23: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	167, // 24: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	167, // 23: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	168, // 24: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
 	24,  // 25: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	167, // 26: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	167, // 27: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	166, // 28: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
-	148, // 29: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
+	168, // 26: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	168, // 27: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	167, // 28: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
+	149, // 29: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
 	25,  // 30: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
 	24,  // 31: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
 	22,  // 32: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
-	32,  // 33: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
+	33,  // 33: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
 	29,  // 34: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	166, // 35: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	166, // 36: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
-	31,  // 37: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	168, // 38: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	168, // 39: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	168, // 40: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	166, // 41: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	166, // 42: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	166, // 43: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	168, // 44: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	168, // 45: dmt.v1.Result.max:type_name -> google.protobuf.Value
-	42,  // 46: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	169, // 47: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
-	37,  // 48: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
-	36,  // 49: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
-	33,  // 50: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
-	34,  // 51: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	167, // 52: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
-	42,  // 53: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
-	42,  // 54: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
-	35,  // 55: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
-	42,  // 56: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
-	38,  // 57: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
-	39,  // 58: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
-	40,  // 59: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	168, // 60: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	168, // 61: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	168, // 62: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	168, // 63: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	168, // 64: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
-	41,  // 65: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
-	41,  // 66: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	168, // 67: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	168, // 68: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	168, // 69: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	168, // 70: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
-	21,  // 71: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
-	22,  // 72: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
-	49,  // 73: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	167, // 74: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	148, // 75: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
-	47,  // 76: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
-	48,  // 77: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
-	48,  // 78: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
-	166, // 79: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	166, // 80: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
-	52,  // 81: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	167, // 82: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
-	167, // 83: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	166, // 84: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	166, // 85: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
-	55,  // 86: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
-	24,  // 87: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	167, // 88: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	148, // 89: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
-	166, // 90: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
-	166, // 91: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	166, // 92: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	58,  // 93: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	24,  // 94: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	166, // 95: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	166, // 96: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	166, // 97: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	166, // 98: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	58,  // 99: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	24,  // 100: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
-	63,  // 101: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	167, // 102: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	166, // 103: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	166, // 104: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	166, // 105: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	166, // 106: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	166, // 107: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	166, // 108: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	166, // 109: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	166, // 110: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	42,  // 111: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	67,  // 112: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	67,  // 113: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	66,  // 114: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	34,  // 115: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	24,  // 116: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	167, // 117: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	167, // 118: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	167, // 119: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	166, // 120: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
-	167, // 121: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
-	148, // 122: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
-	42,  // 123: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	42,  // 124: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	67,  // 125: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	168, // 126: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	168, // 127: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	168, // 128: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	168, // 129: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	71,  // 130: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
-	70,  // 131: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
-	70,  // 132: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
-	74,  // 133: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
-	74,  // 134: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	167, // 135: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	167, // 136: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
-	167, // 137: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	72,  // 138: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
-	73,  // 139: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	167, // 140: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
-	148, // 141: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
-	166, // 142: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	166, // 143: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	166, // 144: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	166, // 145: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
-	24,  // 146: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	166, // 147: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
-	160, // 148: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	161, // 149: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
-	74,  // 150: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
-	74,  // 151: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	162, // 152: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	163, // 153: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
-	74,  // 154: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
-	74,  // 155: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
-	75,  // 156: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
-	75,  // 157: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
-	42,  // 158: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	166, // 159: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	87,  // 160: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	88,  // 161: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	85,  // 162: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	86,  // 163: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	84,  // 164: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	166, // 165: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	83,  // 166: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	78,  // 167: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	79,  // 168: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	77,  // 169: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	82,  // 170: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	166, // 171: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	164, // 172: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	88,  // 173: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	97,  // 174: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	166, // 175: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	166, // 176: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	166, // 177: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	97,  // 178: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	103, // 179: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	114, // 180: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	109, // 181: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	109, // 182: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	109, // 183: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	113, // 184: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	166, // 185: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	166, // 186: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	166, // 187: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	166, // 188: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	166, // 189: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	166, // 190: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	166, // 191: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	166, // 192: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	88,  // 193: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	123, // 194: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	124, // 195: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	129, // 196: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	130, // 197: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	166, // 198: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	133, // 199: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	134, // 200: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	166, // 201: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	87,  // 202: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	49,  // 203: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	166, // 204: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	166, // 205: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	168, // 206: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	168, // 207: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	137, // 208: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	33,  // 209: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	34,  // 210: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	168, // 211: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	168, // 212: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	142, // 213: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	141, // 214: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	142, // 215: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	141, // 216: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	165, // 217: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	142, // 218: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	84,  // 219: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	142, // 220: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	148, // 221: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
-	149, // 222: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
-	152, // 223: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	153, // 224: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	167, // 225: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	166, // 226: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	166, // 227: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	152, // 228: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	166, // 229: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	158, // 230: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	166, // 231: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	166, // 232: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	167, // 233: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	167, // 234: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	167, // 235: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
-	166, // 236: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	159, // 237: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	159, // 238: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	71,  // 239: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	72,  // 240: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	166, // 241: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	166, // 242: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	42,  // 243: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	42,  // 244: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 245: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 246: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 247: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 248: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	43,  // 249: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	45,  // 250: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	50,  // 251: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	50,  // 252: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	53,  // 253: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	56,  // 254: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	59,  // 255: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	26,  // 256: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	61,  // 257: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	150, // 258: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	12,  // 259: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 260: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	64,  // 261: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	68,  // 262: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	156, // 263: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	76,  // 264: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	89,  // 265: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	91,  // 266: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	93,  // 267: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	106, // 268: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	107, // 269: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	110, // 270: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	111, // 271: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	115, // 272: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	117, // 273: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	118, // 274: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	95,  // 275: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	98,  // 276: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	99,  // 277: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	119, // 278: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	121, // 279: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	80,  // 280: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	131, // 281: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	125, // 282: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	127, // 283: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	139, // 284: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	143, // 285: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	145, // 286: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 287: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	138, // 288: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	101, // 289: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	104, // 290: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	154, // 291: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	9,   // 292: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 293: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 294: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	28,  // 295: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	44,  // 296: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	46,  // 297: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	51,  // 298: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	51,  // 299: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	54,  // 300: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	57,  // 301: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	60,  // 302: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	27,  // 303: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	62,  // 304: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	151, // 305: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	13,  // 306: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 307: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	65,  // 308: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	69,  // 309: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	157, // 310: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	77,  // 311: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	90,  // 312: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	92,  // 313: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	94,  // 314: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	108, // 315: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	108, // 316: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	112, // 317: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	112, // 318: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	116, // 319: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	116, // 320: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	116, // 321: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	96,  // 322: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	97,  // 323: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	100, // 324: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	120, // 325: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	122, // 326: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	81,  // 327: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	132, // 328: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	126, // 329: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	128, // 330: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	140, // 331: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	144, // 332: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	146, // 333: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 334: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	123, // 335: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	102, // 336: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	105, // 337: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	155, // 338: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	292, // [292:339] is the sub-list for method output_type
-	245, // [245:292] is the sub-list for method input_type
-	245, // [245:245] is the sub-list for extension type_name
-	245, // [245:245] is the sub-list for extension extendee
-	0,   // [0:245] is the sub-list for field type_name
+	167, // 35: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	167, // 36: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	32,  // 37: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
+	169, // 38: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	169, // 39: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	169, // 40: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	31,  // 41: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
+	32,  // 42: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
+	167, // 43: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	167, // 44: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	167, // 45: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	169, // 46: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	169, // 47: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	43,  // 48: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
+	170, // 49: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	38,  // 50: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
+	37,  // 51: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
+	34,  // 52: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
+	35,  // 53: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
+	168, // 54: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
+	43,  // 55: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
+	43,  // 56: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
+	36,  // 57: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
+	43,  // 58: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
+	39,  // 59: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
+	40,  // 60: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
+	41,  // 61: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
+	169, // 62: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	169, // 63: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	169, // 64: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	169, // 65: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	169, // 66: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	42,  // 67: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
+	42,  // 68: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
+	169, // 69: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	169, // 70: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	169, // 71: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	169, // 72: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	21,  // 73: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
+	22,  // 74: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
+	50,  // 75: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
+	168, // 76: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	149, // 77: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
+	48,  // 78: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
+	49,  // 79: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
+	49,  // 80: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
+	167, // 81: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	167, // 82: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	53,  // 83: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
+	168, // 84: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
+	168, // 85: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	167, // 86: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	167, // 87: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	56,  // 88: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
+	24,  // 89: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	168, // 90: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	149, // 91: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
+	167, // 92: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
+	167, // 93: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	167, // 94: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	59,  // 95: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	24,  // 96: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
+	167, // 97: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	167, // 98: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	167, // 99: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	167, // 100: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	59,  // 101: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	24,  // 102: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
+	64,  // 103: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	168, // 104: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	167, // 105: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	167, // 106: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	167, // 107: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	167, // 108: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	167, // 109: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	167, // 110: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	167, // 111: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	167, // 112: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	43,  // 113: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	68,  // 114: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	68,  // 115: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	67,  // 116: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	35,  // 117: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	24,  // 118: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	168, // 119: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	168, // 120: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	168, // 121: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	167, // 122: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	168, // 123: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	149, // 124: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
+	43,  // 125: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	43,  // 126: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	68,  // 127: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	169, // 128: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	169, // 129: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	169, // 130: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	169, // 131: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	72,  // 132: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
+	71,  // 133: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
+	71,  // 134: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
+	75,  // 135: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	75,  // 136: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	168, // 137: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	168, // 138: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
+	168, // 139: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	73,  // 140: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
+	74,  // 141: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
+	168, // 142: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	149, // 143: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
+	167, // 144: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	167, // 145: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	167, // 146: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	167, // 147: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	24,  // 148: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	167, // 149: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	161, // 150: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	162, // 151: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	75,  // 152: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	75,  // 153: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	163, // 154: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	164, // 155: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	75,  // 156: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
+	75,  // 157: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
+	76,  // 158: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	76,  // 159: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	43,  // 160: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	167, // 161: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	88,  // 162: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	89,  // 163: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	86,  // 164: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	87,  // 165: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	85,  // 166: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	167, // 167: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	84,  // 168: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	79,  // 169: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	80,  // 170: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	78,  // 171: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	83,  // 172: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	167, // 173: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	165, // 174: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	89,  // 175: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	98,  // 176: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	167, // 177: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	167, // 178: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	167, // 179: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	98,  // 180: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	104, // 181: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	115, // 182: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	110, // 183: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	110, // 184: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	110, // 185: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	114, // 186: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	167, // 187: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	167, // 188: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	167, // 189: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	167, // 190: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	167, // 191: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	167, // 192: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	167, // 193: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	167, // 194: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	89,  // 195: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	124, // 196: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	125, // 197: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	130, // 198: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	131, // 199: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	167, // 200: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	134, // 201: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	135, // 202: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	167, // 203: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	88,  // 204: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	50,  // 205: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	167, // 206: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	167, // 207: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	169, // 208: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	169, // 209: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	138, // 210: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	34,  // 211: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	35,  // 212: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	169, // 213: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	169, // 214: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	143, // 215: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	142, // 216: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	143, // 217: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	142, // 218: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	166, // 219: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	143, // 220: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	85,  // 221: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	143, // 222: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	149, // 223: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
+	150, // 224: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
+	153, // 225: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	154, // 226: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	168, // 227: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	167, // 228: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	167, // 229: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	153, // 230: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	167, // 231: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	159, // 232: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	167, // 233: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	167, // 234: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	168, // 235: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	168, // 236: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	168, // 237: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
+	167, // 238: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	160, // 239: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	160, // 240: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	72,  // 241: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	73,  // 242: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	167, // 243: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	167, // 244: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	43,  // 245: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	43,  // 246: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 247: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 248: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 249: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 250: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	44,  // 251: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	46,  // 252: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	51,  // 253: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	51,  // 254: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	54,  // 255: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	57,  // 256: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	60,  // 257: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	26,  // 258: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	62,  // 259: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	151, // 260: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	12,  // 261: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 262: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	65,  // 263: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	69,  // 264: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	157, // 265: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	77,  // 266: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	90,  // 267: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	92,  // 268: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	94,  // 269: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	107, // 270: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	108, // 271: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	111, // 272: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	112, // 273: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	116, // 274: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	118, // 275: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	119, // 276: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	96,  // 277: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	99,  // 278: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	100, // 279: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	120, // 280: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	122, // 281: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	81,  // 282: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	132, // 283: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	126, // 284: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	128, // 285: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	140, // 286: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	144, // 287: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	146, // 288: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 289: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	139, // 290: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	102, // 291: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	105, // 292: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	155, // 293: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	9,   // 294: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 295: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 296: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	28,  // 297: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	45,  // 298: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	47,  // 299: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	52,  // 300: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	52,  // 301: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	55,  // 302: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	58,  // 303: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	61,  // 304: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	27,  // 305: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	63,  // 306: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	152, // 307: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	13,  // 308: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 309: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	66,  // 310: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	70,  // 311: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	158, // 312: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	78,  // 313: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	91,  // 314: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	93,  // 315: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	95,  // 316: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	109, // 317: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	109, // 318: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	113, // 319: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	113, // 320: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	117, // 321: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	117, // 322: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	117, // 323: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	97,  // 324: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	98,  // 325: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	101, // 326: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	121, // 327: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	123, // 328: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	82,  // 329: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	133, // 330: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	127, // 331: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	129, // 332: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	141, // 333: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	145, // 334: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	147, // 335: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 336: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	124, // 337: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	103, // 338: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	106, // 339: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	156, // 340: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	294, // [294:341] is the sub-list for method output_type
+	247, // [247:294] is the sub-list for method input_type
+	247, // [247:247] is the sub-list for extension type_name
+	247, // [247:247] is the sub-list for extension extendee
+	0,   // [0:247] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -15310,51 +15383,51 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[24].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[25].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[29].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[31].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[34].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[38].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[32].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[35].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[39].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[41].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[44].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[40].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[42].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[45].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[48].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[46].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[49].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[52].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[55].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[50].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[53].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[56].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[58].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[60].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[62].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[57].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[59].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[61].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[63].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[66].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[64].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[67].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[68].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[70].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[69].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[71].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[75].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[72].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[76].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[122].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[125].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[132].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[77].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[123].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[126].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[133].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[135].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[134].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[136].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[142].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[137].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[143].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[146].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[144].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[147].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[149].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[151].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[155].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[148].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[150].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[152].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[156].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[157].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[158].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   165,
+			NumMessages:   166,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
