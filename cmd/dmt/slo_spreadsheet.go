@@ -30,15 +30,15 @@ func (a *sloArgs) spreadsheet(r *sloReport) cli.Table {
 		t.Header = append(t.Header, failureColumns(a.Format)...)
 	}
 
+	whole := r.answer.Span
+	if r.coverage != nil {
+		whole = r.coverage.Span
+	}
+
 	sheet := sloSheet{report: r, zone: a.Location(), table: &t}
 	next := 0 // the index of the first result without a row
 	for _, total := range r.totals {
 		gaps := r.stepsOf(total).Gaps
-		whole := r.answer.Span
-		if whole.From == window.MinTime && r.coverage != nil {
-			whole.From = r.coverage.Span.From
-		}
-
 		for ; r.steps != nil && next < len(r.budgets) && total.includes(r.answer.Results[next]); next++ {
 			step := r.answer.Results[next]
 			for ; len(gaps) > 0 && gaps[0].Span.From < step.Span.From; gaps = gaps[1:] {
@@ -109,9 +109,9 @@ func (s sloSheet) leadingCells(kind string, of sloTotal, span window.Span) []str
 // buckets would begin on the last day of the month before.
 func (s sloSheet) zoneOfDays(end int64) *time.Location {
 	r := s.report
-	isUTCDay := r.query.Zone.IsUTC() || r.answer.UTCUntil != 0 && end <= r.answer.UTCUntil
-	hasShortSteps := r.query.Step != 0 && r.query.Step < 24*time.Hour
-	if isUTCDay && !hasShortSteps && window.Day.Floor(end) == end {
+	hasUTCDays := r.query.Zone.IsUTC() && (r.query.Step == 0 || r.query.Step >= 24*time.Hour)
+	hasMoved := r.answer.UTCUntil != 0 && end <= r.answer.UTCUntil
+	if (hasUTCDays || hasMoved) && window.Day.Floor(end) == end {
 		return time.UTC
 	}
 	return s.zone

@@ -20,7 +20,7 @@ const (
 // Coverage tells in which days or hours of a window each group and node has values. Expired time is not part of it.
 type Coverage struct {
 	*Timeline
-	// Span is that of the answer. If that has no start, it begins with the first value.
+	// Span is that of the answer. If the query has no start, it begins with the first value.
 	Span window.Span
 	// Unit is Hour in a window under two days, if the stored buckets allow it, and otherwise Day.
 	Unit time.Duration
@@ -32,8 +32,7 @@ type Coverage struct {
 // Its queries need only counts, so ctx may come from clienthook.WithCountsOnly.
 func FindCoverage(ctx context.Context, c Cluster, q window.Query, answer window.Answer, now time.Time) (Coverage, error) {
 	span := answer.Span
-	if span.From == window.MinTime && len(answer.Results) > 0 {
-		// A window without a start begins with its first value.
+	if lacksStart(q) && len(answer.Results) > 0 {
 		all := over(q, window.All())
 		all.GroupBy = nil
 		all.ByNode = false
@@ -41,7 +40,7 @@ func FindCoverage(ctx context.Context, c Cluster, q window.Query, answer window.
 		if err != nil {
 			return Coverage{}, err
 		}
-		span.From = values.Span.From
+		span.From = max(span.From, values.Span.From)
 	}
 
 	if span.Seconds() < 2*int64(window.Day) {

@@ -65,7 +65,8 @@ func TestStepsOf_CountsOnlyWholePastStepsAsEmpty(t *testing.T) {
 			want: []Gap{{span(2*day, 3*day), 1}},
 		},
 		{
-			name: "no start", whole: window.Span{From: window.MinTime, To: november + 3*day}, now: nextYear,
+			name: "no start", q: window.Query{Span: window.Span{From: window.MinTime, To: november + 3*day}},
+			whole: span(-100*day, 3*day), now: nextYear,
 			want: []Gap{{span(2*day, 3*day), 1}},
 		},
 		{

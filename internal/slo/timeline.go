@@ -55,13 +55,19 @@ type Timeline struct {
 // StepsOf returns the timeline of the steps of q, given its answer at the time now.
 func StepsOf(q window.Query, answer window.Answer, now time.Time) (*Timeline, error) {
 	span := answer.Span
-	if span.From == window.MinTime { // a window without a start begins with its first value
+	if lacksStart(q) {
 		span.From = span.To
 		for _, r := range answer.Results {
 			span.From = min(span.From, r.Span.From)
 		}
 	}
 	return newTimeline(q, span, answer, now)
+}
+
+// lacksStart reports whether the answer to q begins with the year 1 or the retention. Its gaps begin only after its
+// first value. For a calendar and for all time, the cluster finds that value itself.
+func lacksStart(q window.Query) bool {
+	return q.Span.From == window.MinTime && !q.Span.IsAll() && !q.UsesCalendar()
 }
 
 // newTimeline divides a span into the steps of q. The answer must show which of them have values.
