@@ -53,6 +53,8 @@ func TestClient_SaysThatAMemberWithoutAMethodIsTooOld(t *testing.T) {
 		f("Changes with Exclude", err, api.ReasonMemberTooOld)
 		_, err = c.Changes(t.Context(), window.ChangesQuery{Names: names, GroupBy: []string{"route"}})
 		f("Changes with GroupBy", err, api.ReasonMemberTooOld)
+		_, err = c.Changes(t.Context(), window.ChangesQuery{Names: names, Failed: []string{`code="500"`}})
+		f("Changes with Failed", err, api.ReasonMemberTooOld)
 		if _, err = c.Changes(t.Context(), window.ChangesQuery{Names: names}); err != nil {
 			t.Errorf("Changes without the new fields = %v", err)
 		}

@@ -13,6 +13,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
+	"github.com/distributed-median-tracker/dmt/internal/query/failure"
 	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -342,14 +343,17 @@ func warnIgnoredFields(q window.Query) (warnings []string) {
 	return warnings
 }
 
-// Changes ranks the metric names and services whose distribution has changed, and finds the time of each change. The
-// list is empty for a quiet system. Retries and errors are as for Query. If no matching name has values in the window,
-// it returns the response and ErrNoData.
+// Changes lists the services that have stopped or are failing, and ranks the metric names and services whose
+// distribution has changed, each with its time. Both lists are empty for a quiet system. Retries and errors are as for
+// Query. If no matching name has values in the window, it returns the response and ErrNoData.
 //
 // A member that is short of time examines less, and warns of that. So an attempt gets two thirds of the time that ctx
 // has left, up to eight times Options.Timeout.
 func (c *Client) Changes(ctx context.Context, q window.ChangesQuery) (window.Changes, error) {
 	if _, err := q.Check(time.Now()); err != nil {
+		return window.Changes{}, newRefusedError(err, "")
+	}
+	if _, err := failure.Parse(q.Failed); err != nil {
 		return window.Changes{}, newRefusedError(err, "")
 	}
 
@@ -364,7 +368,11 @@ func (c *Client) Changes(ctx context.Context, q window.ChangesQuery) (window.Cha
 	if err != nil {
 		return window.Changes{}, fmt.Errorf("decode response: %w", err)
 	}
-	if len(changes.GroupBy) == 0 && len(q.GroupBy)+len(q.Exclude) > 0 {
+
+	// An older member ignores the fields that it does not know, and omits them from its response.
+	ignoresGroups := len(changes.GroupBy) == 0 && len(q.GroupBy)+len(q.Exclude) > 0
+	ignoresFailed := len(changes.Failed) == 0 && len(q.Failed) > 0
+	if ignoresGroups || ignoresFailed {
 		return window.Changes{}, &RefusedError{Reason: api.ReasonMemberTooOld, Message: missingMethodMessage}
 	}
 	if changes.Names == 0 {

@@ -27,9 +27,13 @@ type ChangesQuery struct {
 	// GroupBy has the labels that divide each name into groups, which are examined as well as the whole name. Nil
 	// divides it into services, by the labels job and service_name.
 	GroupBy []string
+	// Failed selects the failed requests. Each element has conditions on labels, such as `code=~"5..",method!="HEAD"`,
+	// and a request has failed if it meets all those of any element. Nil selects the requests with an error_type, or
+	// with a 5xx in code, status, status_code, http_status_code or http_response_status_code.
+	Failed []string
 	// Span is the window in which a change must have begun. The zero Span means DefaultChangesWindow.
 	Span Span
-	// Top limits the number of changes, up to MaxChanges. Zero means DefaultChanges.
+	// Top limits the number of changes, and that of disruptions, up to MaxChanges. Zero means DefaultChanges.
 	Top int
 	// Read and MaxStaleness are as in Query.
 	Read         Read
@@ -37,7 +41,8 @@ type ChangesQuery struct {
 }
 
 // Check validates the query. It returns a copy with the span resolved at now, and defaults filled in. An error is
-// an *InputError whose field is names, exclude, group_by, from, to, last, top, read or max_staleness.
+// an *InputError whose field is names, exclude, group_by, from, to, last, top, read or max_staleness. The search itself
+// validates Failed.
 func (q ChangesQuery) Check(now time.Time) (_ ChangesQuery, err error) {
 	if _, err := q.Matcher(); err != nil {
 		return q, err
@@ -129,6 +134,14 @@ type Changes struct {
 	GroupBy        []string
 	UnjudgedGroups int
 
+	// Disruptions has the services that have stopped or are failing, and first those that still are. They matter more
+	// than the Changes. OmittedDisruptions is the number of those beyond Top.
+	Disruptions        []Disruption
+	OmittedDisruptions int
+	// Failed has the conditions that selected the failed requests, as in ChangesQuery. It is empty if the member is too
+	// old to search for disruptions.
+	Failed []string
+
 	// Warnings and MissingClusters are as in Answer.
 	Warnings, MissingClusters []string
 }
@@ -190,3 +203,45 @@ func (c MetricChange) ExplainQuery() ExplainQuery {
 		BaseSpan: c.Before.Span,
 	}
 }
+
+// DisruptionKind tells what has happened to the requests of a service.
+type DisruptionKind string
+
+// These are the values of DisruptionKind. Later releases may add more.
+const (
+	DisruptionStopped DisruptionKind = "stopped" // steady traffic has ended, or fallen to a small part
+	DisruptionFailing DisruptionKind = "failing" // the share of failed requests has risen
+	DisruptionSilent  DisruptionKind = "silent"  // all services of a name have stopped at once
+)
+
+// Disruption describes a service, or another group of a metric name, that has stopped or is failing.
+type Disruption struct {
+	Kind DisruptionKind
+	Name string
+	// Metric selects the values that Before and After count, such as `latency{job="cart",*}`. Others has the selectors
+	// of further names that show the same disruption.
+	Metric Metric
+	Others []Metric
+
+	// After starts with the disruption. Before ends a step earlier.
+	Before, After Requests
+	// HasEnded is true if the disruption was over at the end of After.
+	HasEnded bool
+	// FailedLabels are the labels that most often marked a request of After as failed, such as code="503". They are
+	// set only for DisruptionFailing.
+	FailedLabels []Label
+
+	// Effects has the indexes of those Changes.Changes that only follow from the missing or failed requests.
+	Effects []int
+}
+
+// Requests counts the values of a metric in a span.
+type Requests struct {
+	Span  Span
+	Count uint64
+	// Failed is the part of Count that has failed. It is set only for DisruptionFailing.
+	Failed uint64
+}
+
+// Since returns the Unix time at which the disruption began.
+func (d Disruption) Since() int64 { return d.After.Span.From }

@@ -17,6 +17,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
@@ -38,22 +39,29 @@ func newChangesCmd(s cli.Streams) *cobra.Command {
 	a := &changesArgs{}
 	cmd := &cobra.Command{
 		Use:   "changes [PATTERN|SELECTOR...]",
-		Short: "Rank the metrics and services that got slower, and find since when",
+		Short: "List the services that stopped, are failing or got slower, and since when",
 		Long: `Changes examines the median and the tail of every metric name, and of each service
 within it. It lists the changes that began within the window, by default the last hour,
 and that exceed the variation in the four windows before. An argument is a pattern of
 names, which may end with the conditions of a selector.
 
-Lasting rises and falls to a tenth or less come first, unless they change each value by
+Disruptions come first: services whose steady traffic has ended or fallen to a small
+part, and those whose share of failed requests has clearly risen. They are also listed
+if they began before the window, up to six hours ago. A request has failed if it has an
+error_type, or a 5xx in code, status, status_code, http_status_code or
+http_response_status_code; --failed replaces that rule. CSV has no disruptions.
+
+Lasting rises and falls to a tenth or less follow, unless they change each value by
 less than 1 ms on average. Among durations, those that add more time rank higher. Each
 change has its time, the median and p99 before and after, the label or node that moved
-most, and the "dmt explain" command for those windows.
+most, and the "dmt explain" command for those windows. Smaller falls share one line.
 
 The exit code is 0 with or without changes, and 3 if no name has values in the window.
 docs/changes.md describes the output.`,
 		Example: `  dmt changes
   dmt changes 'latency_*' --last 15m
   dmt changes --exclude 'go_*' --group-by route
+  dmt changes --failed 'grpc_code!="OK"'
   dmt changes --last 1d --top 5 --json`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.request.Names = args
@@ -71,7 +79,8 @@ docs/changes.md describes the output.`,
 	a.PeriodVar(cmd, &r.Period)
 	f.StringSliceVar(&r.GroupBy, "group-by", nil, "examine the groups of these `labels` instead of the services")
 	f.StringArrayVar(&r.Exclude, "exclude", nil, "leave out the metric names that match this `glob`; may be repeated")
-	f.Int32Var(&a.top, "top", window.DefaultChanges, "`number` of changes to list, at least 1")
+	f.StringArrayVar(&r.Failed, "failed", nil, "count the requests that meet these `conditions` as failed, such as 'code=~\"5..\"'; may be repeated")
+	f.Int32Var(&a.top, "top", window.DefaultChanges, "`number` of changes to list, and of disruptions, at least 1")
 	querycmd.FreshFlags(cmd, &r.Read, &r.MaxStaleness)
 	a.RequestFlags.Flags(cmd)
 	a.PartialFlag(cmd, &a.Output)
@@ -97,19 +106,26 @@ func runChanges(ctx context.Context, s cli.Streams, a *changesArgs) error {
 
 		if a.Format != "table" {
 			err = a.Write(s.Out, a.csvTable(changes), api.ChangesToProto(changes))
-		} else if err == nil {
+		} else if err == nil || len(changes.Disruptions) > 0 {
 			err = a.writeText(s.Out, changes)
 		}
 		a.NotePeriod(s.Err, period, changes.Span)
 		querycmd.WarnSenders(s.Err, changes.Warnings)
+
+		// A result without disruptions must not pass for a healthy system.
+		if len(changes.Failed) == 0 {
+			cli.Notef(s.Err, "the member is too old to search for stopped or failing services: upgrade all members")
+		} else if a.Format == "csv" && len(changes.Disruptions) > 0 {
+			cli.Notef(s.Err, "some services have stopped or are failing, which CSV does not list: use --json or the table")
+		}
 
 		switch {
 		case err != nil && !errors.Is(err, client.ErrNoData):
 			return err
 		case changes.Names == 0:
 			return noNamesError(q, changes)
-		case changes.Omitted > 0:
-			cli.Notef(s.Err, "%d more left out: raise --top", changes.Omitted)
+		case changes.Omitted+changes.OmittedDisruptions > 0:
+			cli.Notef(s.Err, "%d more left out: raise --top", changes.Omitted+changes.OmittedDisruptions)
 		}
 		return nil
 	})
@@ -205,38 +221,81 @@ func (a *changesArgs) adviseLongerWindow(searched window.Span) string {
 	return advice + "."
 }
 
-// writeText writes a summary, and a paragraph for each change.
+// writeText writes a summary, a paragraph for each disruption and each change, and a line for the ordinary falls.
 func (a *changesArgs) writeText(to io.Writer, changes window.Changes) error {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s\nsearched: %s to %s, in steps of %s\n",
 		display.ChangesSummary(changes), a.Time(changes.Span.From), a.Time(changes.Span.To), window.FormatDuration(changes.Step))
 
-	if changes.Examined == 0 {
+	switch {
+	case len(changes.Disruptions) > 0:
+	case changes.Examined == 0:
 		b.WriteString("A shorter window has shorter steps, and a longer one has more values.\n")
-	} else if len(changes.Changes) == 0 {
+	case len(changes.Changes) == 0:
 		b.WriteString(a.adviseLongerWindow(changes.Span) + "\n")
 	}
 
-	for i, c := range changes.Changes {
-		when := "since " + a.Time(c.Since())
-		if c.HasEnded {
-			when = "from " + a.Time(c.Since()) + " until " + a.Time(c.After.Span.To)
-		}
-		unit := plot.UnitOf(c.Name, c.Unit)
-		name := cli.Printable(display.ChangedSelector(c.Metric))
-		fmt.Fprintf(&b, "\n%d. %s: %s %s\n", i+1, name, display.MetricChange(c, unit.IsTime()), when)
+	for i, d := range changes.Disruptions {
+		a.writeDisruption(&b, i+1, d, changes.Changes)
+	}
 
-		movement := func(before, after sketch.Estimate) string {
-			return unit.Format(display.Value(before) + " → " + display.Value(after))
-		}
-		fmt.Fprintf(&b, "   median %s, p99 %s\n", movement(c.Before.Median, c.After.Median), movement(c.Before.P99, c.After.P99))
-
-		if conditions, change := display.MovedMost(c, unit.IsTime()); conditions != "" {
-			fmt.Fprintf(&b, "   moved most: %s (%s)\n", cli.Printable(conditions), change)
-		}
-		fmt.Fprintf(&b, "   %s\n", a.explainCommand(c))
+	rows, falls := display.FoldChanges(changes)
+	for i, index := range rows {
+		a.writeChange(&b, len(changes.Disruptions)+i+1, changes.Changes[index])
+	}
+	if len(falls) > 0 {
+		fmt.Fprintf(&b, "\nOrdinary falls: %s\n", a.listChanges(changes.Changes, falls))
 	}
 
 	_, err := io.WriteString(to, b.String())
 	return err
+}
+
+// describeTime says when something began, and when it ended if it has.
+func (a *changesArgs) describeTime(span window.Span, hasEnded bool) string {
+	if hasEnded {
+		return "from " + a.Time(span.From) + " until " + a.Time(span.To)
+	}
+	return "since " + a.Time(span.From)
+}
+
+// listChanges describes some of the changes within one line.
+func (a *changesArgs) listChanges(changes []window.MetricChange, indexes []int) string {
+	return cli.Printable(display.JoinFirst(lists.Map(indexes, func(i int) string {
+		c := changes[i]
+		size := display.MetricChange(c, plot.UnitOf(c.Name, c.Unit).IsTime())
+		return fmt.Sprintf("%s (%s %s)", display.ChangedSelector(c.Metric), size, a.describeTime(c.After.Span, c.HasEnded))
+	})))
+}
+
+func (a *changesArgs) writeDisruption(b *strings.Builder, number int, d window.Disruption, changes []window.MetricChange) {
+	name := cli.Printable(display.ChangedSelector(d.Metric))
+	fmt.Fprintf(b, "\n%d. %s: %s %s\n", number, name, cli.Printable(display.DisruptionState(d)), a.describeTime(d.After.Span, d.HasEnded))
+
+	figure, before, after := display.DisruptionFigures(d)
+	fmt.Fprintf(b, "   %s %s → %s (%s)\n", figure, before, after, cli.Printable(display.DisruptionCounts(d)))
+
+	if others := display.OtherNames(d); others != "" {
+		fmt.Fprintf(b, "   also in: %s\n", cli.Printable(others))
+	}
+	if len(d.Effects) > 0 {
+		fmt.Fprintf(b, "   as a result: %s\n", a.listChanges(changes, d.Effects))
+	}
+	fmt.Fprintf(b, "   %s\n", shell.Join(append(api.DisruptionCommand(d), a.sharedFlags...)...))
+}
+
+func (a *changesArgs) writeChange(b *strings.Builder, number int, c window.MetricChange) {
+	unit := plot.UnitOf(c.Name, c.Unit)
+	name := cli.Printable(display.ChangedSelector(c.Metric))
+	fmt.Fprintf(b, "\n%d. %s: %s %s\n", number, name, display.MetricChange(c, unit.IsTime()), a.describeTime(c.After.Span, c.HasEnded))
+
+	movement := func(before, after sketch.Estimate) string {
+		return unit.Format(display.Value(before) + " → " + display.Value(after))
+	}
+	fmt.Fprintf(b, "   median %s, p99 %s\n", movement(c.Before.Median, c.After.Median), movement(c.Before.P99, c.After.P99))
+
+	if conditions, change := display.MovedMost(c, unit.IsTime()); conditions != "" {
+		fmt.Fprintf(b, "   moved most: %s (%s)\n", cli.Printable(conditions), change)
+	}
+	fmt.Fprintf(b, "   %s\n", a.explainCommand(c))
 }

@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"fmt"
 	"strconv"
+	"strings"
 	"time"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/query/failure"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -17,6 +19,7 @@ func ChangesQueryFromProto(r *dmtv1.ChangesRequest, now time.Time) (q window.Cha
 	q.Names = r.GetNames()
 	q.Exclude = r.GetExclude()
 	q.GroupBy = r.GetGroupBy()
+	q.Failed = r.GetFailed()
 	q.Top = int(r.GetTop())
 	if r.Top != nil && q.Top == 0 { // Check would replace it with the default
 		return q, &window.InputError{
@@ -47,6 +50,9 @@ func ChangesQueryFromProto(r *dmtv1.ChangesRequest, now time.Time) (q window.Cha
 		return q, err
 	}
 
+	if _, err := failure.Parse(q.Failed); err != nil {
+		return q, err
+	}
 	_, err = q.Check(now)
 	return q, err
 }
@@ -58,6 +64,7 @@ func ChangesQueryToProto(q window.ChangesQuery) *dmtv1.ChangesRequest {
 		Names:        q.Names,
 		Exclude:      q.Exclude,
 		GroupBy:      q.GroupBy,
+		Failed:       q.Failed,
 		Last:         shared.GetLast(),
 		From:         shared.GetFrom(),
 		To:           shared.GetTo(),
@@ -79,6 +86,8 @@ func ChangesToProto(c window.Changes) *dmtv1.ChangesResponse {
 		Examined:        uint32(c.Examined),
 		Omitted:         uint32(c.Omitted),
 		GroupBy:         StringsToProto(c.GroupBy),
+		Disruptions:     lists.Map(c.Disruptions, disruptionToProto),
+		Failed:          StringsToProto(c.Failed),
 		Warnings:        StringsToProto(c.Warnings),
 		MissingClusters: StringsToProto(c.MissingClusters),
 	}
@@ -88,6 +97,9 @@ func ChangesToProto(c window.Changes) *dmtv1.ChangesResponse {
 	}
 	if c.UnjudgedGroups > 0 {
 		r.UnjudgedGroups = new(uint32(c.UnjudgedGroups))
+	}
+	if c.OmittedDisruptions > 0 {
+		r.OmittedDisruptions = new(uint32(c.OmittedDisruptions))
 	}
 	return r
 }
@@ -144,6 +156,9 @@ func periodToProto(p window.Period) *dmtv1.Period {
 func ChangesFromProto(r *dmtv1.ChangesResponse) (window.Changes, error) {
 	span, spanErr := SpanFromProto(r.GetFrom(), r.GetTo())
 	list, listErr := listFromProto("changes", r.GetChanges(), metricChangeFromProto)
+	disruptions, disruptionsErr := listFromProto("disruptions", r.GetDisruptions(), func(m *dmtv1.Disruption) (window.Disruption, error) {
+		return disruptionFromProto(m, len(list))
+	})
 
 	return window.Changes{
 		Span:            span,
@@ -157,7 +172,11 @@ func ChangesFromProto(r *dmtv1.ChangesResponse) (window.Changes, error) {
 		UnjudgedGroups:  int(r.GetUnjudgedGroups()),
 		Warnings:        StringsFromProto(r.GetWarnings()),
 		MissingClusters: StringsFromProto(r.GetMissingClusters()),
-	}, cmp.Or(spanErr, listErr)
+
+		Disruptions:        disruptions,
+		OmittedDisruptions: int(r.GetOmittedDisruptions()),
+		Failed:             StringsFromProto(r.GetFailed()),
+	}, cmp.Or(spanErr, listErr, disruptionsErr)
 }
 
 func metricChangeFromProto(m *dmtv1.MetricChange) (window.MetricChange, error) {
@@ -189,4 +208,77 @@ func periodFromProto(prefix string, m *dmtv1.Period) (window.Period, error) {
 
 	p := window.Period{Span: span, Count: m.GetCount(), Median: median, P99: p99}
 	return p, prefixField(prefix, cmp.Or(spanErr, medianErr, p99Err))
+}
+
+func disruptionToProto(d window.Disruption) *dmtv1.Disruption {
+	requestsToProto := func(r window.Requests) *dmtv1.Requests {
+		m := &dmtv1.Requests{Count: r.Count}
+		m.From, m.To = SpanToProto(r.Span)
+		if d.Kind == window.DisruptionFailing {
+			m.Failed = &r.Failed
+		}
+		return m
+	}
+
+	return &dmtv1.Disruption{
+		Name:         d.Name,
+		Kind:         string(d.Kind),
+		Since:        TimeToProto(d.Since()),
+		Ended:        d.HasEnded,
+		Metric:       string(d.Metric),
+		Others:       lists.Map(d.Others, func(m window.Metric) string { return string(m) }),
+		Before:       requestsToProto(d.Before),
+		After:        requestsToProto(d.After),
+		FailedLabels: labelsToMap(d.FailedLabels),
+		Effects:      lists.Map(d.Effects, func(i int) uint32 { return uint32(i) }),
+		Show:         shell.Join(DisruptionCommand(d)...),
+	}
+}
+
+// DisruptionCommand returns the words of the command that shows the counts of a disruption: by the labels of its
+// failures, or else in steps.
+func DisruptionCommand(d window.Disruption) []string {
+	words := []string{"dmt", "query", string(d.Metric)}
+	span := d.After.Span
+
+	if len(d.FailedLabels) > 0 {
+		names := lists.Map(d.FailedLabels, func(l window.Label) string { return l.Name })
+		words = append(words, "--group-by", strings.Join(names, ","))
+	} else {
+		span.From = d.Before.Span.From
+		step := window.Width(d.Since() - d.Before.Span.To)
+		words = append(words, "--step", window.FormatDuration(step.Duration()))
+	}
+	return append(words, "--from", window.FormatTime(span.From), "--to", window.FormatTime(span.To))
+}
+
+// disruptionFromProto converts a disruption of a response that has a number of changes.
+func disruptionFromProto(m *dmtv1.Disruption, changes int) (window.Disruption, error) {
+	before, beforeErr := requestsFromProto("before.", m.GetBefore())
+	after, afterErr := requestsFromProto("after.", m.GetAfter())
+
+	d := window.Disruption{
+		Kind:         window.DisruptionKind(m.GetKind()),
+		Name:         m.GetName(),
+		Metric:       window.Metric(m.GetMetric()),
+		Before:       before,
+		After:        after,
+		HasEnded:     m.GetEnded(),
+		FailedLabels: labelsFromMap(m.GetFailedLabels()),
+	}
+	for _, other := range m.GetOthers() {
+		d.Others = append(d.Others, window.Metric(other))
+	}
+	for _, index := range m.GetEffects() {
+		if uint64(index) >= uint64(changes) {
+			return d, &window.InputError{Field: "effects", Reason: window.ReasonRange, Message: fmt.Sprintf("%d is not the index of a change", index)}
+		}
+		d.Effects = append(d.Effects, int(index))
+	}
+	return d, cmp.Or(beforeErr, afterErr)
+}
+
+func requestsFromProto(prefix string, m *dmtv1.Requests) (window.Requests, error) {
+	span, err := SpanFromProto(m.GetFrom(), m.GetTo())
+	return window.Requests{Span: span, Count: m.GetCount(), Failed: m.GetFailed()}, prefixField(prefix, err)
 }

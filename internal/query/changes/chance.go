@@ -32,14 +32,20 @@ func (s Shift) ExceedsChance(before, after Period, trials int) bool {
 	// The values of a wide bucket that holds the threshold count for the shift.
 	lowAbove, lowCount := float64(low.Count-low.AtMost.Upper), float64(low.Count)
 	highAbove, highCount := float64(high.Count-high.AtMost.Lower), float64(high.Count)
-	if highAbove/highCount <= lowAbove/lowCount {
+	return shareExceedsChance(lowAbove, lowCount, highAbove, highCount, float64(trials))
+}
+
+// shareExceedsChance reports whether the share of hits in a second sample is higher than in a first one by more than
+// chance would give in any of a number of trials.
+func shareExceedsChance(lowHits, lowCount, highHits, highCount, trials float64) bool {
+	if highHits/highCount <= lowHits/lowCount {
 		return false
 	}
 
 	// By chance, two shares fit better than one by this ratio about once in as many trials.
-	logRatio := logLikelihood(lowAbove, lowCount) + logLikelihood(highAbove, highCount) -
-		logLikelihood(lowAbove+highAbove, lowCount+highCount)
-	return logRatio > math.Log(float64(trials))
+	logRatio := logLikelihood(lowHits, lowCount) + logLikelihood(highHits, highCount) -
+		logLikelihood(lowHits+highHits, lowCount+highCount)
+	return logRatio > math.Log(trials)
 }
 
 // logLikelihood returns the logarithm of the probability of a sequence with some hits, if their share is the true one.

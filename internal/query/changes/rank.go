@@ -53,7 +53,7 @@ func (s Shift) Rank(unit Unit) Rank {
 		cost *= fallWeight
 	}
 
-	isCollapse := s.Kind == LastingFall && s.size >= math.Log(minCollapse)
+	isCollapse := s.Kind == LastingFall && s.size >= math.Log(MinCollapse)
 	return Rank{isUrgent: (s.Kind == LastingRise || isCollapse) && delay >= minUrgentDelay.Seconds(), cost: cost}
 }
 

@@ -9,9 +9,9 @@ const (
 	// minFactor is the smallest change that is reported. A lower one would list the drift of very steady metrics.
 	minFactor = 1.25
 
-	// minCollapse is the least factor of a fall that may mean that requests fail at once. It is urgent, and is reported
+	// MinCollapse is the least factor of a fall that may mean that requests fail at once. It is urgent, and is reported
 	// even directly after a burst. A lower one would list more of the swings of unsteady metrics.
-	minCollapse = 10
+	MinCollapse = 10
 
 	// minPhase, minBefore and minEnded are the least numbers of steps of a phase, before a change, and of a rise that
 	// has ended and the calm after it. Higher numbers would report later, and lower ones would report spikes.
@@ -113,7 +113,7 @@ func (t *track) segmentFrom(edges []int, phase int) segment {
 	s.similarFrom = edges[oldest]
 
 	// The end of a burst is no change, unless the values collapse to far below their earlier level.
-	isCollapse := oldest > 0 && levelOf(oldest-1)-levelOf(phase) >= math.Log(minCollapse)
+	isCollapse := oldest > 0 && levelOf(oldest-1)-levelOf(phase) >= math.Log(MinCollapse)
 	if s.kind == LastingFall && s.from-s.similarFrom < minBefore && !isCollapse {
 		return segment{}
 	}

@@ -81,21 +81,32 @@ func MovedMost(c window.MetricChange, isTime bool) (conditions, text string) {
 	return conditions, text
 }
 
-// ChangesSummary states in sentences how many names have changed, and how many could not be judged.
+// ChangesSummary states in sentences how many disruptions and changes were found, and how many names could not be judged.
 func ChangesSummary(c window.Changes) string {
 	examined := fmt.Sprintf("%d metric names", c.Examined)
 	if c.Examined == 1 {
 		examined = "1 metric name"
 	}
 
+	var found []string
+	count := func(n int, noun string) {
+		if n == 1 {
+			found = append(found, "1 "+noun)
+		} else if n > 1 {
+			found = append(found, fmt.Sprintf("%d %ss", n, noun))
+		}
+	}
+	count(len(c.Disruptions)+c.OmittedDisruptions, "disruption")
+	count(len(c.Changes)+c.Omitted, "change")
+
 	text := "Found no unusual change in " + examined + "."
-	switch changed := len(c.Changes) + c.Omitted; {
+	switch {
+	case c.Examined == 0 && len(c.Disruptions) > 0:
+		text = "Found " + found[0] + ". No metric has values in enough steps to find another change."
 	case c.Examined == 0:
 		text = "No metric has values in enough steps to find a change."
-	case changed == 1:
-		text = "Found 1 change in " + examined + "."
-	case changed > 1:
-		text = fmt.Sprintf("Found %d changes in %s.", changed, examined)
+	case len(found) > 0:
+		text = "Found " + strings.Join(found, " and ") + " in " + examined + "."
 	}
 
 	var unjudged []string

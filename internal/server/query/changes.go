@@ -12,6 +12,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
+	"github.com/distributed-median-tracker/dmt/internal/query/failure"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
@@ -40,10 +41,36 @@ const (
 // whose job is that of a collector, or is an attribute of their own.
 var serviceLabels = []string{"job", "service_name"}
 
-// Changes ranks the metric names and their groups whose distribution has changed.
+// Changes lists the services that have stopped or are failing, and ranks the metric names and their groups whose
+// distribution has changed.
 func Changes(ctx context.Context, source Source, q window.ChangesQuery, now time.Time) (window.Changes, error) {
+	return searchChanges(ctx, source, q, now, func(c window.Changes) []int {
+		all := make([]int, len(c.Changes))
+		for i := range all {
+			all[i] = i
+		}
+		return all
+	})
+}
+
+// ChangesForPage is Changes, but explains only the first few changes that get a row of their own.
+func ChangesForPage(ctx context.Context, source Source, q window.ChangesQuery, now time.Time, maxRows int) (window.Changes, error) {
+	return searchChanges(ctx, source, q, now, func(c window.Changes) []int {
+		rows, _ := display.FoldChanges(c)
+		return rows[:min(len(rows), maxRows)]
+	})
+}
+
+// searchChanges implements Changes. toExplain returns the indexes of the changes to explain.
+func searchChanges(
+	ctx context.Context, source Source, q window.ChangesQuery, now time.Time, toExplain func(window.Changes) []int,
+) (window.Changes, error) {
 	began := time.Now()
 	q, err := q.Check(now)
+	if err != nil {
+		return window.Changes{}, err
+	}
+	rule, err := failure.Parse(q.Failed)
 	if err != nil {
 		return window.Changes{}, err
 	}
@@ -55,20 +82,22 @@ func Changes(ctx context.Context, source Source, q window.ChangesQuery, now time
 	if err != nil {
 		return window.Changes{}, err
 	}
-	e := examiner{source: source, groupBy: q.GroupBy, tiers: tiers, budget: newTimeBudget(ctx)}
-	if len(e.groupBy) == 0 {
-		e.groupBy = serviceLabels
-	}
-	e.nodeCutoffs, e.fleetCutoffs = tiers.Horizons(now.Unix())
+	e := newExaminer(ctx, source, q, tiers, now)
 
-	e.searched = q.Span.Outward(tiers.Base())
-	e.step = plot.Step(e.searched, tiers.Base(), maxChangeSteps)
-	e.searched.From = e.step.Floor(e.searched.From)
-	e.end = min(e.searched.To, tiers.Base().Ceil(now.Unix()+1))
-
-	selectors, err := listSelectors(ctx, source, q)
+	// Disruptions matter most, so they get the time first. A name has no data in the window if it stopped before.
+	selectors, err := listSelectors(ctx, source, q, e.lookback())
 	if err != nil {
 		return window.Changes{}, err
+	}
+	incidents, warnings, err := e.findDisruptions(ctx, selectors, rule, now.Unix())
+	if err != nil {
+		return window.Changes{}, err
+	}
+
+	if len(selectors) > 0 {
+		if selectors, err = listSelectors(ctx, source, q, q.Span); err != nil {
+			return window.Changes{}, err
+		}
 	}
 	list, err := e.examineAll(ctx, selectors)
 	if err != nil {
@@ -79,7 +108,12 @@ func Changes(ctx context.Context, source Source, q window.ChangesQuery, now time
 		return window.Changes{}, err
 	}
 
-	result := rankChanges(list, q.Top)
+	result, rows := rankChanges(list, q.Top)
+	if err := e.addDisruptions(ctx, &result, rows, incidents, q.Top, rule); err != nil {
+		return window.Changes{}, err
+	}
+
+	result.Warnings = append(result.Warnings, warnings...)
 	result.Warnings = append(result.Warnings, display.ExpiredNamesWarnings(expired)...)
 	if e.budget.hasSkipped.Load() {
 		result.Warnings = append(result.Warnings, budgetWarning)
@@ -91,11 +125,26 @@ func Changes(ctx context.Context, source Source, q window.ChangesQuery, now time
 	result.Step = e.step.Duration()
 	result.GroupBy = slices.Clone(e.groupBy)
 
-	if err := explainChanges(ctx, source, &result, began, now); err != nil {
+	if err := explainChanges(ctx, source, &result, toExplain(result), began, now); err != nil {
 		return window.Changes{}, err
 	}
 	result.MissingClusters = source.Notices().MissingClusters
 	return result, nil
+}
+
+// newExaminer returns an examiner for the window of a valid query.
+func newExaminer(ctx context.Context, source Source, q window.ChangesQuery, tiers window.Tiers, now time.Time) examiner {
+	e := examiner{source: shareBlocks(source), groupBy: q.GroupBy, tiers: tiers, budget: newTimeBudget(ctx)}
+	if len(e.groupBy) == 0 {
+		e.groupBy = serviceLabels
+	}
+	e.nodeCutoffs, e.fleetCutoffs = tiers.Horizons(now.Unix())
+
+	e.searched = q.Span.Outward(tiers.Base())
+	e.step = plot.Step(e.searched, tiers.Base(), maxChangeSteps)
+	e.searched.From = e.step.Floor(e.searched.From)
+	e.end = min(e.searched.To, tiers.Base().Ceil(now.Unix()+1))
+	return e
 }
 
 // isAboutOneMetric reports whether an error of a read leaves the other metrics readable: the metric exceeds a limit
@@ -105,9 +154,9 @@ func isAboutOneMetric(err error) bool {
 	return isInput || errors.Is(err, window.ErrUnknownMetric)
 }
 
-// listSelectors returns a selector for each name that a valid query matches and that has data in its span, in the order
+// listSelectors returns a selector for each name that a valid query matches and that has data in a span, in the order
 // of their names. A name has several if the query gives it different conditions.
-func listSelectors(ctx context.Context, source Source, q window.ChangesQuery) ([]window.Selector, error) {
+func listSelectors(ctx context.Context, source Source, q window.ChangesQuery, span window.Span) ([]window.Selector, error) {
 	patternsByConditions := make(map[string][]string)
 	for _, text := range q.Names {
 		_, conditions, _ := strings.Cut(text, "{")
@@ -126,7 +175,7 @@ func listSelectors(ctx context.Context, source Source, q window.ChangesQuery) ([
 			return nil, err
 		}
 
-		names, err := source.Names(awaitOnlyMatches(ctx, matcher), storage.Filter{Span: q.Span, Labels: labelConditions(conditions)})
+		names, err := source.Names(awaitOnlyMatches(ctx, matcher), storage.Filter{Span: span, Labels: labelConditions(conditions)})
 		if err != nil {
 			return nil, err
 		}
@@ -224,12 +273,11 @@ func unusedLabelWarnings(groupBy []string, list []examination) (warnings []strin
 	return warnings
 }
 
-// rankChanges collects the results of examinations that are sorted by name.
-func rankChanges(list []examination, top int) (result window.Changes) {
+// rankChanges collects the results of examinations that are sorted by name. It also returns the row of each change.
+func rankChanges(list []examination, top int) (result window.Changes, rows []changeRow) {
 	names := make(map[string]bool)
 	judged := make(map[string]bool)
 	active := make(map[string]bool)
-	var rows []changeRow
 
 	// Overlapping selectors of the query can find the same change of the same values.
 	type values struct {
@@ -267,24 +315,45 @@ func rankChanges(list []examination, top int) (result window.Changes) {
 	result.Examined = len(judged)
 	result.Idle = len(names) - len(active)
 	result.Omitted = len(rows) - len(result.Changes)
-	return result
+	return result, rows[:len(result.Changes)]
 }
 
-// explainChanges adds the causes and the movers to the changes of a request that began at a time.
-func explainChanges(ctx context.Context, source Source, result *window.Changes, began, now time.Time) error {
+// addDisruptions adds the first incidents to a result, each with its effects among the rows of the changes.
+func (e examiner) addDisruptions(
+	ctx context.Context, result *window.Changes, rows []changeRow, incidents [][]disruptionRow, top int, rule failure.Rule,
+) error {
+	listed := incidents[:min(len(incidents), top)]
+	result.Disruptions = lists.Map(listed, describeIncident)
+	result.OmittedDisruptions = len(incidents) - len(listed)
+	result.Failed = rule.Alternatives()
+
+	for i, row := range rows {
+		cause, err := e.findCause(ctx, row, listed, rule)
+		if err != nil {
+			return err
+		}
+		if cause >= 0 {
+			result.Disruptions[cause].Effects = append(result.Disruptions[cause].Effects, i)
+		}
+	}
+	return nil
+}
+
+// explainChanges adds the causes and the movers to some changes of a request that began at a time.
+func explainChanges(ctx context.Context, source Source, result *window.Changes, indexes []int, began, now time.Time) error {
 	deadline, hasDeadline := ctx.Deadline()
 
 	// The next explanation may be slower than any so far, and the response needs time too.
 	reserve := deadline.Sub(began) / 5
 
-	for i := range min(len(result.Changes), MaxExplainedChanges) {
+	for i, index := range indexes[:min(len(indexes), MaxExplainedChanges)] {
 		if i >= minExplainedChanges && hasDeadline && time.Until(deadline) < reserve {
 			warning := fmt.Sprintf("the labels of only the first %d changes were searched, for lack of time", i)
 			result.Warnings = append(result.Warnings, warning)
 			break
 		}
 
-		c := &result.Changes[i]
+		c := &result.Changes[index]
 		q := c.ExplainQuery()
 		q.Read = window.Stale // the source is up to date
 

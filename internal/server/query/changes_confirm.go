@@ -12,7 +12,7 @@ import (
 // confirm describes a shift if the merged values confirm it.
 func (e examiner) confirm(ctx context.Context, s stepSeries, shift changes.Shift) (_ changeRow, isConfirmed bool, _ error) {
 	periods := windowsQuery(s.selector, shift.Before, shift.After)
-	before, after, err := e.readPeriods(ctx, periods, nil)
+	before, after, err := e.readPeriods(ctx, periods)
 	isDeleted := before.Count == 0 || after.Count == 0
 	if err != nil || isDeleted || !shift.IsConfirmed(before, after) {
 		return changeRow{}, false, err
@@ -22,7 +22,7 @@ func (e examiner) confirm(ctx context.Context, s stepSeries, shift changes.Shift
 	// values, so counting up to it takes a second read.
 	if threshold, ok := shift.Threshold(before, after); ok && (s.peers > 1 || !e.focus.Empty()) {
 		periods.Query.Counts = []window.Range{window.AtMost(threshold.Real())}
-		before, after, err = e.readPeriods(ctx, periods, nil)
+		before, after, err = e.readPeriods(ctx, periods)
 
 		// Each group could have had such a change in each part of the window that is as long.
 		trials := s.peers * int(max(1, e.searched.Seconds()/shift.After.Seconds()))
@@ -68,7 +68,7 @@ func (e examiner) separateBase(ctx context.Context, selector window.Selector, be
 	}
 
 	span := window.Span{From: width.Floor(min(before.Span.From, end-1)), To: end}
-	earlier, _, err := e.readPeriods(ctx, windowsQuery(selector, span, after.Span), nil)
+	earlier, _, err := e.readPeriods(ctx, windowsQuery(selector, span, after.Span))
 	if earlier.Count == 0 {
 		return before, err
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -124,7 +125,8 @@ func (e examiner) examine(ctx context.Context, selector window.Selector, x *exam
 
 // judgeGroups adds the results of the groups of a name to its whole series, and counts the unjudged ones in x.
 func (e examiner) judgeGroups(ctx context.Context, groups []stepSeries, whole *stepSeries, x *examination) (err error) {
-	for _, group := range shortenLabels(groups, x.usedLabels) {
+	labels := shortenLabels(lists.Map(groups, func(s stepSeries) []window.Label { return s.labels }))
+	for i, group := range groups {
 		if !e.hasValues(group) {
 			continue
 		}
@@ -133,7 +135,7 @@ func (e examiner) judgeGroups(ctx context.Context, groups []stepSeries, whole *s
 			continue
 		}
 
-		if group.selector, err = narrowSelector(whole.selector, group.labels...); err != nil {
+		if group.selector, err = narrowSelector(whole.selector, labels[i]...); err != nil {
 			return err
 		}
 		group.units = whole.units // an error about the units of its history must list those of all groups
@@ -158,25 +160,32 @@ func (e examiner) hasValues(s stepSeries) bool {
 	return s.steps[len(s.steps)-1].Span.To > e.searched.From
 }
 
-// shortenLabels returns the groups with only those labels that tell them apart: the first used ones that no other group
-// shares. So a service is named by its job, unless that has several.
-func shortenLabels(groups []stepSeries, used map[string]bool) []stepSeries {
+// shortenLabels returns only those labels of some groups that tell them apart: of those that any group has, the first ones
+// that no other group shares. So a service is named by its job, unless that has several.
+func shortenLabels(groups [][]window.Label) [][]window.Label {
+	used := make(map[string]bool)
+	for _, labels := range groups {
+		for _, l := range labels {
+			used[l.Name] = used[l.Name] || l.Value != ""
+		}
+	}
+
 	groups = slices.Clone(groups)
 	groupsByPrefix := make(map[string]int)
 	for i := range groups {
-		labels := slices.DeleteFunc(slices.Clone(groups[i].labels), func(l window.Label) bool { return !used[l.Name] })
+		labels := slices.DeleteFunc(slices.Clone(groups[i]), func(l window.Label) bool { return !used[l.Name] })
 		for n := range labels {
 			groupsByPrefix[display.Labels(labels[:n+1])]++
 		}
-		groups[i].labels = labels
+		groups[i] = labels
 	}
 
-	for i, group := range groups {
-		n := 1
-		for groupsByPrefix[display.Labels(group.labels[:n])] > 1 {
+	for i, labels := range groups {
+		n := min(1, len(labels))
+		for groupsByPrefix[display.Labels(labels[:n])] > 1 {
 			n++
 		}
-		groups[i].labels = group.labels[:n]
+		groups[i] = labels[:n]
 	}
 	return groups
 }

@@ -5,6 +5,8 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/query/changes"
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // An incident can show in a name and in several of its groups. This file chooses the level at which it is listed.
@@ -32,7 +34,8 @@ func (e examiner) compareWithGroups(ctx context.Context, whole stepSeries, row c
 		return row, nil
 	}
 
-	before, after, err := e.readPeriods(ctx, windowsQuery(whole.selector, row.shift.Before, row.shift.After), changed)
+	periods := windowsQuery(whole.selector, row.shift.Before, row.shift.After)
+	before, after, err := e.readPeriodsWithout(ctx, periods, e.groupBy, func(l []window.Label) bool { return changed[display.Labels(l)] })
 	switch {
 	case row.shift.IsSharedByMost(before, after):
 		// Each of the other groups has too few values to show a change that they clearly have together.

@@ -42,6 +42,31 @@ type stepTable struct {
 	hasExpired bool // values of the searched window have expired
 }
 
+// blockSharingSource lets consecutive reads share their decoded blocks of rows. A search reads the same rows for counts and
+// for quantiles, and a block often has those of several names.
+type blockSharingSource struct {
+	Source
+	blocks *storage.BlockCache
+}
+
+// shareBlocks returns a blockSharingSource, unless the source is read concurrently.
+func shareBlocks(source Source) Source {
+	if source.Concurrency() > 1 {
+		return source
+	}
+	return blockSharingSource{source, new(storage.BlockCache)}
+}
+
+func (s blockSharingSource) QueryWindows(ctx context.Context, q storage.WindowsQuery, send func(storage.WindowsPart) error) error {
+	q.Blocks = s.blocks
+	return s.Source.QueryWindows(ctx, q, send)
+}
+
+func (s blockSharingSource) QueryNumbers(ctx context.Context, q storage.WindowsQuery, n evaluate.Numbers) (storage.WindowsPart, error) {
+	q.Blocks = s.blocks
+	return s.Source.QueryNumbers(ctx, q, n)
+}
+
 // mixedUnitsError ends the examination of values with different units.
 type mixedUnitsError struct{ units []string }
 
@@ -132,16 +157,23 @@ func (t stepTable) usedLabels() map[string]bool {
 	return used
 }
 
-// readPeriods merges the values of the two successive windows of q. It leaves out the groups in omitted.
-func (e examiner) readPeriods(ctx context.Context, q storage.WindowsQuery, omitted map[string]bool) (before, after changes.Period, _ error) {
-	if omitted != nil {
-		q.Query.GroupBy = e.groupBy
-		q.GroupKey = func(labels []window.Label) string { return strconv.FormatBool(omitted[display.Labels(labels)]) }
+// readPeriods merges the values of the two successive windows of q.
+func (e examiner) readPeriods(ctx context.Context, q storage.WindowsQuery) (before, after changes.Period, _ error) {
+	return e.readPeriodsWithout(ctx, q, nil, func([]window.Label) bool { return false })
+}
+
+// readPeriodsWithout is readPeriods without some of the groups of a division.
+func (e examiner) readPeriodsWithout(
+	ctx context.Context, q storage.WindowsQuery, groupBy []string, isOmitted func([]window.Label) bool,
+) (before, after changes.Period, _ error) {
+	if len(groupBy) > 0 {
+		q.Query.GroupBy = groupBy
+		q.GroupKey = func(labels []window.Label) string { return strconv.FormatBool(isOmitted(labels)) }
 	}
 
 	err := e.source.QueryWindows(ctx, q, func(part storage.WindowsPart) error {
 		for _, r := range part.Results {
-			if omitted[display.Labels(r.Labels)] {
+			if isOmitted(r.Labels) {
 				continue
 			}
 

@@ -201,7 +201,6 @@ func (s *hourlySource) QueryNumbers(_ context.Context, q storage.WindowsQuery, n
 }
 
 func TestExamine_HistoryEndsBeforeAWidenedFirstStep(t *testing.T) {
-	const hour = int64(window.Hour)
 	source := &hourlySource{until: 10 * hour}
 	e := examiner{source: source, searched: window.Span{From: 10 * hour, To: 11 * hour}, step: window.Minute, budget: new(timeBudget)}
 	if err := e.examine(t.Context(), window.Selector{}, new(examination)); err != nil {

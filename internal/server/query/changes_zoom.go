@@ -86,7 +86,7 @@ func (e examiner) mergeOutages(ctx context.Context, s stepSeries, coarse, outage
 			continue
 		}
 		if base != row.shift.Before || changed != row.shift.After {
-			before, after, err := e.readPeriods(ctx, windowsQuery(s.selector, base, changed), nil)
+			before, after, err := e.readPeriods(ctx, windowsQuery(s.selector, base, changed))
 			if err != nil {
 				return nil, err
 			}

@@ -8,11 +8,13 @@ import (
 	"net/url"
 	"regexp"
 	"strconv"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
@@ -45,10 +47,13 @@ type changesView struct {
 	StaleNotice string
 	Problem     string // error shown instead of the changes
 
-	Summary  string
-	Rows     []changeRow
-	More     *pageLink // leads to the omitted changes; its Link is empty if this page cannot list more
-	Warnings []string
+	Summary     string
+	Disruptions []disruptionRow
+	Rows        []changeRow
+	Falls       []changeRow // the ordinary ones, which share a line
+	MoreFalls   int
+	More        *pageLink // leads to the omitted changes; its Link is empty if this page cannot list more
+	Warnings    []string
 }
 
 type changeRow struct {
@@ -62,12 +67,23 @@ type changeRow struct {
 	TrendTitle   string
 }
 
+// disruptionRow describes a service that has stopped or is failing.
+type disruptionRow struct {
+	pageLink              // the graph of its requests
+	State, When           string
+	IsOngoing             bool
+	Figure, Before, After string
+	Counts, Others        string
+	Effects               []changeRow
+	Trend                 template.HTML
+}
+
 func changesLink(form url.Values, changes ...string) string {
 	return "./changes?" + withParams(form, changes...).Encode()
 }
 
-// changesPage ranks the metric names and services whose distribution has changed. It examines every name, which can
-// take seconds, so the script adds its list to the first page only after that has loaded.
+// changesPage lists the disruptions, and ranks the metric names and services whose distribution has changed. It examines
+// every name, which can take seconds, so the script adds its list to the first page only after that has loaded.
 func (ui *UI) changesPage(ctx context.Context, form url.Values) (*renderedPage, error) {
 	began := time.Now()
 	if form.Get("last") == "" {
@@ -151,13 +167,17 @@ func (ui *UI) fillChanges(ctx context.Context, v *changesView, form url.Values) 
 		q.Exclude = omitted
 	}
 
+	// Folded changes take no row, so the search lists more than there are rows.
+	maxRows := q.Top
+	q.Top = window.MaxChanges
+
 	now := ui.Reader.Now()
-	found, err := query.Changes(ctx, ui.Reader, q, now)
+	found, err := query.ChangesForPage(ctx, ui.Reader, q, now, maxRows)
 	if err != nil {
 		return err
 	}
 	v.Summary = display.ChangesSummary(found)
-	if found.Names == 0 && len(q.Names) > 0 {
+	if found.Names == 0 && len(found.Disruptions) == 0 && len(q.Names) > 0 {
 		v.Summary = "No name with values in this window matches. A pattern must match the whole name."
 	}
 	v.Warnings = found.Warnings
@@ -165,9 +185,11 @@ func (ui *UI) fillChanges(ctx context.Context, v *changesView, form url.Values) 
 		v.Warnings = append(v.Warnings, note)
 	}
 
-	if found.Omitted > 0 {
-		v.More = &pageLink{Text: strconv.Itoa(found.Omitted) + " more"}
-		if q.Top < maxPageChanges {
+	rows, falls := display.FoldChanges(found)
+	cut := max(0, len(rows)-maxRows) + max(0, len(found.Disruptions)-maxRows)
+	if more := cut + found.Omitted + found.OmittedDisruptions; more > 0 {
+		v.More = &pageLink{Text: strconv.Itoa(more) + " more"}
+		if maxRows < maxPageChanges {
 			v.More.Link = changesLink(form, "top", "")
 		}
 	}
@@ -176,12 +198,78 @@ func (ui *UI) fillChanges(ctx context.Context, v *changesView, form url.Values) 
 	if len(found.MissingClusters) > 0 {
 		linked.Set("partial", "true")
 	}
-	for _, c := range found.Changes {
-		row := newChangeRow(c, linked, now.In(zone))
-		row.Trend = ui.drawChange(ctx, c, found, now)
+	describe := func(i int) changeRow { return newChangeRow(found.Changes[i], linked, now.In(zone)) }
+
+	for _, d := range found.Disruptions[:min(len(found.Disruptions), maxRows)] {
+		row := newDisruptionRow(d, linked, now.In(zone))
+		row.Effects = lists.Map(d.Effects, describe)
+		row.Trend = ui.drawDisruption(ctx, d, found, now)
+		v.Disruptions = append(v.Disruptions, row)
+	}
+	for _, i := range rows[:min(len(rows), maxRows)] {
+		row := describe(i)
+		row.Trend = ui.drawChange(ctx, found.Changes[i], found, now)
 		v.Rows = append(v.Rows, row)
 	}
+
+	v.Falls = lists.Map(falls[:min(len(falls), maxRows)], describe)
+	v.MoreFalls = len(falls) - len(v.Falls)
 	return nil
+}
+
+// describeTime says when something began, and when it ended if it has.
+func describeTime(span window.Span, hasEnded bool, now time.Time) string {
+	if hasEnded {
+		return formatRecentTime(span.From, now) + " to " + formatRecentTime(span.To, now) + ", ended"
+	}
+	return "since " + formatRecentTime(span.From, now)
+}
+
+// newDisruptionRow describes a disruption in the time zone of now. Its link keeps the parameters in form.
+func newDisruptionRow(d window.Disruption, form url.Values, now time.Time) disruptionRow {
+	row := disruptionRow{
+		State:     display.DisruptionState(d),
+		When:      describeTime(d.After.Span, d.HasEnded, now),
+		IsOngoing: !d.HasEnded,
+		Counts:    display.DisruptionCounts(d),
+		Others:    display.OtherNames(d),
+	}
+	row.Figure, row.Before, row.After = display.DisruptionFigures(d)
+
+	by := strings.Join(lists.Map(d.FailedLabels, func(l window.Label) string { return l.Name }), ",")
+	row.Text = display.ChangedSelector(d.Metric)
+	end := min(now.Unix(), d.After.Span.To+d.Before.Span.Seconds())
+	row.Link = metricLink(form,
+		"metric", string(d.Metric),
+		graphParam, "rate",
+		"by", by,
+		"from", formatURLTime(d.Before.Span.From),
+		"to", formatURLTime(end),
+	)
+	return row
+}
+
+// drawDisruption returns a sparkline of the requests, or of those with the labels of the failures. It is empty after an
+// error, because the row is useful without it.
+func (ui *UI) drawDisruption(ctx context.Context, d window.Disruption, found window.Changes, now time.Time) template.HTML {
+	selector := d.Metric
+	if len(d.FailedLabels) > 0 {
+		selector = window.Metric(strings.TrimSuffix(string(selector), "*}") + display.Labels(d.FailedLabels) + ",*}")
+	}
+	tiers, err := ui.Reader.Tiers()
+	if err != nil {
+		return ""
+	}
+
+	span := window.Span{From: min(found.Span.From, d.Before.Span.From), To: found.Span.To}
+	step := plot.Step(span, tiers.Base(), min(maxLineSteps, plot.Steps(span, minRateStepSeconds)))
+
+	a, err := ui.Reader.Query(ctx, window.Query{Metric: selector, Span: span, Step: step.Duration(), Read: window.Stale}, now)
+	if err != nil {
+		return ""
+	}
+	s := plot.Sparkline{Span: a.Span, Points: plot.RatePoints(a, step, now.Unix()), Marked: d.After.Span}
+	return template.HTML(s.SVG()) // safe: it has only numbers
 }
 
 // newChangeRow describes a change in the time zone of now. Its links keep the parameters in form.
@@ -190,12 +278,9 @@ func newChangeRow(c window.MetricChange, form url.Values, now time.Time) changeR
 	unit := plot.UnitOf(c.Name, c.Unit)
 	row := changeRow{
 		Change:     display.MetricChange(c, unit.IsTime()),
-		When:       "since " + formatRecentTime(after.From, now),
+		When:       describeTime(after, c.HasEnded, now),
 		IsOngoing:  c.Change == window.Slower && !c.HasEnded,
 		TrendTitle: "The " + display.QuantileName(c.Q) + " over time",
-	}
-	if c.HasEnded {
-		row.When = formatRecentTime(after.From, now) + " to " + formatRecentTime(after.To, now) + ", ended"
 	}
 	if conditions, change := display.MovedMost(c, unit.IsTime()); conditions != "" {
 		row.Mover = conditions + " (" + change + ")"

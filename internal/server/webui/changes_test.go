@@ -90,3 +90,32 @@ func TestChangeRow_LinksToTheWindowsOfTheChange(t *testing.T) {
 		t.Errorf("time = %q, ongoing: %v, want %q", row.When, row.IsOngoing, want)
 	}
 }
+
+func TestChangesPage_ListsDisruptionsFirstAndFoldsFalls(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t)
+		for minute := range 20 {
+			time.Sleep(time.Minute)
+			values := map[string]int64{`a_ms{job="dead"}`: 5, `b_ms{code="200"}`: 900, "fall_ms": 900, "rise_ms": 5}
+			if minute >= 12 {
+				values = map[string]int64{`b_ms{code="503"}`: 1, "fall_ms": 300, "rise_ms": 10}
+			}
+			for metric, value := range values {
+				for range 5 {
+					nodetest.Add(t, node, metric, "n", value)
+				}
+			}
+		}
+
+		// Folded changes do not take the rows.
+		body := wantPage(t, get, "/changes?top=2", "<strong>stopped</strong><small>since ", "<strong>failing</strong>", "0 % → 100 %",
+			"As a result: ", "by=code", "graph=rate", "Ordinary falls: ", "2 times slower", "!Show ")
+		if rows, trends := strings.Count(body, "</li>"), strings.Count(body, `class="spark"`); rows != 3 || trends != 3 {
+			t.Errorf("the page has %d rows and %d sparklines, want 3 of each", rows, trends)
+		}
+		if strings.Index(body, "rise_ms") < strings.Index(body, "b_ms") {
+			t.Error("the page lists a rise before a disruption")
+		}
+		wantPage(t, get, "/changes?top=1", "<strong>stopped</strong>", "2 times slower", "!<strong>failing", "Show 1 more")
+	})
+}

@@ -13014,7 +13014,7 @@ type ChangesRequest struct {
 	Last  string   `protobuf:"bytes,2,opt,name=last,proto3" json:"last,omitempty"`
 	From  string   `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
 	To    string   `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
-	// The most changes to list, from 1 to 1000. The default is 20.
+	// The most changes to list, and the most disruptions, from 1 to 1000. The default is 20.
 	Top          *int32 `protobuf:"varint,5,opt,name=top,proto3,oneof" json:"top,omitempty"`
 	Read         string `protobuf:"bytes,6,opt,name=read,proto3" json:"read,omitempty"`
 	MaxStaleness string `protobuf:"bytes,7,opt,name=max_staleness,json=maxStaleness,proto3" json:"max_staleness,omitempty"`
@@ -13026,7 +13026,11 @@ type ChangesRequest struct {
 	Exclude []string `protobuf:"bytes,10,rep,name=exclude,proto3" json:"exclude,omitempty"`
 	// The labels that divide each name into groups, which are examined as well as the whole name. The default divides
 	// it into services, by job and service_name.
-	GroupBy       []string `protobuf:"bytes,11,rep,name=group_by,json=groupBy,proto3" json:"group_by,omitempty"`
+	GroupBy []string `protobuf:"bytes,11,rep,name=group_by,json=groupBy,proto3" json:"group_by,omitempty"`
+	// Selects the failed requests. Each element has conditions on labels, such as code=~"5..",method!="HEAD", and a
+	// request has failed if it meets all those of any element. The default selects the requests with an error_type, or
+	// with a 5xx in code, status, status_code, http_status_code or http_response_status_code.
+	Failed        []string `protobuf:"bytes,20,rep,name=failed,proto3" json:"failed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -13145,6 +13149,13 @@ func (x *ChangesRequest) GetGroupBy() []string {
 	return nil
 }
 
+func (x *ChangesRequest) GetFailed() []string {
+	if x != nil {
+		return x.Failed
+	}
+	return nil
+}
+
 // The counts of a ChangesResponse are exact and its intervals certified. The choice, the order and the times of
 // the changes are statistical evidence.
 type ChangesResponse struct {
@@ -13169,8 +13180,14 @@ type ChangesResponse struct {
 	GroupBy *structpb.ListValue `protobuf:"bytes,10,opt,name=group_by,json=groupBy,proto3" json:"group_by,omitempty"`
 	// The number of groups of examined names that had values in too few steps, or were skipped for lack of time. Absent if zero.
 	UnjudgedGroups *uint32 `protobuf:"varint,11,opt,name=unjudged_groups,json=unjudgedGroups,proto3,oneof" json:"unjudged_groups,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The services that have stopped or are failing, and first those that still are. They matter more than the changes.
+	Disruptions []*Disruption `protobuf:"bytes,20,rep,name=disruptions,proto3" json:"disruptions,omitempty"`
+	// The number of disruptions beyond top. Absent if zero.
+	OmittedDisruptions *uint32 `protobuf:"varint,21,opt,name=omitted_disruptions,json=omittedDisruptions,proto3,oneof" json:"omitted_disruptions,omitempty"`
+	// The conditions that selected the failed requests. Members of 0.6.0 omit it, ignore failed, and list no disruptions.
+	Failed        *structpb.ListValue `protobuf:"bytes,22,opt,name=failed,proto3" json:"failed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ChangesResponse) Reset() {
@@ -13287,6 +13304,231 @@ func (x *ChangesResponse) GetUnjudgedGroups() uint32 {
 	return 0
 }
 
+func (x *ChangesResponse) GetDisruptions() []*Disruption {
+	if x != nil {
+		return x.Disruptions
+	}
+	return nil
+}
+
+func (x *ChangesResponse) GetOmittedDisruptions() uint32 {
+	if x != nil && x.OmittedDisruptions != nil {
+		return *x.OmittedDisruptions
+	}
+	return 0
+}
+
+func (x *ChangesResponse) GetFailed() *structpb.ListValue {
+	if x != nil {
+		return x.Failed
+	}
+	return nil
+}
+
+// Disruption describes a service, or another group of a metric name, that has stopped or is failing.
+type Disruption struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// "stopped" if steady traffic has ended or fallen to a small part, "silent" if all services of the name have stopped
+	// at once, or "failing" if the share of failed requests has risen. Later releases may add more.
+	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The start of after.
+	Since *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
+	// The disruption was over at the end of after.
+	Ended bool `protobuf:"varint,4,opt,name=ended,proto3" json:"ended,omitempty"`
+	// The selector of the values that before and after count, and those of further names that show the same disruption.
+	Metric string   `protobuf:"bytes,5,opt,name=metric,proto3" json:"metric,omitempty"`
+	Others []string `protobuf:"bytes,6,rep,name=others,proto3" json:"others,omitempty"`
+	// Before ends a step before after.
+	Before *Requests `protobuf:"bytes,7,opt,name=before,proto3" json:"before,omitempty"`
+	After  *Requests `protobuf:"bytes,8,opt,name=after,proto3" json:"after,omitempty"`
+	// For "failing", the labels that most often marked a request of after as failed.
+	FailedLabels map[string]string `protobuf:"bytes,9,rep,name=failed_labels,json=failedLabels,proto3" json:"failed_labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The indexes, from 0, of the changes that only follow from the missing or failed requests.
+	Effects []uint32 `protobuf:"varint,10,rep,packed,name=effects,proto3" json:"effects,omitempty"`
+	// The command that shows the counts, quoted for a POSIX shell.
+	Show          string `protobuf:"bytes,11,opt,name=show,proto3" json:"show,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Disruption) Reset() {
+	*x = Disruption{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Disruption) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Disruption) ProtoMessage() {}
+
+func (x *Disruption) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Disruption.ProtoReflect.Descriptor instead.
+func (*Disruption) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
+}
+
+func (x *Disruption) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Disruption) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *Disruption) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+func (x *Disruption) GetEnded() bool {
+	if x != nil {
+		return x.Ended
+	}
+	return false
+}
+
+func (x *Disruption) GetMetric() string {
+	if x != nil {
+		return x.Metric
+	}
+	return ""
+}
+
+func (x *Disruption) GetOthers() []string {
+	if x != nil {
+		return x.Others
+	}
+	return nil
+}
+
+func (x *Disruption) GetBefore() *Requests {
+	if x != nil {
+		return x.Before
+	}
+	return nil
+}
+
+func (x *Disruption) GetAfter() *Requests {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *Disruption) GetFailedLabels() map[string]string {
+	if x != nil {
+		return x.FailedLabels
+	}
+	return nil
+}
+
+func (x *Disruption) GetEffects() []uint32 {
+	if x != nil {
+		return x.Effects
+	}
+	return nil
+}
+
+func (x *Disruption) GetShow() string {
+	if x != nil {
+		return x.Show
+	}
+	return ""
+}
+
+// Requests counts the values of a metric in a span.
+type Requests struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	From  *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"`
+	To    *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`
+	Count uint64                 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
+	// The part of count that has failed. Present only for the kind "failing".
+	Failed        *uint64 `protobuf:"varint,4,opt,name=failed,proto3,oneof" json:"failed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Requests) Reset() {
+	*x = Requests{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Requests) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Requests) ProtoMessage() {}
+
+func (x *Requests) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Requests.ProtoReflect.Descriptor instead.
+func (*Requests) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
+}
+
+func (x *Requests) GetFrom() *timestamppb.Timestamp {
+	if x != nil {
+		return x.From
+	}
+	return nil
+}
+
+func (x *Requests) GetTo() *timestamppb.Timestamp {
+	if x != nil {
+		return x.To
+	}
+	return nil
+}
+
+func (x *Requests) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *Requests) GetFailed() uint64 {
+	if x != nil && x.Failed != nil {
+		return *x.Failed
+	}
+	return 0
+}
+
 // MetricChange describes a change of one metric name, or of one of its groups.
 type MetricChange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -13321,7 +13563,7 @@ type MetricChange struct {
 
 func (x *MetricChange) Reset() {
 	*x = MetricChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13333,7 +13575,7 @@ func (x *MetricChange) String() string {
 func (*MetricChange) ProtoMessage() {}
 
 func (x *MetricChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13346,7 +13588,7 @@ func (x *MetricChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricChange.ProtoReflect.Descriptor instead.
 func (*MetricChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *MetricChange) GetName() string {
@@ -13461,7 +13703,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13473,7 +13715,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13486,7 +13728,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *Period) GetFrom() *timestamppb.Timestamp {
@@ -14725,7 +14967,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fnotable_only\x18\x03 \x01(\bR\vnotableOnly\"z\n" +
 	"\x13PeerSendersResponse\x121\n" +
 	"\boutcomes\x18\x01 \x03(\v2\x15.dmt.v1.SenderOutcomeR\boutcomes\x120\n" +
-	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xbe\x02\n" +
+	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xd6\x02\n" +
 	"\x0eChangesRequest\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -14739,10 +14981,11 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x02tz\x18\t \x01(\tR\x02tz\x12\x18\n" +
 	"\aexclude\x18\n" +
 	" \x03(\tR\aexclude\x12\x19\n" +
-	"\bgroup_by\x18\v \x03(\tR\agroupByB\x06\n" +
+	"\bgroup_by\x18\v \x03(\tR\agroupBy\x12\x16\n" +
+	"\x06failed\x18\x14 \x03(\tR\x06failedB\x06\n" +
 	"\x04_topB\n" +
 	"\n" +
-	"\b_partial\"\x9a\x04\n" +
+	"\b_partial\"\xd2\x05\n" +
 	"\x0fChangesResponse\x12.\n" +
 	"\achanges\x18\x01 \x03(\v2\x14.dmt.v1.MetricChangeR\achanges\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -14756,9 +14999,36 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04idle\x18\t \x01(\rH\x00R\x04idle\x88\x01\x01\x125\n" +
 	"\bgroup_by\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.ListValueR\agroupBy\x12,\n" +
-	"\x0funjudged_groups\x18\v \x01(\rH\x01R\x0eunjudgedGroups\x88\x01\x01B\a\n" +
+	"\x0funjudged_groups\x18\v \x01(\rH\x01R\x0eunjudgedGroups\x88\x01\x01\x124\n" +
+	"\vdisruptions\x18\x14 \x03(\v2\x12.dmt.v1.DisruptionR\vdisruptions\x124\n" +
+	"\x13omitted_disruptions\x18\x15 \x01(\rH\x02R\x12omittedDisruptions\x88\x01\x01\x122\n" +
+	"\x06failed\x18\x16 \x01(\v2\x1a.google.protobuf.ListValueR\x06failedB\a\n" +
 	"\x05_idleB\x12\n" +
-	"\x10_unjudged_groups\"\xc6\x03\n" +
+	"\x10_unjudged_groupsB\x16\n" +
+	"\x14_omitted_disruptions\"\xb8\x03\n" +
+	"\n" +
+	"Disruption\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\x120\n" +
+	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x14\n" +
+	"\x05ended\x18\x04 \x01(\bR\x05ended\x12\x16\n" +
+	"\x06metric\x18\x05 \x01(\tR\x06metric\x12\x16\n" +
+	"\x06others\x18\x06 \x03(\tR\x06others\x12(\n" +
+	"\x06before\x18\a \x01(\v2\x10.dmt.v1.RequestsR\x06before\x12&\n" +
+	"\x05after\x18\b \x01(\v2\x10.dmt.v1.RequestsR\x05after\x12I\n" +
+	"\rfailed_labels\x18\t \x03(\v2$.dmt.v1.Disruption.FailedLabelsEntryR\ffailedLabels\x12\x18\n" +
+	"\aeffects\x18\n" +
+	" \x03(\rR\aeffects\x12\x12\n" +
+	"\x04show\x18\v \x01(\tR\x04show\x1a?\n" +
+	"\x11FailedLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa4\x01\n" +
+	"\bRequests\x12.\n" +
+	"\x04from\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
+	"\x02to\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02to\x12\x14\n" +
+	"\x05count\x18\x03 \x01(\x04R\x05count\x12\x1b\n" +
+	"\x06failed\x18\x04 \x01(\x04H\x00R\x06failed\x88\x01\x01B\t\n" +
+	"\a_failed\"\xc6\x03\n" +
 	"\fMetricChange\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x120\n" +
 	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x14\n" +
@@ -14849,7 +15119,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 166)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 169)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -15010,18 +15280,21 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*PeerSendersResponse)(nil),     // 156: dmt.v1.PeerSendersResponse
 	(*ChangesRequest)(nil),          // 157: dmt.v1.ChangesRequest
 	(*ChangesResponse)(nil),         // 158: dmt.v1.ChangesResponse
-	(*MetricChange)(nil),            // 159: dmt.v1.MetricChange
-	(*Period)(nil),                  // 160: dmt.v1.Period
-	nil,                             // 161: dmt.v1.Cause.LabelsEntry
-	nil,                             // 162: dmt.v1.Cause.AliasesEntry
-	nil,                             // 163: dmt.v1.Mover.LabelsEntry
-	nil,                             // 164: dmt.v1.Mover.AliasesEntry
-	nil,                             // 165: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 166: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	(*timestamppb.Timestamp)(nil),   // 167: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 168: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 169: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 170: google.protobuf.Struct
+	(*Disruption)(nil),              // 159: dmt.v1.Disruption
+	(*Requests)(nil),                // 160: dmt.v1.Requests
+	(*MetricChange)(nil),            // 161: dmt.v1.MetricChange
+	(*Period)(nil),                  // 162: dmt.v1.Period
+	nil,                             // 163: dmt.v1.Cause.LabelsEntry
+	nil,                             // 164: dmt.v1.Cause.AliasesEntry
+	nil,                             // 165: dmt.v1.Mover.LabelsEntry
+	nil,                             // 166: dmt.v1.Mover.AliasesEntry
+	nil,                             // 167: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 168: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	nil,                             // 169: dmt.v1.Disruption.FailedLabelsEntry
+	(*timestamppb.Timestamp)(nil),   // 170: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 171: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 172: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 173: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	5,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
@@ -15040,45 +15313,45 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	8,   // 13: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
 	18,  // 14: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
 	11,  // 15: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
-	167, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	167, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	167, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	167, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	170, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	170, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	170, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	170, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
 	33,  // 20: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
 	30,  // 21: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
 	23,  // 22: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
-	167, // 23: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	168, // 24: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	170, // 23: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	171, // 24: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
 	24,  // 25: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	168, // 26: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	168, // 27: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	167, // 28: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
+	171, // 26: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	171, // 27: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	170, // 28: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
 	149, // 29: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
 	25,  // 30: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
 	24,  // 31: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
 	22,  // 32: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
 	33,  // 33: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
 	29,  // 34: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	167, // 35: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	167, // 36: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	170, // 35: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	170, // 36: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
 	32,  // 37: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	169, // 38: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	169, // 39: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	169, // 40: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	172, // 38: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	172, // 39: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	172, // 40: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
 	31,  // 41: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
 	32,  // 42: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
-	167, // 43: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	167, // 44: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	167, // 45: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	169, // 46: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	169, // 47: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	170, // 43: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	170, // 44: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	170, // 45: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	172, // 46: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	172, // 47: dmt.v1.Result.max:type_name -> google.protobuf.Value
 	43,  // 48: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	170, // 49: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	173, // 49: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
 	38,  // 50: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
 	37,  // 51: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
 	34,  // 52: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
 	35,  // 53: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	168, // 54: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
+	171, // 54: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
 	43,  // 55: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
 	43,  // 56: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
 	36,  // 57: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
@@ -15086,124 +15359,124 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	39,  // 59: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
 	40,  // 60: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
 	41,  // 61: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	169, // 62: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	169, // 63: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	169, // 64: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	169, // 65: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	169, // 66: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	172, // 62: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	172, // 63: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	172, // 64: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	172, // 65: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	172, // 66: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
 	42,  // 67: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
 	42,  // 68: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	169, // 69: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	169, // 70: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	169, // 71: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	169, // 72: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	172, // 69: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	172, // 70: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	172, // 71: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	172, // 72: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
 	21,  // 73: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
 	22,  // 74: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
 	50,  // 75: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	168, // 76: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	171, // 76: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
 	149, // 77: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
 	48,  // 78: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
 	49,  // 79: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
 	49,  // 80: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
-	167, // 81: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	167, // 82: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	170, // 81: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	170, // 82: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
 	53,  // 83: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	168, // 84: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
-	168, // 85: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	167, // 86: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	167, // 87: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	171, // 84: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
+	171, // 85: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	170, // 86: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	170, // 87: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
 	56,  // 88: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
 	24,  // 89: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	168, // 90: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	171, // 90: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
 	149, // 91: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
-	167, // 92: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
-	167, // 93: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	167, // 94: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	170, // 92: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
+	170, // 93: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	170, // 94: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
 	59,  // 95: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
 	24,  // 96: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	167, // 97: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	167, // 98: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	167, // 99: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	167, // 100: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	170, // 97: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	170, // 98: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	170, // 99: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	170, // 100: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
 	59,  // 101: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
 	24,  // 102: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
 	64,  // 103: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	168, // 104: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	167, // 105: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	167, // 106: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	167, // 107: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	167, // 108: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	167, // 109: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	167, // 110: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	167, // 111: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	167, // 112: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	171, // 104: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	170, // 105: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	170, // 106: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	170, // 107: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	170, // 108: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	170, // 109: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	170, // 110: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	170, // 111: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	170, // 112: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
 	43,  // 113: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
 	68,  // 114: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
 	68,  // 115: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
 	67,  // 116: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
 	35,  // 117: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
 	24,  // 118: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	168, // 119: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	168, // 120: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	168, // 121: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	167, // 122: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
-	168, // 123: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	171, // 119: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	171, // 120: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	171, // 121: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	170, // 122: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	171, // 123: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
 	149, // 124: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
 	43,  // 125: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
 	43,  // 126: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
 	68,  // 127: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	169, // 128: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	169, // 129: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	169, // 130: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	169, // 131: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	172, // 128: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	172, // 129: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	172, // 130: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	172, // 131: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
 	72,  // 132: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
 	71,  // 133: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
 	71,  // 134: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
 	75,  // 135: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
 	75,  // 136: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	168, // 137: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	168, // 138: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
-	168, // 139: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	171, // 137: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	171, // 138: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
+	171, // 139: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
 	73,  // 140: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
 	74,  // 141: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	168, // 142: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	171, // 142: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
 	149, // 143: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
-	167, // 144: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	167, // 145: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	167, // 146: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	167, // 147: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	170, // 144: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	170, // 145: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	170, // 146: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	170, // 147: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
 	24,  // 148: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	167, // 149: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
-	161, // 150: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	162, // 151: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	170, // 149: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	163, // 150: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	164, // 151: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
 	75,  // 152: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
 	75,  // 153: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	163, // 154: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	164, // 155: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	165, // 154: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	166, // 155: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
 	75,  // 156: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
 	75,  // 157: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
 	76,  // 158: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
 	76,  // 159: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
 	43,  // 160: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	167, // 161: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	170, // 161: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
 	88,  // 162: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
 	89,  // 163: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
 	86,  // 164: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
 	87,  // 165: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
 	85,  // 166: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	167, // 167: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	170, // 167: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
 	84,  // 168: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
 	79,  // 169: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
 	80,  // 170: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
 	78,  // 171: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
 	83,  // 172: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	167, // 173: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	165, // 174: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	170, // 173: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	167, // 174: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
 	89,  // 175: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
 	98,  // 176: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	167, // 177: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	167, // 178: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	167, // 179: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	170, // 177: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	170, // 178: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	170, // 179: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
 	98,  // 180: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
 	104, // 181: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
 	115, // 182: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
@@ -15211,39 +15484,39 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	110, // 184: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
 	110, // 185: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
 	114, // 186: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	167, // 187: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	167, // 188: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	167, // 189: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	167, // 190: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	167, // 191: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	167, // 192: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	167, // 193: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	167, // 194: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	170, // 187: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	170, // 188: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	170, // 189: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	170, // 190: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	170, // 191: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	170, // 192: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	170, // 193: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	170, // 194: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
 	89,  // 195: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
 	124, // 196: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
 	125, // 197: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
 	130, // 198: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
 	131, // 199: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	167, // 200: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	170, // 200: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
 	134, // 201: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
 	135, // 202: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	167, // 203: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	170, // 203: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
 	88,  // 204: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
 	50,  // 205: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	167, // 206: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	167, // 207: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	169, // 208: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	169, // 209: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	170, // 206: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	170, // 207: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	172, // 208: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	172, // 209: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
 	138, // 210: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
 	34,  // 211: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
 	35,  // 212: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	169, // 213: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	169, // 214: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	172, // 213: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	172, // 214: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
 	143, // 215: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
 	142, // 216: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
 	143, // 217: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
 	142, // 218: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	166, // 219: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	168, // 219: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
 	143, // 220: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
 	85,  // 221: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
 	143, // 222: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
@@ -15251,125 +15524,133 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	150, // 224: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
 	153, // 225: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
 	154, // 226: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	168, // 227: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	167, // 228: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	167, // 229: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	171, // 227: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	170, // 228: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	170, // 229: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
 	153, // 230: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	167, // 231: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	159, // 232: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	167, // 233: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	167, // 234: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	168, // 235: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	168, // 236: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	168, // 237: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
-	167, // 238: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	160, // 239: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	160, // 240: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	72,  // 241: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	73,  // 242: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	167, // 243: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	167, // 244: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	43,  // 245: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	43,  // 246: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 247: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 248: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 249: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 250: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	44,  // 251: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	46,  // 252: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	51,  // 253: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	51,  // 254: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	54,  // 255: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	57,  // 256: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	60,  // 257: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	26,  // 258: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	62,  // 259: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	151, // 260: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	12,  // 261: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 262: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	65,  // 263: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	69,  // 264: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	157, // 265: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	77,  // 266: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	90,  // 267: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	92,  // 268: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	94,  // 269: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	107, // 270: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	108, // 271: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	111, // 272: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	112, // 273: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	116, // 274: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	118, // 275: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	119, // 276: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	96,  // 277: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	99,  // 278: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	100, // 279: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	120, // 280: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	122, // 281: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	81,  // 282: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	132, // 283: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	126, // 284: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	128, // 285: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	140, // 286: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	144, // 287: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	146, // 288: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 289: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	139, // 290: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	102, // 291: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	105, // 292: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	155, // 293: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	9,   // 294: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 295: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 296: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	28,  // 297: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	45,  // 298: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	47,  // 299: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	52,  // 300: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	52,  // 301: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	55,  // 302: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	58,  // 303: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	61,  // 304: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	27,  // 305: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	63,  // 306: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	152, // 307: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	13,  // 308: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 309: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	66,  // 310: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	70,  // 311: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	158, // 312: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	78,  // 313: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	91,  // 314: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	93,  // 315: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	95,  // 316: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	109, // 317: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	109, // 318: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	113, // 319: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	113, // 320: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	117, // 321: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	117, // 322: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	117, // 323: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	97,  // 324: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	98,  // 325: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	101, // 326: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	121, // 327: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	123, // 328: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	82,  // 329: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	133, // 330: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	127, // 331: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	129, // 332: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	141, // 333: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	145, // 334: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	147, // 335: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 336: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	124, // 337: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	103, // 338: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	106, // 339: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	156, // 340: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	294, // [294:341] is the sub-list for method output_type
-	247, // [247:294] is the sub-list for method input_type
-	247, // [247:247] is the sub-list for extension type_name
-	247, // [247:247] is the sub-list for extension extendee
-	0,   // [0:247] is the sub-list for field type_name
+	170, // 231: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	161, // 232: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	170, // 233: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	170, // 234: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	171, // 235: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	171, // 236: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	171, // 237: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
+	159, // 238: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
+	171, // 239: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
+	170, // 240: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
+	160, // 241: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
+	160, // 242: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
+	169, // 243: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
+	170, // 244: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
+	170, // 245: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
+	170, // 246: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	162, // 247: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	162, // 248: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	72,  // 249: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	73,  // 250: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	170, // 251: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	170, // 252: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	43,  // 253: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	43,  // 254: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 255: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 256: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 257: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 258: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	44,  // 259: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	46,  // 260: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	51,  // 261: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	51,  // 262: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	54,  // 263: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	57,  // 264: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	60,  // 265: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	26,  // 266: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	62,  // 267: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	151, // 268: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	12,  // 269: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 270: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	65,  // 271: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	69,  // 272: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	157, // 273: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	77,  // 274: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	90,  // 275: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	92,  // 276: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	94,  // 277: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	107, // 278: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	108, // 279: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	111, // 280: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	112, // 281: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	116, // 282: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	118, // 283: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	119, // 284: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	96,  // 285: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	99,  // 286: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	100, // 287: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	120, // 288: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	122, // 289: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	81,  // 290: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	132, // 291: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	126, // 292: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	128, // 293: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	140, // 294: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	144, // 295: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	146, // 296: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 297: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	139, // 298: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	102, // 299: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	105, // 300: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	155, // 301: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	9,   // 302: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 303: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 304: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	28,  // 305: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	45,  // 306: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	47,  // 307: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	52,  // 308: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	52,  // 309: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	55,  // 310: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	58,  // 311: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	61,  // 312: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	27,  // 313: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	63,  // 314: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	152, // 315: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	13,  // 316: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 317: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	66,  // 318: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	70,  // 319: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	158, // 320: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	78,  // 321: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	91,  // 322: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	93,  // 323: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	95,  // 324: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	109, // 325: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	109, // 326: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	113, // 327: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	113, // 328: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	117, // 329: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	117, // 330: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	117, // 331: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	97,  // 332: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	98,  // 333: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	101, // 334: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	121, // 335: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	123, // 336: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	82,  // 337: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	133, // 338: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	127, // 339: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	129, // 340: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	141, // 341: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	145, // 342: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	147, // 343: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 344: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	124, // 345: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	103, // 346: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	106, // 347: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	156, // 348: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	302, // [302:349] is the sub-list for method output_type
+	255, // [255:302] is the sub-list for method input_type
+	255, // [255:255] is the sub-list for extension type_name
+	255, // [255:255] is the sub-list for extension extendee
+	0,   // [0:255] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -15420,14 +15701,15 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[152].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[156].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[157].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[158].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[159].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[160].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   166,
+			NumMessages:   169,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

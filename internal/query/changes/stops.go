@@ -1,0 +1,194 @@
+package changes
+
+import (
+	"math"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+const (
+	// minStop is the time that a stop must exceed. With less, the points of a sender that lags would count as missing.
+	// With more, an outage of five minutes, which may have only four whole steps, would be missed.
+	minStop = 4 * int64(window.Minute)
+
+	// stopBase is the number of steps that give the usual traffic. With more, a steep evening would look like a stop.
+	// With fewer, so would the end of a burst.
+	stopBase = 30
+
+	// minSteadyRate is the least number of requests a second that counts as steady traffic. With fewer, one client that
+	// takes a break would be an outage. A higher one would leave more small services unwatched.
+	minSteadyRate = 0.05
+
+	// A lull begins with a step that has at most lullShare of the usual requests, and ends before one that has more than
+	// returnShare. It is a stop if it has at most stopShare as a whole. Higher shares would list a service that has only
+	// shed some load, and lower ones would miss one that still gets its health checks.
+	stopShare   = 0.15
+	lullShare   = 1.0 / 3
+	returnShare = 0.5
+
+	// oftenQuietShare is the share of the earlier time in pauses from which a series counts as a job, unless earlier days
+	// show otherwise. With a lower one, a long outage would hide the next. With a higher one, more jobs would be listed.
+	oftenQuietShare = 0.3
+
+	// A pause of an earlier day counts as the same if it began up to an hour earlier, or up to one of these later. The
+	// longer time is for series that are often quiet. Longer times hide more outages just before closing time, and shorter
+	// ones list jobs whose length varies.
+	dailySlack      = 30 * int64(window.Minute)
+	quietDailySlack = 2 * int64(window.Hour)
+)
+
+// findLulls returns the times in which steady traffic has clearly fallen for long enough. They may overlap.
+func (t *Traffic) findLulls() (lulls []Disruption) {
+	busiest := 0.0
+	for from := 1; from < len(t.requests); from++ {
+		// This rules out most steps without the cost of a median.
+		busiest = max(busiest, t.requests[from-1])
+		if t.requests[from] > lullShare*busiest || t.requests[from] >= t.requests[from-1] {
+			continue
+		}
+
+		base := max(0, from-stopBase)
+		usual := usualRequests(t.requests[base:from])
+		if usual < minSteadyRate*float64(t.step) || t.requests[from] > lullShare*usual || t.requests[from-1] <= lullShare*usual {
+			continue
+		}
+
+		to := from + 1
+		for to < len(t.requests) && t.requests[to] <= returnShare*usual {
+			to++
+		}
+
+		// The newest points of a lull that lasts may still be on their way.
+		span := t.span(from, to)
+		hasEnded := to < len(t.requests)
+		if span.Seconds() < max(minStop, t.step) || !hasEnded && span.Seconds() == minStop {
+			continue
+		}
+
+		d := t.describe(window.DisruptionStopped, base, from, to)
+		d.HasEnded = hasEnded
+		d.usual = usual
+		lulls = append(lulls, d)
+	}
+	return lulls
+}
+
+// usualRequests returns the mean of some steps without their bursts, or 0 if too few have requests. A plain median would
+// be 0 for a sender whose interval is several steps.
+func usualRequests(steps []float64) float64 {
+	busy := slices.DeleteFunc(slices.Clone(steps), func(n float64) bool { return n == 0 })
+	if len(busy) < minTrafficBase {
+		return 0
+	}
+	return median(busy) * float64(len(busy)) / float64(len(steps))
+}
+
+// FindStops returns the times in which steady traffic has ended or fallen to a small part, unless it regularly does. They
+// are ascending, and may overlap. The caller must still rule out each with IsDaily.
+func (t *Traffic) FindStops() (stops []Disruption) {
+	for _, d := range t.findLulls() {
+		steps := float64(t.span(d.from, d.to).Seconds()) / float64(t.step)
+		expected := d.usual * steps
+		remaining := total(t.requests[d.from:d.to])
+		if remaining > stopShare*expected || !fallExceedsChance(float64(d.Before.Count), expected, remaining, t.trials()) {
+			continue
+		}
+
+		// After a gap, the next cumulative point brings the requests that seemed to be missing.
+		next := t.requests[d.to:min(d.to+2, len(t.requests))]
+		if d.HasEnded && total(next)-d.usual*float64(len(next)) > expected/2 {
+			continue
+		}
+
+		// A quiet night is no excuse for silence, so only pauses of about the same depth count.
+		d.lull = min(lullShare*d.usual, 3*remaining/steps+d.usual/20)
+		isPaused := func(i int) bool { return t.requests[i] <= d.lull }
+		if t.isRegular(d, isPaused) {
+			continue
+		}
+
+		// A pause in which the history begins may have had any length.
+		quiet := 0
+		for _, pause := range t.findRuns(1, isPaused) {
+			if pause.to <= d.from && (pause.from == 0 || d.isSimilar(pause)) {
+				quiet += pause.to - pause.from
+			}
+		}
+
+		// The first pause of a new job has no earlier one, but is long for the time before it.
+		isFirstPause := d.HasEnded && 4*(d.to-d.from) >= 3*d.from
+		d.isOftenQuiet = isFirstPause || float64(quiet) >= oftenQuietShare*float64(d.from)
+		stops = append(stops, d)
+	}
+	return stops
+}
+
+// fallExceedsChance reports whether a number of requests is further below the expected one than chance would give in any
+// of a number of trials. The expectation rests on a base of some requests.
+func fallExceedsChance(base, expected, actual, trials float64) bool {
+	share := expected / (base + expected) // of all requests, if the rate were unchanged
+	logRatio := logLikelihood(actual, base+actual) - actual*math.Log(share) - base*math.Log1p(-share)
+	return logRatio > math.Log(trials)
+}
+
+func total(values []float64) (sum float64) {
+	for _, v := range values {
+		sum += v
+	}
+	return sum
+}
+
+// IsDaily reports whether earlier days explain a stop: the series pauses at that time of the day or the week, or it is
+// often quiet and no day shows that it should be busy now. read returns the counts of a span, in the steps of t.
+func (t *Traffic) IsDaily(stop Disruption, read func(window.Span) ([]window.Requests, error)) (bool, error) {
+	const day = int64(window.Day)
+	if day%t.step != 0 || t.step == day { // the history has many days already
+		return stop.isOftenQuiet, nil
+	}
+
+	slack := dailySlack
+	if stop.isOftenQuiet {
+		slack = quietDailySlack
+	}
+	minLength := max(1, min((stop.to-stop.from)/2, int(dailySlack/t.step)))
+	since := t.span(stop.from, stop.to).From
+	today := window.Span{From: since - max(int64(window.Hour), 2*t.step), To: since + slack + int64(minLength)*t.step}
+	today = today.Outward(window.Width(t.step))
+
+	// A day that was quiet throughout, such as a Sunday, is neither.
+	examine := func(daysAgo int64) (hasPaused, wasBusy bool, _ error) {
+		span := window.Span{From: today.From - daysAgo*day, To: today.To - daysAgo*day}
+		counts, err := read(span)
+		earlier := Search{Span: span}.NewTraffic(counts, span.From, window.Width(t.step))
+
+		firstBusy := slices.IndexFunc(earlier.requests, func(n float64) bool { return n > lullShare*stop.usual })
+		if firstBusy < 0 {
+			return false, false, err
+		}
+		pauses := earlier.findRuns(minLength, func(i int) bool { return i > firstBusy && earlier.requests[i] <= stop.lull })
+		return len(pauses) > 0, len(pauses) == 0, err
+	}
+
+	paused, busy := 0, 0
+	for daysAgo := int64(1); daysAgo <= 7; daysAgo++ {
+		hasPaused, wasBusy, err := examine(daysAgo)
+		if err != nil {
+			return false, err
+		}
+
+		switch {
+		case wasBusy:
+			busy++
+		case hasPaused && paused > 0:
+			return true, nil
+		case hasPaused && daysAgo == 7:
+			// A single pause may have been an incident, which the week before would show.
+			_, wasBusy, err := examine(14)
+			return !wasBusy, err
+		case hasPaused:
+			paused++
+		}
+	}
+	return busy <= paused && (paused > 0 || stop.isOftenQuiet), nil
+}

@@ -1,0 +1,135 @@
+package changes
+
+import (
+	"math"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+const (
+	// minTrafficBase is the least number of steps with requests before a disruption. With fewer, any short run of a
+	// program would be a service that has stopped. With more, a new service would go unwatched for longer.
+	minTrafficBase = 5
+
+	// searchesPerFalseRow is the number of searches of a name in which chance may give one disruption. It is high because
+	// a search has many names, and because real requests come in bursts. A higher one would need more requests.
+	searchesPerFalseRow = 1e4
+)
+
+// Traffic holds the numbers of requests of one series in consecutive steps, and finds its disruptions.
+type Traffic struct {
+	search Search // its Span ends at the present, or earlier
+	step   int64
+
+	counts []window.Requests // as they were read
+
+	// The elements of these are the steps, the first of which begins at start. The last may be incomplete.
+	start            int64
+	requests, failed []float64
+}
+
+// Disruption is a time in which a series had too few requests, or too many that failed.
+type Disruption struct {
+	Kind window.DisruptionKind
+	// Before ends a step before After, because that step may have the first affected requests.
+	Before, After window.Requests
+	HasEnded      bool
+
+	from, to int // the steps of After
+
+	// These are set for a stop. Its usual and lull are numbers of requests in a step: before it, and the most that a
+	// pause of the same depth may have.
+	usual, lull  float64
+	isOftenQuiet bool
+}
+
+// NewTraffic returns the traffic of a series from start on, which is a multiple of step. The counts are ascending, and
+// omit the spans without requests. A count of several steps is spread evenly over them.
+func (search Search) NewTraffic(counts []window.Requests, start int64, step window.Width) *Traffic {
+	t := &Traffic{search: search, step: int64(step), counts: counts, start: start}
+	length := max(0, (step.Ceil(search.Span.To)-start)/t.step)
+	t.requests = make([]float64, length)
+	t.failed = make([]float64, length)
+
+	for _, c := range counts {
+		from := (step.Floor(c.Span.From) - start) / t.step
+		to := (step.Ceil(c.Span.To) - start) / t.step
+		for i := max(from, 0); i < min(to, length); i++ {
+			t.requests[i] += float64(c.Count) / float64(to-from)
+			t.failed[i] += float64(c.Failed) / float64(to-from)
+		}
+	}
+	return t
+}
+
+// Suspect returns the steps in which FindStops or FindFailures might find a disruption if the counts began earlier and
+// were all of single steps. It is a lenient test, which lets the caller read few counts of most series.
+func (t *Traffic) Suspect() []window.Span {
+	var spans []window.Span
+	for _, d := range slices.Concat(t.findLulls(), t.findFailureRuns(t.trials()/searchesPerFalseRow)) {
+		spans = append(spans, d.After.Span)
+	}
+	return spans
+}
+
+// span returns the time of the steps in [from, to), without the future.
+func (t *Traffic) span(from, to int) window.Span {
+	return window.Span{From: t.start + int64(from)*t.step, To: min(t.start+int64(to)*t.step, t.search.Span.To)}
+}
+
+// describe returns a disruption in the steps [from, to), whose base begins at a step.
+func (t *Traffic) describe(kind window.DisruptionKind, base, from, to int) Disruption {
+	return Disruption{Kind: kind, Before: t.sum(base, from-1), After: t.sum(from, to), from: from, to: to}
+}
+
+// sum returns the exact counts of the steps in [from, to). Its span is wider if they were not read in single steps.
+func (t *Traffic) sum(from, to int) window.Requests {
+	span := t.span(from, to)
+	total := window.Requests{Span: span}
+
+	for _, c := range t.counts {
+		if c.Span.Overlaps(span) {
+			total.Span.From = min(total.Span.From, c.Span.From)
+			total.Span.To = max(total.Span.To, c.Span.To)
+			total.Count += c.Count
+			total.Failed += c.Failed
+		}
+	}
+	return total
+}
+
+// trials returns the limit for the test for chance: a disruption could have begun in each step of each group.
+func (t *Traffic) trials() float64 {
+	return searchesPerFalseRow * float64(max(1, t.search.Groups)) * math.Ceil(float64(t.search.Span.Seconds())/float64(t.step))
+}
+
+// run is the steps in [from, to).
+type run struct{ from, to int }
+
+// findRuns returns the longest runs of steps that meet a condition, if they have a least length.
+func (t *Traffic) findRuns(minLength int, isMet func(step int) bool) (runs []run) {
+	from := 0
+	for i := range len(t.requests) + 1 {
+		if i < len(t.requests) && isMet(i) {
+			continue
+		}
+		if i-from >= max(1, minLength) {
+			runs = append(runs, run{from, i})
+		}
+		from = i + 1
+	}
+	return runs
+}
+
+// isSimilar reports whether a run lies outside a disruption, and is at least half as long.
+func (d Disruption) isSimilar(r run) bool {
+	return (r.to <= d.from || r.from >= d.to) && r.to-r.from >= (d.to-d.from)/2
+}
+
+// isRegular reports whether the condition of a disruption is met in two similar runs, and first in the earlier half of the
+// traffic. So one earlier incident does not hide the next, and neither does a crash loop after hours without one.
+func (t *Traffic) isRegular(d Disruption, isMet func(step int) bool) bool {
+	similar := slices.DeleteFunc(t.findRuns(1, isMet), func(r run) bool { return !d.isSimilar(r) })
+	return len(similar) >= 2 && min(similar[0].from, d.from) < len(t.requests)/2
+}

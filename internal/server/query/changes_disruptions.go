@@ -1,0 +1,330 @@
+package query
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/query/changes"
+	"github.com/distributed-median-tracker/dmt/internal/query/failure"
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
+	"github.com/distributed-median-tracker/dmt/internal/render/plot"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+const (
+	// disruptionLookback is the age up to which a disruption is listed although it began before the window. With less, a
+	// dead service would look healthy sooner. With more, a retired one would be listed for longer.
+	disruptionLookback = 6 * int64(window.Hour)
+
+	// minTrafficHistory is the least history before a possible disruption. With less, an hourly pause would not show as
+	// regular in a short window.
+	minTrafficHistory = historyWindows * int64(window.Hour)
+
+	// disruptionBudgetWarning accompanies a result that may lack disruptions.
+	disruptionBudgetWarning = "for lack of time, some names were not searched for stopped or failing services: " +
+		"select fewer names, or run dmt changes with --timeout 1m"
+)
+
+// disruptionFinder searches for the services that have stopped or are failing. It is safe for concurrent use if its
+// source is.
+type disruptionFinder struct {
+	requestCounter
+	groupBy []string
+	budget  *timeBudget
+
+	// A disruption must overlap searched, which ends at the present or earlier, and begin at earliest or later.
+	searched window.Span
+	earliest int64
+	end      int64 // that of searched, at the end of a bucket
+
+	scales []scale // the shortest steps first
+}
+
+// scale is one resolution at which the end of the window is searched.
+type scale struct {
+	step    window.Width
+	windows []window.Span // those that are read of every name; the first may be longer than a step
+	history int64         // the seconds that are read before a possible disruption
+}
+
+// disruptionRow is a disruption of one group of one name.
+type disruptionRow struct {
+	window.Disruption
+	whole window.Selector // of all groups of the name
+	step  int64
+
+	group      string // as in stepSeries; empty for a whole name
+	hasService bool   // some label of the group has a value
+}
+
+// newcomer is a group whose requests began within the time that was read.
+type newcomer struct {
+	whole  window.Selector
+	labels []window.Label // select the group within whole
+	group  string
+	first  window.Span // the first span with requests
+	later  window.Requests
+}
+
+// nameDisruptions is the result of the search for disruptions in one selector.
+type nameDisruptions struct {
+	rows      []disruptionRow
+	newcomers []newcomer
+	warning   string
+}
+
+// lookback returns the span in which a disruption must have begun.
+func (e examiner) lookback() window.Span {
+	return window.Span{From: max(window.MinTime, min(e.searched.From, e.end-disruptionLookback)), To: e.searched.To}
+}
+
+// findDisruptions returns the disruptions of some selectors, the most urgent first. Each has a row for each name or group
+// that shows it, of which the first describes it.
+func (e examiner) findDisruptions(
+	ctx context.Context, selectors []window.Selector, rule failure.Rule, now int64,
+) (incidents [][]disruptionRow, warnings []string, _ error) {
+	f := disruptionFinder{groupBy: e.groupBy, budget: &timeBudget{until: e.budget.until}, end: e.end}
+	f.searched = window.Span{From: e.searched.From, To: min(e.searched.To, now)}
+	f.earliest = e.lookback().From
+	if f.searched.From >= f.searched.To || len(selectors) == 0 {
+		return nil, nil, nil
+	}
+	f.scales = e.planScales()
+
+	var err error
+	filter := storage.Filter{Names: slices.Compact(lists.Map(selectors, window.Selector.Name)), Span: e.lookback()}
+	if f.requestCounter, err = newRequestCounter(ctx, e.source, rule, filter); err != nil {
+		return nil, nil, err
+	}
+	if warnings, err = f.unusedRuleWarnings(ctx, filter); err != nil {
+		return nil, nil, err
+	}
+
+	results := make([]nameDisruptions, len(selectors))
+	err = ReadEach(ctx, e.source, len(selectors), func(ctx context.Context, i int) error {
+		return f.examineOrSkip(ctx, selectors[i], &results[i])
+	})
+	if err != nil {
+		return nil, nil, err
+	}
+
+	var rows []disruptionRow
+	var newcomers []newcomer
+	for _, r := range results {
+		rows = append(rows, r.rows...)
+		newcomers = append(newcomers, r.newcomers...)
+		if r.warning != "" {
+			warnings = append(warnings, r.warning)
+		}
+	}
+	if f.budget.hasSkipped.Load() {
+		warnings = append(warnings, disruptionBudgetWarning)
+	}
+
+	if rows, err = f.dropReplaced(ctx, rows, newcomers); err != nil {
+		return nil, nil, err
+	}
+	incidents, err = f.joinRows(ctx, rows, selectors)
+	return incidents, warnings, err
+}
+
+// planScales returns the resolutions of the search. The end of a long window is also searched in shorter steps, because a
+// disruption that has just begun is a small part of a long one.
+func (e examiner) planScales() []scale {
+	stepFor := func(span window.Span, limit int) window.Width {
+		return plot.Step(span, e.tiers[e.tiers.Finest(span.From, e.fleetCutoffs)].Width, limit)
+	}
+
+	// Senders commonly report once a minute, so shorter steps would often be empty.
+	recent := window.Span{From: min(e.searched.From, e.end-leadSteps*int64(window.Minute)), To: e.end}
+	if e.step >= changes.LongStep {
+		recent.From = e.end - int64(window.Hour)
+	}
+	recent.From = (10 * window.Minute).Floor(recent.From)
+	step := stepFor(recent, plot.Steps(recent, window.Minute))
+	recent.From = step.Floor(recent.From)
+
+	// Of the hours before, a few counts suffice to tell whether a disruption may have begun there.
+	hours := plot.Step(window.Span{From: 0, To: int64(window.Hour)}, step, 1)
+	earlier := window.Span{From: hours.Floor(e.end-disruptionLookback) - int64(hours), To: recent.From}
+	scales := []scale{{step, slices.Concat(splitSpan(earlier, hours), splitSpan(recent, step)), minTrafficHistory}}
+
+	for span := (window.Span{From: e.searched.From, To: e.end}); e.step >= changes.LongStep && span.From < recent.From; {
+		step := stepFor(span, maxChangeSteps)
+		read := window.Span{From: step.Floor(span.From) - leadSteps*int64(step), To: e.end}
+		scales = slices.Insert(scales, 1, scale{step, splitSpan(read, step), historyWindows * span.Seconds()})
+
+		// A stop needs a whole step after the one in which it began.
+		rest := 3 * int64(step)
+		if rest <= disruptionLookback || rest >= span.Seconds() {
+			break
+		}
+		span.From = e.end - rest
+	}
+	return scales
+}
+
+// unusedRuleWarnings names the labels of a given rule that no metric has, since they may be mistyped.
+func (f disruptionFinder) unusedRuleWarnings(ctx context.Context, filter storage.Filter) (warnings []string, _ error) {
+	if f.rule.IsDefault() {
+		return nil, nil
+	}
+
+	used, err := f.source.LabelNames(ctx, filter)
+	for _, label := range f.rule.Labels() {
+		// Only failed requests have an error type.
+		if label != failure.ErrorTypeLabel && !slices.Contains(used, label) && !slices.Contains(used, window.ResourcePrefix+label) {
+			warnings = append(warnings, fmt.Sprintf("no examined metric has the label %q, so it marks no request as failed", label))
+		}
+	}
+	return warnings, err
+}
+
+// examineOrSkip searches a selector at each scale. It turns an error that concerns no other metric into a warning.
+func (f disruptionFinder) examineOrSkip(ctx context.Context, selector window.Selector, result *nameDisruptions) error {
+	for _, s := range f.scales {
+		if f.budget.isSpent() {
+			return nil
+		}
+
+		err := f.examine(ctx, selector, s, result)
+		if isAboutOneMetric(err) {
+			result.warning = fmt.Sprintf("%s was not searched for stopped or failing services: %v", selector.Name(), err)
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// examine adds the disruptions of the groups of a selector at one scale to a result.
+func (f disruptionFinder) examine(ctx context.Context, selector window.Selector, s scale, result *nameDisruptions) error {
+	groups, err := f.readWithFailures(ctx, selector, f.groupBy, s.windows)
+	if err != nil {
+		return err
+	}
+
+	search := changes.Search{Span: f.searched, Groups: len(groups)}
+	labels := shortenLabels(lists.Map(groups, func(g groupCounts) []window.Label { return g.labels }))
+	for i, group := range groups {
+		row := disruptionRow{whole: selector, step: int64(s.step), group: display.Labels(group.labels)}
+		row.hasService = slices.ContainsFunc(group.labels, func(l window.Label) bool { return l.Value != "" })
+
+		if first := group.counts[0].Span; first.From > s.windows[0].From {
+			result.newcomers = append(result.newcomers, newcomer{selector, labels[i], row.group, first, sumRequests(group.counts[1:])})
+		}
+		if err := f.judge(ctx, search, s, row, labels[i], group.counts, result); err != nil {
+			return err
+		}
+	}
+
+	// Services that are each too sparse to judge can still fall silent together.
+	isStop := func(row disruptionRow) bool { return row.Kind != window.DisruptionFailing }
+	if len(groups) < 2 || slices.ContainsFunc(result.rows, isStop) {
+		return nil
+	}
+	var all []window.Requests
+	for _, group := range groups {
+		for _, c := range group.counts {
+			all = append(all, window.Requests{Span: c.Span, Count: c.Count})
+		}
+	}
+
+	var whole nameDisruptions
+	err = f.judge(ctx, changes.Search{Span: f.searched}, s, disruptionRow{whole: selector, step: int64(s.step)}, nil, all, &whole)
+	for _, row := range whole.rows {
+		if isStop(row) && row.After.Count == 0 {
+			row.Kind = window.DisruptionSilent
+			result.rows = append(result.rows, row)
+		}
+	}
+	return err
+}
+
+// judge adds the disruptions of one group to a result, unless that has them already. The row identifies the group, labels
+// select it, and counts are those of the windows of the scale.
+func (f disruptionFinder) judge(
+	ctx context.Context, search changes.Search, s scale,
+	row disruptionRow, labels []window.Label, counts []window.Requests, result *nameDisruptions,
+) error {
+	first := window.MaxTime
+	for _, c := range counts {
+		first = min(first, c.Span.From)
+	}
+	suspects := search.NewTraffic(counts, s.step.Floor(first), s.step).Suspect()
+	suspects = slices.DeleteFunc(suspects, func(span window.Span) bool { return !span.Overlaps(f.searched) })
+	if len(suspects) == 0 || f.budget.isSpent() {
+		return nil
+	}
+
+	selector, err := narrowSelector(row.whole, labels...)
+	if err != nil {
+		return err
+	}
+	since := slices.MinFunc(suspects, func(a, b window.Span) int { return int(a.From - b.From) }).From
+	traffic, err := f.readHistory(ctx, search, selector, s.step, s.step.Floor(since-s.history))
+	if err != nil {
+		return err
+	}
+
+	for _, d := range slices.Concat(traffic.FindStops(), traffic.FindFailures()) {
+		row.Disruption = window.Disruption{
+			Kind: d.Kind, Name: selector.Name(), Metric: window.Metric(selector.String()), Before: d.Before, After: d.After, HasEnded: d.HasEnded,
+		}
+		if d.After.Span.From < f.earliest || !d.After.Span.Overlaps(f.searched) || slices.ContainsFunc(result.rows, row.repeats) {
+			continue
+		}
+
+		if d.Kind == window.DisruptionStopped {
+			isDaily, err := traffic.IsDaily(d, func(span window.Span) ([]window.Requests, error) {
+				return f.readTotal(ctx, selector, splitSpan(span, s.step)...)
+			})
+			if err != nil {
+				return err
+			}
+			if isDaily {
+				continue
+			}
+			row.Before.Failed, row.After.Failed = 0, 0
+		} else if row.FailedLabels, err = f.findFailedLabels(ctx, selector, d.After.Span); err != nil {
+			return err
+		}
+		result.rows = append(result.rows, row)
+	}
+	return nil
+}
+
+// readHistory returns the traffic of a selector in single steps, from a time on or else from its first value.
+func (f disruptionFinder) readHistory(
+	ctx context.Context, search changes.Search, selector window.Selector, step window.Width, from int64,
+) (*changes.Traffic, error) {
+	// The time before the first value is no pause. That between two runs of a job is one.
+	first, err := f.findFirstRequest(ctx, selector)
+	if err != nil {
+		return nil, err
+	}
+	from = max(from, step.Floor(min(first, f.end)))
+
+	var counts []window.Requests
+	groups, err := f.readWithFailures(ctx, selector, nil, splitSpan(window.Span{From: from, To: f.end}, step))
+	if len(groups) > 0 {
+		counts = groups[0].counts
+	}
+	return search.NewTraffic(counts, from, step), err
+}
+
+// sumRequests adds up some ascending counts.
+func sumRequests(counts []window.Requests) (sum window.Requests) {
+	if len(counts) > 0 {
+		sum.Span = window.Span{From: counts[0].Span.From, To: counts[len(counts)-1].Span.To}
+	}
+	for _, c := range counts {
+		sum.Count += c.Count
+	}
+	return sum
+}
