@@ -71,7 +71,12 @@ func (t *Traffic) findFailureRuns(trials float64) (runs []Disruption) {
 		base := steps[max(0, first-failureBase) : first-1]
 		usual := t.usualFailures(base)
 		limit := raiseShare(usual.share(), (1+minFailureOdds)/2, minFailureRise/2)
-		if share <= limit || previous > limit {
+		if share <= limit {
+			continue
+		}
+
+		// Within a rise, only a jump begins another one.
+		if len(runs) > 0 && steps[first] < runs[len(runs)-1].to && share < minFailureOdds*previous {
 			continue
 		}
 

@@ -50,7 +50,12 @@ func (t *Traffic) findLulls() (lulls []Disruption) {
 
 		base := max(0, from-stopBase)
 		usual := usualRequests(t.requests[base:from])
-		if usual < minSteadyRate*float64(t.step) || t.requests[from] > lullShare*usual || t.requests[from-1] <= lullShare*usual {
+		if usual < minSteadyRate*float64(t.step) || t.requests[from] > lullShare*usual {
+			continue
+		}
+
+		// Within a lull, another one begins only when its traffic has become the usual one.
+		if len(lulls) > 0 && from < lulls[len(lulls)-1].to && t.requests[from-1] <= lullShare*usual {
 			continue
 		}
 

@@ -162,8 +162,10 @@ func TestChanges_ListsFailingServices(t *testing.T) {
 			stretch{`a{__res_job="y",code="200"}`, 10, 0, 10, 50},
 			stretch{`a{__res_job="y",code="503",error_type="503"}`, 10, 0, 30, 1},
 			stretch{`a{__res_job="y",code="500"}`, 10, 0, 20, 1},
+			stretch{`timeouts{code="200"}`, 90, 0, 60, 50}, stretch{`timeouts{code="504"}`, 10, 0, 20, 9000},
 
 			stretch{`slow{status="200"}`, 90, 10, 60, 5}, stretch{`slow{status="200"}`, 10, 0, 30, 500}, stretch{`slow{status="500"}`, 10, 0, 30, 500},
+			stretch{`mix{code="200"}`, 90, 10, 60, 500}, stretch{`mix{code="200"}`, 90, 0, 6, 1}, stretch{`mix{code="502"}`, 10, 0, 60, 1},
 			stretch{`rpc{result="ok"}`, 90, 0, 30, 5}, stretch{`rpc{result="lost"}`, 10, 0, 30, 5},
 			stretch{`worse{code="200"}`, 150, 10, 600, 5}, stretch{`worse{code="500"}`, 50, 10, 30, 5}, stretch{`worse{code="500"}`, 10, 0, 600, 5},
 			stretch{`gone{code="200"}`, 90, 20, 60, 5}, stretch{`gone{code="500"}`, 20, 10, 60, 5},
@@ -171,6 +173,8 @@ func TestChanges_ListsFailingServices(t *testing.T) {
 
 		// A request with two marks counts once, and fast failures are no improvement.
 		s.want(named("a"), `a{job="y",*} failing 10: 500 of 600 requests, most often with code="503",error_type="503"; so [a{job="y",*} faster]`)
+		s.want(named("timeouts"), `timeouts{*} failing 10: 200 of 800 requests, most often with code="504"; so [timeouts{*} slower]`)
+		s.want(named("mix"), `mix{*} failing 10: 600 of 660 requests, most often with code="502"; so [mix{*} faster]`)
 		s.want(named("slow"), `slow{*} failing 10: 300 of 600 requests, most often with status="500"`, "slow{*} slower")
 		s.want(named("worse"), `worse{*} failing 10: 6000 of 6000 requests, most often with code="500"`)
 		s.want(named("gone"),

@@ -225,6 +225,12 @@ func (e examiner) findCause(ctx context.Context, row changeRow, incidents [][]di
 				continue
 			}
 
+			// The successful requests are no fair sample if they are a minority.
+			isMostlyFailed := 2*d.After.Failed > d.After.Count
+			if isMostlyFailed && row.group == d.group && row.change.Change == window.Faster {
+				return i, nil
+			}
+
 			if d.Kind == window.DisruptionFailing {
 				failing[d.group] = true
 			} else {

@@ -293,7 +293,7 @@ var limitKinds = []sceneKind{
 	{"dies in the last half hour of the office", func(s *scene) {
 		s.searchOnWeekday(18*hour, 18*hour)
 		s.keepOfficeHours()
-		s.die()
+		s.lasting(window.DisruptionStopped)
 		s.since = s.now - s.between(5*minute, 30*minute)
 		s.fallTo(0)
 	}},

@@ -1,0 +1,70 @@
+package changes
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// trafficOf returns the traffic of some minutes from the time 0 on. failed may be shorter than requests.
+func trafficOf(requests, failed []uint64) *Traffic {
+	var counts []window.Requests
+	for i, n := range requests {
+		c := window.Requests{Span: window.Span{From: 60 * int64(i), To: 60 * int64(i+1)}, Count: n}
+		if i < len(failed) {
+			c.Failed = failed[i]
+		}
+		counts = append(counts, c)
+	}
+	return Search{Span: window.Span{From: 0, To: 60 * int64(len(requests))}}.NewTraffic(counts, 0, window.Minute)
+}
+
+func minutesOf(n uint64, minutes int) []uint64 { return slices.Repeat([]uint64{n}, minutes) }
+
+// The limit for a step moves with its base, so the step before an outage can lie between two limits.
+func TestTraffic_FindsAnOutageWhateverTheStepBefore(t *testing.T) {
+	for before := range uint64(120) {
+		failed := slices.Concat([]uint64{1, 0, 0, 1, 0, 0, before, 57}, minutesOf(119, 6))
+		if got := trafficOf(minutesOf(119, len(failed)), failed).FindFailures(); len(got) != 1 || got[0].HasEnded {
+			t.Errorf("FindFailures after a step with %d failures = %+v, want one that lasts", before, got)
+		}
+
+		requests := slices.Concat([]uint64{300, 100, 300, 100, 300, 100, 300, 100, 0, 0, 300, before}, minutesOf(0, 6))
+		if got := trafficOf(requests, nil).FindStops(); len(got) == 0 || got[0].HasEnded {
+			t.Errorf("FindStops after a step with %d requests = %+v, want one that lasts", before, got)
+		}
+	}
+}
+
+func TestTraffic_ListsACrashLoopButNoJob(t *testing.T) {
+	loop := slices.Repeat(slices.Concat(minutesOf(60, 6), minutesOf(0, 6)), 4)
+	if got := trafficOf(slices.Concat(minutesOf(60, 200), loop), nil).FindStops(); len(got) != 4 {
+		t.Errorf("FindStops of a crash loop = %d stops, want 4", len(got))
+	}
+	if got := trafficOf(slices.Repeat(loop, 5), nil).FindStops(); len(got) != 0 {
+		t.Errorf("FindStops of a job = %d stops, want none", len(got))
+	}
+}
+
+func TestTraffic_NeedsEnoughRequests(t *testing.T) {
+	f := func(perMinute uint64, silentMinutes, want int) {
+		t.Helper()
+		if got := trafficOf(slices.Concat(minutesOf(perMinute, 60), minutesOf(0, silentMinutes)), nil).FindStops(); len(got) != want {
+			t.Errorf("FindStops of %d requests a minute, then none for %d = %d stops, want %d", perMinute, silentMinutes, len(got), want)
+		}
+	}
+	f(2, 50, 0) // sparse
+	f(3, 50, 1)
+	f(60, 5, 1)
+	f(60, 4, 0) // on their way
+
+	// These can be chance.
+	if got := trafficOf(slices.Concat(minutesOf(3, 6), minutesOf(0, 5)), nil).FindStops(); len(got) != 0 {
+		t.Errorf("FindStops of 18 requests in 6 minutes, then none in 5 = %+v, want none", got)
+	}
+	failed := slices.Concat(minutesOf(0, 10), minutesOf(1, 3))
+	if got := trafficOf(minutesOf(2, len(failed)), failed).FindFailures(); len(got) != 0 {
+		t.Errorf("FindFailures of 3 in 6 requests after none in 20 = %+v, want none", got)
+	}
+}
