@@ -359,7 +359,13 @@ func (c *Client) Changes(ctx context.Context, q window.ChangesQuery) (window.Cha
 
 	request := api.ChangesQueryToProto(q)
 	request.Partial = c.allowPartial()
-	res, err := callUnary(context.WithValue(ctx, longAttemptsKey{}, true), c, (*member).Changes, request)
+	ctx = context.WithValue(ctx, longAttemptsKey{}, true)
+	res, err := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.ChangesResponse], error) {
+		// With Connect's user agent, a member responds as to the client of 0.6.0.
+		req := connect.NewRequest(request)
+		req.Header().Set("User-Agent", "dmt")
+		return m.Changes(ctx, req)
+	})
 	if err != nil {
 		return window.Changes{}, reportOldMember(err)
 	}

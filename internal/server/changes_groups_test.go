@@ -4,12 +4,19 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net/http"
 	"reflect"
 	"strings"
 	"testing"
 
+	"connectrpc.com/connect"
+
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
+	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -100,6 +107,32 @@ func TestChanges_CausesAndMoversHaveTheLabelsOfTheService(t *testing.T) {
 		slow.metric, slow.node = `node{job="auth"}`, "web-2"
 		f(append(servicesOf(`node{job=%q}`, 1, 1, 1, 1), slow),
 			`node{job="auth",*} median slower 12 node web-2 about 5 times slower`, `job="auth", node web-2`)
+	})
+}
+
+func TestChanges_EachReleasedClientGetsTheLabelsThatItExpects(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+		addPast(t, cluster, servicesOf(`whole{job=%q}`, 5, 1, 1, 1)...)
+		httpClient := &http.Client{Transport: &http.Transport{DialContext: memnet.Shared.DialContext}}
+		defer httpClient.CloseIdleConnections()
+		tracker := dmtv1connect.NewTrackerClient(httpClient, "http://"+cluster.Addr(0))
+
+		for release, wantMovers := range map[string]int{"0.5.0": 1, "0.6.0": 0} {
+			req := connect.NewRequest(&dmtv1.ChangesRequest{})
+			if release == "0.6.0" {
+				req.Header().Set(api.MembersHeader, api.MemberList{}.Digest())
+			}
+
+			res, err := tracker.Changes(t.Context(), req)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if changes := res.Msg.GetChanges(); len(changes) != 1 || len(changes[0].GetMovers()) != wantMovers {
+				t.Errorf("the client of %s gets %v, want one change with %d movers", release, changes, wantMovers)
+			}
+		}
 	})
 }
 

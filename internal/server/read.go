@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -178,6 +179,13 @@ func (s *readService) Changes(
 	q, err := api.ChangesQueryFromProto(req.Msg, now)
 	if err != nil {
 		return nil, s.errors.Map(err)
+	}
+
+	// The command of 0.6.0 takes a service's labels from the selector, and would print them twice. Its client
+	// is the only one that asks for the members and has Connect's user agent.
+	header := req.Header()
+	if header.Get(api.MembersHeader) != "" && strings.HasPrefix(header.Get("User-Agent"), "connect-go/") {
+		ctx = query.WithoutGroupLabels(ctx)
 	}
 
 	return runRead(ctx, s, requestOf(req.Msg), func(ctx context.Context, source query.Source) (*dmtv1.ChangesResponse, error) {

@@ -372,9 +372,18 @@ func explainChanges(ctx context.Context, source Source, result *window.Changes, 
 
 		c.Causes = e.Causes
 		c.Movers = e.Movers
-		addGroupLabels(c, result.GroupBy, e.All)
+		if ctx.Value(withoutGroupLabelsKey{}) == nil {
+			addGroupLabels(c, result.GroupBy, e.All)
+		}
 	}
 	return nil
+}
+
+type withoutGroupLabelsKey struct{}
+
+// WithoutGroupLabels returns a context in which the causes and movers of Changes lack the labels of their group.
+func WithoutGroupLabels(ctx context.Context) context.Context {
+	return context.WithValue(ctx, withoutGroupLabelsKey{}, true)
 }
 
 // addGroupLabels adds the labels of a change's group to its causes and movers, where programs look for the service.
