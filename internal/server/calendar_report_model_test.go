@@ -57,8 +57,11 @@ func (m *calendarModel) checkCountsOnly(q window.Query, a window.Answer) {
 
 // checkReport compares the failed requests, the good values and the days with values with the raw values.
 func (m *calendarModel) checkReport(cluster *client.Client, q window.Query, c referenceCalendar) {
+	if q.Rolls() { // "dmt slo" has no sliding windows
+		return
+	}
+
 	ctx := m.t.Context()
-	q.Range = 0 // "dmt slo" has no sliding windows
 	q.Counts = []window.Range{window.AtMost(sketch.Int(reportThreshold).Real())}
 	q, err := q.Check(calendarNow, 1)
 	if err != nil {
@@ -144,8 +147,9 @@ func (m *calendarModel) checkCoverage(q window.Query, c referenceCalendar, span 
 	}
 
 	nameOf := func(t int64) string { return time.Unix(t, 0).In(c.zone).Format(time.DateOnly) }
+	_, offset := time.Unix(span.From, 0).In(c.zone).Zone()
 	if got.Unit == slo.Hour {
-		nameOf = func(t int64) string { return time.Unix(t, 0).UTC().Format("2006-01-02 15") }
+		nameOf = func(t int64) string { return time.Unix(t+int64(offset)%3600, 0).UTC().Format("2006-01-02 15") }
 	}
 	if (got.Unit == slo.Hour) != (span.Seconds() < 2*86400) && !m.maySplit(q, window.Day.Floor(span.From)+3600) {
 		m.t.Errorf("the unit of %v is %v", span, got.Unit)
@@ -177,9 +181,12 @@ func (m *calendarModel) checkCoverage(q window.Query, c referenceCalendar, span 
 
 	// A local day overlaps two UTC days, and the reverse.
 	gotLongest, _ := p.LongestGap()
-	if got.Unit == slo.Day && m.maySplitMidnights(q, span.From, span.To) {
+	_, laterOffset := time.Unix(span.To, 0).In(c.zone).Zone()
+	_, earlierOffset := time.Unix(span.From-86400, 0).In(c.zone).Zone()
+	hoursMove := got.Unit == slo.Hour && (laterOffset-earlierOffset)%3600 != 0 // on Lord Howe
+	if hoursMove || m.maySplitMidnights(q, span.From, span.To) {
 		if longest >= 3 && gotLongest.Steps == 0 {
-			m.t.Errorf("node %s has no gap in %v, although %d local days in a row are empty", node, span, longest)
+			m.t.Errorf("node %s has no gap in %v, although %d local days or hours in a row are empty", node, span, longest)
 		}
 		return
 	}

@@ -43,13 +43,38 @@ func FindCoverage(ctx context.Context, c Cluster, q window.Query, answer window.
 		span.From = max(span.From, values.Span.From)
 	}
 
-	if span.Seconds() < 2*int64(window.Day) {
-		hours, err := findCoverageIn(ctx, c, Hour, q, span, answer, now)
-		if !hours.IsUpperBound && !isStepRejected(err) {
-			return hours, err
+	// Old buckets may be too wide for local hours, or for any.
+	for _, hours := range hoursOf(q.Zone, span) {
+		coverage, err := findCoverageIn(ctx, c, hours, q, span, answer, now)
+		if !coverage.IsUpperBound && !isStepRejected(err) {
+			return coverage, err
 		}
 	}
-	return findCoverageIn(ctx, c, Day, q, span, answer, now)
+	return findCoverageIn(ctx, c, division{unit: Day, step: Day}, q, span, answer, now)
+}
+
+// division is a way to divide a window for its coverage.
+type division struct {
+	unit         time.Duration
+	shiftSeconds int64         // see shiftedSteps
+	step         time.Duration // of a query whose results each lie in one unit
+}
+
+// hoursOf returns the divisions of a span into hours, best first. It has none for two days or more.
+func hoursOf(zone window.Zone, span window.Span) []division {
+	if span.Seconds() >= 2*int64(window.Day) {
+		return nil
+	}
+
+	utc := division{unit: Hour, step: Hour}
+	midnight := window.Query{Step: Day, Zone: zone}.Steps(nil).At(span.From).From
+	switch shift := window.Hour.Ceil(midnight) - midnight; shift {
+	case 30 * 60:
+		return []division{{Hour, shift, 30 * time.Minute}, utc}
+	case 15 * 60, 45 * 60:
+		return []division{{Hour, shift, 15 * time.Minute}, utc}
+	}
+	return []division{utc}
 }
 
 // isStepRejected reports whether the cluster's finest buckets do not divide a step.
@@ -59,17 +84,18 @@ func isStepRejected(err error) bool {
 }
 
 func findCoverageIn(
-	ctx context.Context, c Cluster, unit time.Duration, q window.Query, span window.Span, answer window.Answer, now time.Time,
+	ctx context.Context, c Cluster, d division, q window.Query, span window.Span, answer window.Answer, now time.Time,
 ) (Coverage, error) {
-	hasUnitSteps := q.Step == unit
-	q.Step, q.CalendarStep = unit, 0
+	hasThoseSteps := q.Step == d.step
+	q.Step, q.CalendarStep = d.unit, 0
+	units := shiftedSteps{q.Steps(nil), d.shiftSeconds}
 
-	if !hasUnitSteps && joinsSteps(q.Steps(nil), answer.Results) {
+	if !hasThoseSteps && joinsSteps(units, answer.Results) {
 		// The future may have more steps than a query allows.
 		past := span
-		past.To = min(span.To, max(q.Steps(nil).At(now.Unix()).To, span.From+1))
+		past.To = min(span.To, max(units.at(now.Unix()).To, span.From+1))
 		stepped := over(q, past)
-		stepped.Step = unit
+		stepped.Step = d.step
 
 		var err error
 		if answer, err = querySteps(ctx, c, stepped, answer, now); err != nil {
@@ -77,11 +103,11 @@ func findCoverageIn(
 		}
 	}
 
-	t, err := newTimeline(q, span, answer, now)
+	t, err := newTimeline(q, d.shiftSeconds, span, answer, now)
 	if err != nil {
 		return Coverage{}, err
 	}
-	return Coverage{Timeline: t, Span: span, Unit: unit, IsUpperBound: joinsSteps(t.steps, answer.Results)}, nil
+	return Coverage{Timeline: t, Span: span, Unit: d.unit, IsUpperBound: joinsSteps(t.steps, answer.Results)}, nil
 }
 
 // querySteps returns an answer that has a result for each step of q with values. whole is the answer without those steps.
@@ -92,7 +118,7 @@ func querySteps(ctx context.Context, c Cluster, q window.Query, whole window.Ans
 		sample, days := sampleDays(q, now)
 		answer, err := query(ctx, c, sample)
 		switch {
-		case errors.As(err, new(*client.RefusedError)): // as if the hours split old buckets
+		case errors.As(err, new(*client.RefusedError)): // the sample may split old buckets
 		case err != nil:
 			return answer, err
 		case hasAllSteps(answer, whole, days):
@@ -139,6 +165,6 @@ func hasAllSteps(answer, whole window.Answer, steps int) bool {
 }
 
 // joinsSteps reports whether any result covers more than one step.
-func joinsSteps(steps window.Steps, results []window.Result) bool {
-	return slices.ContainsFunc(results, func(r window.Result) bool { return steps.Number(r.Span.From) != steps.Number(r.Span.To-1) })
+func joinsSteps(steps shiftedSteps, results []window.Result) bool {
+	return slices.ContainsFunc(results, func(r window.Result) bool { return steps.number(r.Span.From) != steps.number(r.Span.To-1) })
 }

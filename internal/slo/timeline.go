@@ -45,11 +45,24 @@ func (p Presence) LongestGap() (longest Gap, ok bool) {
 
 // Timeline divides the selected time of a window into steps, and knows which of them have values.
 type Timeline struct {
-	steps    window.Steps
+	steps    shiftedSteps
 	selected spanset.Set // the time that hours and exceptions leave
 	expected spanset.Set // the part of selected in which a step without values is a gap
 
 	present map[string]spanset.Set // the whole steps with values, by seriesKey
+}
+
+// shiftedSteps begin some seconds before the steps of a query, as the hours of India begin before those of UTC.
+type shiftedSteps struct {
+	steps   window.Steps
+	seconds int64
+}
+
+func (s shiftedSteps) number(t int64) int64 { return s.steps.Number(t + s.seconds) }
+
+func (s shiftedSteps) at(t int64) window.Span {
+	step := s.steps.At(t + s.seconds)
+	return window.Span{From: step.From - s.seconds, To: step.To - s.seconds}
 }
 
 // StepsOf returns the timeline of the steps of q, given its answer at the time now.
@@ -61,7 +74,7 @@ func StepsOf(q window.Query, answer window.Answer, now time.Time) (*Timeline, er
 			span.From = min(span.From, r.Span.From)
 		}
 	}
-	return newTimeline(q, span, answer, now)
+	return newTimeline(q, 0, span, answer, now)
 }
 
 // lacksStart reports whether the answer to q begins with the year 1 or the retention. Its gaps begin only after its
@@ -70,25 +83,26 @@ func lacksStart(q window.Query) bool {
 	return q.Span.From == window.MinTime && !q.Span.IsAll() && !q.UsesCalendar()
 }
 
-// newTimeline divides a span into the steps of q. The answer must show which of them have values.
-func newTimeline(q window.Query, span window.Span, answer window.Answer, now time.Time) (*Timeline, error) {
+// newTimeline divides a span into the shifted steps of q. The answer must show which of them have values.
+func newTimeline(q window.Query, shiftSeconds int64, span window.Span, answer window.Answer, now time.Time) (*Timeline, error) {
 	selected, err := q.Spans(span)
 	if err != nil {
 		return nil, err
 	}
-	t := &Timeline{steps: stepsAsAnswered(q, answer, selected), selected: selected, present: make(map[string]spanset.Set)}
+	steps := shiftedSteps{stepsAsAnswered(q, answer, selected), shiftSeconds}
+	t := &Timeline{steps: steps, selected: selected, present: make(map[string]spanset.Set)}
 
 	// The current step may yet get values. The first step of a window such as the last 30 days may be
 	// only seconds long, depending on when the report is made.
-	past := window.Span{From: span.From, To: t.steps.At(now.Unix()).From}
+	past := window.Span{From: span.From, To: t.steps.at(now.Unix()).From}
 	if _, isRelative := q.Span.Relative(); isRelative {
-		past.From = t.steps.At(span.From - 1).To
+		past.From = t.steps.at(span.From - 1).To
 	}
 	t.expected = slices.Collect(spanset.Within(selected, past))
 
 	for _, r := range answer.Results {
 		key := seriesKey(r.Labels, r.Node)
-		whole := window.Span{From: t.steps.At(r.Span.From).From, To: t.steps.At(r.Span.To - 1).To}
+		whole := window.Span{From: t.steps.at(r.Span.From).From, To: t.steps.at(r.Span.To - 1).To}
 		t.present[key] = spanset.Add(t.present[key], whole)
 	}
 	return t, nil
@@ -142,7 +156,7 @@ func (t *Timeline) Presence(labels []window.Label, node string, span window.Span
 func (t *Timeline) measure(set spanset.Set, within window.Span) (g Gap) {
 	var previous int64
 	for s := range spanset.Within(set, within) {
-		first, last := t.steps.Number(s.From), t.steps.Number(s.To-1)
+		first, last := t.steps.number(s.From), t.steps.number(s.To-1)
 		if g.Steps > 0 && first == previous { // as after a lunch break
 			first++
 		}
