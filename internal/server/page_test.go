@@ -218,6 +218,7 @@ func TestPage_LimitedToken(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, now := startCluster(t, 1), time.Now().Unix()
 		addAt(t, c, `lat{route="/a"}`, "web-1", now, 1)
+		addAt(t, c, `lat{route="/b"}`, "web-1", now, 1)
 		addAt(t, c, `billing{__res_unit="secret",plan="secret"}`, "secret-1", now, 2)
 		addAt(t, c, `billing{plan="secret2"}`, "secret-1", now, 2)
 		all := newAuthClient(t, c.Addr(0), nil)

@@ -233,7 +233,7 @@ func TestPage_InABrowser(t *testing.T) {
 	b.await("!tooltip.hidden")
 
 	// Navigating back restores a submitted field, even while it has the focus.
-	b.do(chromedp.SendKeys("input[name=from]", "6h\r"))
+	b.do(chromedp.Click("#edit > summary"), chromedp.SendKeys("input[name=from]", "6h\r"))
 	b.await("location.search.includes('from=6h') && !pendingRequest")
 	b.do(chromedp.NavigateBack())
 	b.await("!location.search.includes('from=6h') && !document.querySelector('input[name=from]').value")
@@ -328,7 +328,7 @@ func TestRefresh_KeepsFocusAndInput(t *testing.T) {
 		}
 	}
 
-	b.do(chromedp.Navigate(home+"metric?metric=page_us"), chromedp.SendKeys("input[name=node]", "web"))
+	b.do(chromedp.Navigate(home+"metric?metric=page_us"), chromedp.Click("#edit > summary"), chromedp.SendKeys("input[name=node]", "web"))
 	cluster.Client().Recorder("web-1", client.RecorderOptions{}).AddIntAt("page_us", time.Now().Add(-time.Minute), 100)
 	if err := cluster.Client().Flush(t.Context()); err != nil {
 		t.Fatal(err)
@@ -382,5 +382,12 @@ func TestFilters_InABrowser(t *testing.T) {
 	}
 	b.do(chromedp.Click("#filter-route summary"), chromedp.Click("#heading > h1"))
 	b.await("!document.querySelector('details[open]')")
+
+	// Escape closes a menu, but not the form.
+	b.do(chromedp.Click("#edit > summary"), chromedp.Click("#windows summary"), chromedp.KeyEvent("\u001b"))
+	b.await("edit.open && !windows.open")
+
+	b.do(chromedp.Click("#edit > summary"), chromedp.EmulateViewport(390, 844))
+	b.await("picture.getBoundingClientRect().bottom < 844")
 	b.checkConsoleClean()
 }

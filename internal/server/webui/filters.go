@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -107,15 +108,18 @@ func trimResourcePrefix(name string, stored []string) string {
 // buildFilterMenus returns the filter menus of the metric page, one per label. A menu offers the
 // label's values that have data in the window and meet the filters on the other labels. After an
 // error it returns no menus, because the page is useful without them.
-func (ui *UI) buildFilterMenus(ctx context.Context, form url.Values, span window.Span, find formField) []filterView {
+//
+// It also returns the constant labels, which have the same value in all selected metrics. Such a label has
+// a menu only if the selector has a condition on it.
+func (ui *UI) buildFilterMenus(ctx context.Context, form url.Values, span window.Span, find formField) (menus []filterView, constant []string) {
 	sel, err := api.SelectorFromProto(form.Get("metric"))
 	if err != nil {
-		return nil
+		return nil, nil
 	}
 	conditions := conditionsOf(sel)
 	stored, err := ui.Reader.LabelNames(ctx, storageFilter(sel.Name(), conditions, span))
 	if err != nil {
-		return nil
+		return nil, nil
 	}
 	var labels []string
 	for _, name := range stored {
@@ -125,7 +129,7 @@ func (ui *UI) buildFilterMenus(ctx context.Context, form url.Values, span window
 		labels = append(labels, trimResourcePrefix(c.Label(), stored))
 	}
 	labels = slices.Compact(slices.Sorted(slices.Values(labels)))
-	var menus []filterView
+
 	for _, label := range labels[:min(len(labels), maxFilterMenus)] {
 		menu := filterView{Label: label}
 		var own, others []labelConditionWithText
@@ -138,8 +142,15 @@ func (ui *UI) buildFilterMenus(ctx context.Context, form url.Values, span window
 		}
 		values, err := ui.Reader.LabelValues(ctx, storageFilter(sel.Name(), others, span), label)
 		if err != nil {
-			return nil
+			return nil, nil
 		}
+		if ui.isConstantLabel(ctx, storageFilter(sel.Name(), conditions, span), label, own, values) {
+			constant = append(constant, label)
+			if len(own) == 0 {
+				continue
+			}
+		}
+
 		if ui.IsGateway && label == api.ClusterLabel && len(own) > 0 {
 			// The page must not contact the clusters that it excludes, so it offers them whether or not they have data.
 			values = slices.Sorted(slices.Values(ui.ClusterNames))
@@ -150,7 +161,27 @@ func (ui *UI) buildFilterMenus(ctx context.Context, form url.Values, span window
 		menu.setLabelValueLinks(form, sel.Name(), own, others, values)
 		menus = append(menus, menu)
 	}
-	return menus
+	return menus, constant
+}
+
+// isConstantLabel reports whether all metrics of a filter have the same value of a label. own are the filter's
+// conditions on that label, and values are those that the label has without them. An error gives false.
+func (ui *UI) isConstantLabel(ctx context.Context, f storage.Filter, label string, own []labelConditionWithText, values []string) bool {
+	isSelected := func(value string) bool {
+		return !slices.ContainsFunc(own, func(c labelConditionWithText) bool { return !c.Match(value) })
+	}
+	first := slices.IndexFunc(values, isSelected)
+	if first < 0 || slices.ContainsFunc(values[first+1:], isSelected) {
+		return false
+	}
+	if !isSelected("") {
+		return true
+	}
+
+	// A label such as error_type has one value, and still divides the metrics, because most lack it.
+	f.Labels = append(f.Labels, match.In(label, ""))
+	lacking, err := ui.Reader.Names(ctx, f)
+	return err == nil && len(lacking) == 0
 }
 
 // setLabelValueLinks fills a menu with one link per label value. The page's selector is passed in

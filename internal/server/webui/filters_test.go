@@ -109,3 +109,48 @@ func TestFilters_SearchManyValues(t *testing.T) {
 		}
 	})
 }
+
+func TestMenus_OmitConstantLabels(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t)
+		nodetest.Add(t, node, `lat{__res_job="cart",route="/a",scheme="http"}`, "n", 1)
+		nodetest.Add(t, node, `lat{__res_job="cart",error_type="timeout",route="/b",scheme="http"}`, "n", 1)
+
+		f := func(parameters, wantFilters, wantGroupings string) {
+			t.Helper()
+			_, body := get("/metric?" + parameters)
+			var filters, groupings []string
+			for _, m := range regexp.MustCompile(`id="filter-(\w+)"`).FindAllStringSubmatch(body, -1) {
+				filters = append(filters, m[1])
+			}
+			_, menu, _ := strings.Cut(body, `id="labels"`)
+			menu, _, _ = strings.Cut(menu, "</details>")
+			for _, m := range linkPattern.FindAllStringSubmatch(menu, -1) {
+				groupings = append(groupings, m[2])
+			}
+			if strings.Join(filters, " ") != wantFilters || strings.Join(groupings, " ") != wantGroupings {
+				t.Errorf("%s offers the filters %q and the groupings %q, want %q and %q", parameters, filters, groupings, wantFilters, wantGroupings)
+			}
+		}
+		f(`metric=lat{*}`, "error_type route", "error_type node route")
+		f(`metric=lat{*}&by=scheme`, "error_type route", "error_type node route scheme")
+		f(`metric=lat{route="/b",*}`, "route", "node")
+		f(`metric=lat{error_type!="x"}`, "error_type route", "error_type node route")
+	})
+}
+
+func TestMenus_ShowTheirChoiceWhileClosed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t)
+		nodetest.Add(t, node, "lat", "n", 1)
+
+		wantPage(t, get, "/metric?metric=lat&node=n&graph=p90&by=node", "! open>",
+			"Query <strong>nodes n</", "Window <strong>hour</", "Graph <strong>p90</", "Group by <strong>node</")
+		wantPage(t, get, "/metric?metric=lat&last=90m", "Window <strong>90m</")
+		wantPage(t, get, "/metric?metric=lat&from=2h", "Window <strong>2h until now</")
+		wantPage(t, get, "/metric?metric=lat&from=3h&to=2h", "No data", ">Earlier<", "! open>")
+		if _, body := get("/metric?metric=lat&from=<b>"); !strings.Contains(body, `id="edit" open>`) || strings.Contains(body, "<b>") {
+			t.Errorf("the page of an invalid time is %s, want an open form, and the time as text", body)
+		}
+	})
+}

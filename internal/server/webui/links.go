@@ -74,6 +74,16 @@ func windowLinks(form url.Values) []pageLink {
 	return links
 }
 
+// describeWindow returns the text of the chosen link, or else given, which is empty for a window with "from" or "to".
+func describeWindow(links []pageLink, given string) string {
+	for _, l := range links {
+		if l.Chosen {
+			return l.Text
+		}
+	}
+	return given
+}
+
 // panAndZoomLinks returns the links Earlier, Later, Zoom in and Zoom out for a window. If the user
 // has marked a part of the window, Zoom in centres on that part. No link leads to a window that
 // ends in the future.

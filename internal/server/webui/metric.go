@@ -33,7 +33,9 @@ type metricView struct {
 	zone                *time.Location
 	Period              string // the URL parameter of that name
 	Windows, PanAndZoom []pageLink
+	Window              string // describes the chosen window
 	Filters             []filterView
+	constantLabels      []string // see buildFilterMenus
 	// the user's search within a filter menu: the menu's label name and the search text
 	filterMenuSearch formField
 
@@ -48,6 +50,7 @@ type metricView struct {
 	Units     *pageLink
 	Unmatched []window.NodeMatch     // node names and patterns from the URL that match no node
 	Problem   string                 // error shown instead of the data
+	IsInvalid bool                   // the Problem lies in the parameters, so the page opens their form
 	Found     *dataOutsideWindowView // links to the metric's data at other times; set only if the window is empty
 
 	Suggestion *pageLink // the selector that the user probably meant; set only with a Problem
@@ -73,6 +76,7 @@ type metricView struct {
 	Unit      plot.Unit
 	By        string // group-by labels from the URL
 	Labels    []pageLink
+	Groupings []pageLink // Labels without those that would give a single group
 	Groups    *groupsView
 	// before this time, the chart's days begin at midnight UTC, not at local midnight; may be empty
 	UTCUntil    string
@@ -130,6 +134,7 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, e
 	form.Del(searchLabelParam)
 	form.Del(searchTextParam)
 	v.Windows = windowLinks(form)
+	v.Window = describeWindow(v.Windows, v.Last+v.Period)
 	if name, _, hasLabels := strings.Cut(v.Metric, "{"); hasLabels && v.Metric != name+"{*}" {
 		v.AllLabelSets = &pageLink{Text: name + "{*}", Link: metricLink(form, "metric", name+"{*}")}
 	}
@@ -179,6 +184,7 @@ func (ui *UI) renderMetricView(ctx context.Context, page string, v *metricView, 
 		}
 	case code == connect.CodeInvalidArgument:
 		v.Problem, v.Refresh, status = messageOf(ui.Errors.Map(err)), 0, http.StatusBadRequest
+		v.IsInvalid = true
 		if _, err := api.SelectorFromProto(form.Get("metric")); err != nil {
 			v.Suggestion = ui.suggestPage(ctx, form, form.Get("metric"))
 		}
@@ -245,7 +251,7 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	v.Unmatched = nodes.Unmatched
 	v.Warnings = slices.Concat(v.Warnings, nodes.Warnings)
 
-	v.Filters = ui.buildFilterMenus(ctx, form, span, v.filterMenuSearch)
+	v.Filters, v.constantLabels = ui.buildFilterMenus(ctx, form, span, v.filterMenuSearch)
 	g, err := ui.queryGraphs(ctx, form, true)
 	v.Expiry = display.ExpiryWarnings(parsed.Metric, g.expiredBefore)
 	if err != nil {
@@ -369,6 +375,9 @@ func (ui *UI) fillSummary(
 		v.Units = &pageLink{Text: strings.Join(units, ", "), Link: metricLink(form, "by", unitLabel)}
 	}
 	v.Labels = ui.groupByLinks(ctx, form)
+	v.Groupings = slices.DeleteFunc(slices.Clone(v.Labels), func(l pageLink) bool {
+		return !l.Chosen && l.Text != nodeLabel && slices.Contains(v.constantLabels, l.Text)
+	})
 	if v.Groups, err = ui.queryGroups(ctx, form, tableQuery, v.statistic); err != nil {
 		return err
 	}

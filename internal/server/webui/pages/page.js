@@ -189,14 +189,15 @@ main.addEventListener('click', (event) => {
   loadPage(link.href, 'push');
 });
 
-// closeMenu closes the open menu of label values. If the focus was inside, it moves to the menu's button.
+// closeMenu closes the open menu. If the focus was inside, it moves to the menu's button. The form of
+// the query stays open, because it covers nothing.
 function closeMenu() {
-  const menu = main.querySelector('details[open]');
+  const menu = main.querySelector('details[name=menu][open]');
   if (menu?.contains(document.activeElement)) menu.querySelector('summary').focus();
   menu?.removeAttribute('open');
 }
 
-addEventListener('click', (event) => event.target.closest('details') || closeMenu());
+addEventListener('click', (event) => event.target.closest('details[name=menu]') || closeMenu());
 addEventListener('keydown', (event) => event.key === 'Escape' && closeMenu());
 main.addEventListener('toggle', ({ target }) => {
   const menu = target.open && target.querySelector('.menu');
