@@ -183,6 +183,10 @@ func (e *sketchExporter) run(p *planner) error {
 		return err
 	}
 	grid, span := plan.grid, plan.span
+	if q := &p.query; q.Align == window.Strict && !q.Span.Aligned(p.cluster.Tiers.Base()) {
+		return alignmentError(grid, q.Span, span, q.Zone)
+	}
+
 	groups, err := p.groupByMetric(sourceRequest{span: span, nodes: p.nodeFilter.listedSet})
 	if err != nil {
 		return err
