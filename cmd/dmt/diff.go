@@ -43,8 +43,8 @@ func newDiffCmd(s cli.Streams) *cobra.Command {
 		Long: `Diff compares the median of a metric, or another quantile, with a base. The base can be
 another window (--base-offset, or --base-from and --base-to), another metric (the second
 argument), other nodes (--base-node), or a combination. All other flags apply to both
-sides, also --hours and --except. With --period and no other base, the base is the month
-or week before. --base-offset moves a period by a fixed duration, not by the calendar.
+sides, also --hours and --except. With --period and no other base, the base is the
+period before. --base-offset moves a period by a fixed duration, not by the calendar.
 
 It prints the difference (current - base) and the ratio (current / base), each with a
 certified interval. The verdict is "up" or "down" if the intervals prove it, and

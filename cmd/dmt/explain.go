@@ -36,7 +36,7 @@ func newExplainCmd(s cli.Streams) *cobra.Command {
 		Long: `Explain compares a quantile with a base, and names the selectors that account for its
 change. Each has up to three conditions on labels or the node. The flags are those of
 "dmt diff", without --hours and --except. The default base is the preceding window, or the
-month or week before --period. Write METRIC as 'name{*}' to search all its label sets.
+period before --period. Write METRIC as 'name{*}' to search all its label sets.
 
 For each selector it prints the share of the values and the quantile before and after,
 the quantile of everything else, whether the series became slower or only busier, and the

@@ -38,8 +38,16 @@ func parseExcept(texts []string, now time.Time, zone *time.Location) (spans []wi
 			return nil, window.InField(err, "except")
 		}
 
-		// An age falls on an arbitrary second, so widen it to a time that recent buckets can resolve.
 		span := written.Span
+		if span.From == span.To && written.fromForm == window.TimeDate {
+			day := time.Unix(span.From, 0).In(zone).Format(time.DateOnly)
+			return nil, &window.InputError{
+				Field: "except", Reason: ReasonRange,
+				Message: fmt.Sprintf("%.80q ends when it begins; to leave out that day, write only %s", text, day),
+			}
+		}
+
+		// An age falls on an arbitrary second, so widen it to a time that recent buckets can resolve.
 		if written.fromForm == window.TimeAge {
 			span.From = window.Minute.Floor(span.From)
 		}
@@ -107,7 +115,7 @@ func CalendarWarnings(r *dmtv1.QueryRequest, now time.Time, zone *time.Location)
 		}
 	}
 	if onlyDays != "" && onlyTimes != "" {
-		warnings = append(warnings, fmt.Sprintf("%s%q or %q selects those whole days, and those times on every other day; for both at once, write %q",
+		warnings = append(warnings, fmt.Sprintf("%s%q or %q selects those whole days, and those times on all the other days; for both at once, write %q",
 			hoursWarningPrefix, onlyDays, onlyTimes, onlyDays+" "+onlyTimes))
 	}
 	return warnings
