@@ -328,6 +328,11 @@ func (e examiner) addDisruptions(
 	result.Failed = rule.Alternatives()
 
 	for i, row := range rows {
+		// Each effect costs a read, and a page lists many more changes than it shows.
+		if i >= MaxExplainedChanges && len(listed) > 0 && e.budget.isSpent() {
+			break
+		}
+
 		cause, err := e.findCause(ctx, row, listed, rule)
 		if err != nil {
 			return err

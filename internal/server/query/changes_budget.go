@@ -26,6 +26,15 @@ func newTimeBudget(ctx context.Context) *timeBudget {
 	return b
 }
 
+// firstHalf returns a separate budget that ends halfway to the end of b.
+func (b *timeBudget) firstHalf() *timeBudget {
+	half := new(timeBudget)
+	if !b.until.IsZero() {
+		half.until = b.until.Add(-time.Until(b.until) / 2)
+	}
+	return half
+}
+
 // isSpent reports whether the caller must skip its work, and records that.
 func (b *timeBudget) isSpent() bool {
 	if b.until.IsZero() || time.Now().Before(b.until) {

@@ -1,6 +1,7 @@
 package query
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -86,7 +87,7 @@ func (e examiner) lookback() window.Span {
 func (e examiner) findDisruptions(
 	ctx context.Context, selectors []window.Selector, rule failure.Rule, now int64,
 ) (incidents [][]disruptionRow, warnings []string, _ error) {
-	f := disruptionFinder{groupBy: e.groupBy, budget: &timeBudget{until: e.budget.until}, end: e.end}
+	f := disruptionFinder{groupBy: e.groupBy, budget: e.budget.firstHalf(), end: e.end}
 	f.searched = window.Span{From: e.searched.From, To: min(e.searched.To, now)}
 	f.earliest = e.lookback().From
 	if f.searched.From >= f.searched.To || len(selectors) == 0 {
@@ -266,7 +267,7 @@ func (f disruptionFinder) judge(
 	if err != nil {
 		return err
 	}
-	since := slices.MinFunc(suspects, func(a, b window.Span) int { return int(a.From - b.From) }).From
+	since := slices.MinFunc(suspects, func(a, b window.Span) int { return cmp.Compare(a.From, b.From) }).From
 	traffic, err := f.readHistory(ctx, search, selector, s.step, s.step.Floor(since-s.history))
 	if err != nil {
 		return err

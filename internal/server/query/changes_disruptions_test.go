@@ -216,8 +216,11 @@ func TestChanges_WarnsOfNamesThatWereNotSearchedForDisruptions(t *testing.T) {
 
 		ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
 		defer cancel()
-		if got, err := Changes(ctx, s.source, window.ChangesQuery{}, s.now); err != nil || !slices.Contains(got.Warnings, disruptionBudgetWarning) {
-			t.Errorf("Changes = the warnings %q, %v; want %q", got.Warnings, err, disruptionBudgetWarning)
+
+		// The search for slow services keeps a part of the time.
+		got, err := Changes(ctx, s.source, window.ChangesQuery{}, s.now)
+		if err != nil || !slices.Contains(got.Warnings, disruptionBudgetWarning) || slices.Contains(got.Warnings, budgetWarning) {
+			t.Errorf("Changes = the warnings %q, %v; want only %q", got.Warnings, err, disruptionBudgetWarning)
 		}
 	})
 }

@@ -23,7 +23,7 @@ import (
 )
 
 const (
-	// maxPageChanges limits the rows of the page of changes. Each costs an explanation, and a query for its sparkline.
+	// maxPageChanges limits the changes of the page, and its disruptions. Each costs an explanation, and a query for its sparkline.
 	maxPageChanges = query.MaxExplainedChanges
 
 	// The page of changes refreshes after changesRefreshFactor times the time that it took, and at most once in
@@ -74,6 +74,7 @@ type disruptionRow struct {
 	IsOngoing             bool
 	Figure, Before, After string
 	Counts, Others        string
+	FailedLabels          string
 	Effects               []changeRow
 	Trend                 template.HTML
 }
@@ -228,13 +229,14 @@ func describeTime(span window.Span, hasEnded bool, now time.Time) string {
 // newDisruptionRow describes a disruption in the time zone of now. Its link keeps the parameters in form.
 func newDisruptionRow(d window.Disruption, form url.Values, now time.Time) disruptionRow {
 	row := disruptionRow{
-		State:     display.DisruptionState(d),
-		When:      describeTime(d.After.Span, d.HasEnded, now),
-		IsOngoing: !d.HasEnded,
-		Counts:    display.DisruptionCounts(d),
-		Others:    display.OtherNames(d),
+		State:        display.DisruptionState(d),
+		When:         describeTime(d.After.Span, d.HasEnded, now),
+		IsOngoing:    !d.HasEnded,
+		FailedLabels: display.Labels(d.FailedLabels),
+		Others:       display.OtherNames(d),
 	}
 	row.Figure, row.Before, row.After = display.DisruptionFigures(d)
+	row.Counts = display.DisruptionCounts(window.Disruption{Kind: d.Kind, Before: d.Before, After: d.After}) // the labels need more room
 
 	by := strings.Join(lists.Map(d.FailedLabels, func(l window.Label) string { return l.Name }), ",")
 	row.Text = display.ChangedSelector(d.Metric)
