@@ -161,14 +161,18 @@ func (t *Traffic) tally(steps []int) (sum tally) {
 
 // usualFailures returns the sum of some steps with requests, without those of an incident.
 func (t *Traffic) usualFailures(steps []int) tally {
+	// The median of rare failures is 0, so a few of them do not make an incident.
+	const strayFailures = 5
+	if !slices.ContainsFunc(steps, func(i int) bool { return t.failed[i] > strayFailures }) {
+		return t.tally(steps)
+	}
+
 	shares := make([]float64, len(steps))
 	for i, step := range steps {
 		shares[i] = t.failedShare(step)
 	}
 	typical := median(shares)
 
-	// The median of rare failures is 0, so a few of them do not make an incident.
-	const strayFailures = 5
 	return t.tally(slices.DeleteFunc(slices.Clone(steps), func(i int) bool {
 		return t.failed[i] > minFailureOdds*typical*t.requests[i]+strayFailures
 	}))

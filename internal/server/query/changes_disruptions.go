@@ -268,7 +268,13 @@ func (f disruptionFinder) judge(
 		return err
 	}
 	since := slices.MinFunc(suspects, func(a, b window.Span) int { return cmp.Compare(a.From, b.From) }).From
-	traffic, err := f.readHistory(ctx, search, selector, s.step, s.step.Floor(since-s.history))
+
+	// The time before the first value is no pause. That between two runs of a job is one.
+	born, err := f.findFirstRequest(ctx, selector)
+	if err != nil {
+		return err
+	}
+	traffic, err := f.readHistory(ctx, search, selector, s.step, s.step.Floor(max(since-s.history, min(born, f.end))))
 	if err != nil {
 		return err
 	}
@@ -283,6 +289,9 @@ func (f disruptionFinder) judge(
 
 		if d.Kind == window.DisruptionStopped {
 			isDaily, err := traffic.IsDaily(d, func(span window.Span) ([]window.Requests, error) {
+				if span.To <= born {
+					return nil, nil
+				}
 				return f.readTotal(ctx, selector, splitSpan(span, s.step)...)
 			})
 			if err != nil {
@@ -300,17 +309,10 @@ func (f disruptionFinder) judge(
 	return nil
 }
 
-// readHistory returns the traffic of a selector in single steps, from a time on or else from its first value.
+// readHistory returns the traffic of a selector in single steps, from a multiple of the step on.
 func (f disruptionFinder) readHistory(
 	ctx context.Context, search changes.Search, selector window.Selector, step window.Width, from int64,
 ) (*changes.Traffic, error) {
-	// The time before the first value is no pause. That between two runs of a job is one.
-	first, err := f.findFirstRequest(ctx, selector)
-	if err != nil {
-		return nil, err
-	}
-	from = max(from, step.Floor(min(first, f.end)))
-
 	var counts []window.Requests
 	groups, err := f.readWithFailures(ctx, selector, nil, splitSpan(window.Span{From: from, To: f.end}, step))
 	if len(groups) > 0 {
