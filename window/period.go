@@ -15,9 +15,9 @@ const (
 	Weekly CalendarStep = iota + 1
 	// Monthly steps begin on the first of a month at midnight.
 	Monthly
-
-	// Daily and Quarterly are only units of a CalendarPeriod. A query rejects them as its steps.
+	// Daily is only the unit of a CalendarPeriod. A query rejects it as its steps.
 	Daily
+	// Quarterly is, like Daily, only the unit of a CalendarPeriod.
 	Quarterly
 )
 
