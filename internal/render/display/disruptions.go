@@ -24,10 +24,17 @@ func DisruptionState(d window.Disruption) string {
 		return "all senders were silent"
 	case d.Kind == window.DisruptionSilent:
 		return "all senders are silent"
-	case d.Kind == window.DisruptionStopped && RequestRate(d.After) > RequestRate(d.Before)/100:
+	case d.Kind == window.DisruptionStopped && hasRemainingTraffic(d):
 		return "nearly stopped"
 	}
 	return string(d.Kind)
+}
+
+// hasRemainingTraffic reports whether a stopped service has kept over a hundredth of its requests. The first minute of
+// a stop may still have the requests of a few seconds.
+func hasRemainingTraffic(d window.Disruption) bool {
+	const firstSeconds = 20
+	return float64(d.After.Count) > RequestRate(d.Before)*max(firstSeconds, float64(d.After.Span.Seconds())/100)
 }
 
 // DisruptionFigures returns the figure that shows a disruption, with its values before and during it.
