@@ -310,7 +310,10 @@ func (q Query) checkAlign(base Width, relative bool) error {
 	if q.Period != "" {
 		field = "period"
 	}
-	return inputErrorf(field, ReasonNotAligned, "%s lies inside a bucket of %s", q.Zone.FormatTime(t), base)
+
+	wider := q.Span.Outward(base)
+	return inputErrorf(field, ReasonNotAligned, "%s lies inside a bucket of %s; the window %s/%s would not split one",
+		q.Zone.FormatTime(t), base, q.Zone.FormatTime(wider.From), q.Zone.FormatTime(wider.To))
 }
 
 func (q Query) checkReadLevel() error {
