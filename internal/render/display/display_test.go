@@ -72,7 +72,8 @@ func TestWidths_NeedAnImpreciseEstimate(t *testing.T) {
 	f := func(r window.Result, want bool) {
 		t.Helper()
 		var w Widths
-		if w.AddResult(&r); w.Wide() != want {
+		w.AddResult(&r)
+		if w.Wide() != want {
 			t.Errorf("Wide() = %v for %+v, want %v", w.Wide(), r, want)
 		}
 	}
