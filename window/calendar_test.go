@@ -191,7 +191,7 @@ func TestQuerySpans_AreLimited(t *testing.T) {
 }
 
 func FuzzCalendarPeriod(f *testing.F) {
-	for _, s := range []string{"2026-11", "2026-W53", "last-week", "0001-01"} {
+	for _, s := range []string{"2026-11", "2026-W53", "last-week", "0001-01", "0002-q1", "last-quarter", "2024-02-29", "yesterday"} {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {
@@ -201,10 +201,41 @@ func FuzzCalendarPeriod(f *testing.F) {
 		}
 
 		again, err := q.Check(time.Unix(0, 0), 1)
-		if days := q.Span.Seconds() / int64(Day); err != nil || again.Span != q.Span || days != 7 && (days < 28 || days > 31) {
+		if err != nil || again.Span != q.Span {
 			t.Fatalf("%q is %v, and checked again %v, %v", s, q.Span, again.Span, err)
 		}
+
+		unit := CalendarPeriod(s).Unit()
+		from, to := periodAround(t, unit, time.Unix(q.Span.From, 0).UTC())
+		if q.Span.From != from.Unix() || q.Span.To != to.Unix() {
+			t.Fatalf("%q is %v, want the %v from %v to %v", s, q.Span, unit, from, to)
+		}
 	})
+}
+
+// periodAround returns the period of a unit that contains a time in UTC, by the calendar of package time.
+func periodAround(t *testing.T, unit CalendarStep, at time.Time) (from, to time.Time) {
+	t.Helper()
+	year, month, day := at.Date()
+
+	switch unit {
+	case Daily:
+		from = time.Date(year, month, day, 0, 0, 0, 0, time.UTC)
+		to = from.AddDate(0, 0, 1)
+	case Weekly:
+		sinceMonday := (int(at.Weekday()) + 6) % 7
+		from = time.Date(year, month, day-sinceMonday, 0, 0, 0, 0, time.UTC)
+		to = from.AddDate(0, 0, 7)
+	case Monthly:
+		from = time.Date(year, month, 1, 0, 0, 0, 0, time.UTC)
+		to = from.AddDate(0, 1, 0)
+	case Quarterly:
+		from = time.Date(year, month-(month-time.January)%3, 1, 0, 0, 0, 0, time.UTC)
+		to = from.AddDate(0, 3, 0)
+	default:
+		t.Fatalf("the unit %q is unknown", unit)
+	}
+	return from, to
 }
 
 func FuzzParseHours(f *testing.F) {
