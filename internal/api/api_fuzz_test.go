@@ -22,6 +22,9 @@ func FuzzUnmarshalJSON_Query(f *testing.F) {
 		`{"metric":"m","read":"stale","max_staleness":"5s","align":"strict"}`,
 		`{"metric":"m","at_most":["5","inf"],"below":["-0.5"],"between":["[1,2)"],"stats":["mean","trimmed:0.1:0.9"],"edges":["1","2"],"method":"nearest-rank"}`,
 		`{"metric":"m","bins":20,"bin_scale":"log"}`,
+		`{"metric":"m","period":"2026-Q2","tz":"+0530","step":"month","except":["2026-04-08T14:00/PT2H","2026-05-01"]}`,
+		`{"metric":"m","period":"yesterday","tz":"utc","hours":["Mon-Fri","09:00-17:00"]}`,
+		`{"metric":"m","period":"2026-04-08","except":["2026-04-08T14:00/2h"]}`,
 		`{"metric":"m","metric":"m"}`, `{"maxStaleness":""}`, `{"metric":null}`, `[`, `{"quantiles":["NaN"]}`,
 	} {
 		f.Add([]byte(s))
