@@ -117,22 +117,30 @@ func TestChanges_EachReleasedClientGetsTheLabelsThatItExpects(t *testing.T) {
 		addPast(t, cluster, servicesOf(`whole{job=%q}`, 5, 1, 1, 1)...)
 		httpClient := &http.Client{Transport: &http.Transport{DialContext: memnet.Shared.DialContext}}
 		defer httpClient.CloseIdleConnections()
-		tracker := dmtv1connect.NewTrackerClient(httpClient, "http://"+cluster.Addr(0))
+		status := cluster.Server(0).Node().Status()
+		pinned := api.PinnedPrefix(api.ClusterPin(status.ClusterID, status.History))
 
-		for release, wantMovers := range map[string]int{"0.5.0": 1, "0.6.0": 0} {
+		f := func(name, prefix string, header map[string]string, wantMovers int) {
+			t.Helper()
 			req := connect.NewRequest(&dmtv1.ChangesRequest{})
-			if release == "0.6.0" {
-				req.Header().Set(api.MembersHeader, api.MemberList{}.Digest())
+			for key, value := range header {
+				req.Header().Set(key, value)
 			}
 
+			tracker := dmtv1connect.NewTrackerClient(httpClient, "http://"+cluster.Addr(0)+prefix)
 			res, err := tracker.Changes(t.Context(), req)
 			if err != nil {
 				t.Fatal(err)
 			}
 			if changes := res.Msg.GetChanges(); len(changes) != 1 || len(changes[0].GetMovers()) != wantMovers {
-				t.Errorf("the client of %s gets %v, want one change with %d movers", release, changes, wantMovers)
+				t.Errorf("%s gets %v, want one change with %d movers", name, changes, wantMovers)
 			}
 		}
+
+		f("0.5.0", "", nil, 1)
+		f("0.6.0 at a configured member", "", map[string]string{api.MembersHeader: api.MemberList{}.Digest()}, 0)
+		f("0.6.0 at a learned member", pinned, nil, 0)
+		f("a later client at a learned member", pinned, map[string]string{"User-Agent": "dmt"}, 1)
 	})
 }
 

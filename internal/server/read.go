@@ -20,6 +20,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
+	"github.com/distributed-median-tracker/dmt/internal/server/discovery"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -182,9 +183,9 @@ func (s *readService) Changes(
 	}
 
 	// The command of 0.6.0 takes a service's labels from the selector, and would print them twice. Its client
-	// is the only one that asks for the members and has Connect's user agent.
+	// is the only one that uses discovery and has Connect's user agent.
 	header := req.Header()
-	if header.Get(api.MembersHeader) != "" && strings.HasPrefix(header.Get("User-Agent"), "connect-go/") {
+	if discovery.IsUsed(ctx, header) && strings.HasPrefix(header.Get("User-Agent"), "connect-go/") {
 		ctx = query.WithoutGroupLabels(ctx)
 	}
 
