@@ -20,7 +20,7 @@ import (
 const emptyMatrix = `{"resultType":"matrix","result":[]}`
 
 // imitateVictoriaMetrics gives the upstream the limits of that server. It rejects long expressions, has no
-// result for a range that begins within the last 30 s, and reads all samples of a range. It lists by whole days.
+// result for a range that begins within the last 30 s, and rejects the samples of a long range. It lists by whole days.
 func (s *twoSources) imitateVictoriaMetrics() {
 	s.prometheus.config = "global: {scrape_interval: 1m}"
 	s.fault = func(_ context.Context, query string) error {
@@ -40,8 +40,10 @@ func (s *twoSources) imitateVictoriaMetrics() {
 		switch {
 		case path == "query_range" && start > s.now-30:
 			return json.RawMessage(emptyMatrix), nil
-		case path == "query_range" && end-start > 26*hour:
+		case path == "query_range" && end-start > 16*day:
 			s.t.Errorf("%s reads all samples of %d hours", form.Get("query"), (end-start)/hour)
+		case path == "query_range" && end-start > 26*hour:
+			return nil, coverage.ErrTooLarge
 		case path == "series":
 			form.Set("start", fmt.Sprint(start/day*day))
 			form.Set("end", fmt.Sprint(end/day*day+day-1))
@@ -83,7 +85,7 @@ func TestSources_VictoriaMetricsShowsLossAndDowntime(t *testing.T) {
 	})
 }
 
-func TestSources_VictoriaMetricsReadsFewSamples(t *testing.T) {
+func TestSources_VictoriaMetricsIsSurveyedWithoutLongRanges(t *testing.T) {
 	withTwoSources(t, remotewrite.Options{}, func(s *twoSources) {
 		s.imitateVictoriaMetrics()
 		s.play(

@@ -23,16 +23,14 @@ import (
 // so it is not used with Prometheus.
 
 const (
-	// minSparseStepSeconds is the shortest step for which a range query is avoided. VictoriaMetrics decodes a
-	// block of up to 8,192 samples for each term, so a smaller value costs it more time than the range. With a
-	// larger one, a single query reads more samples.
+	// minSparseStepSeconds is the shortest step for which a rejected range query is replaced. VictoriaMetrics
+	// counts a block of up to 8,192 samples for each term, so with a smaller value the terms would be rejected
+	// too. With a larger one, more surveys fail.
 	minSparseStepSeconds = 2 * 3600
 
-	// Below maxBlockSeconds, several terms decode the same block, and take longer than a range query. A name
-	// with more than maxFewSeries therefore tries the range first. With a larger number, its first graph waits
-	// longer. With a smaller one, more surveys read every sample.
+	// maxBlockSeconds is the step from which no range query is tried. With a smaller value, several terms decode
+	// the same block, and take longer than the range. With a larger one, more surveys read every sample.
 	maxBlockSeconds = 2 * 86400
-	maxFewSeries    = 500
 
 	// maxCallPoints is the number of points at which a call of sampleSparsely aims. A larger value needs
 	// more memory, and a smaller one more calls.
@@ -42,20 +40,21 @@ const (
 	maxTargets = 4 * maxSeries
 )
 
-// avoidsRange reports whether a range query with this step would make the upstream read far too many samples.
-func (s *surveyor) avoidsRange(stepSeconds int64) bool {
-	return !s.isPrometheus && stepSeconds >= minSparseStepSeconds
-}
+// errNeedsSparse means that a range query makes the upstream read too many samples.
+var errNeedsSparse = errors.New("too many samples for a range query")
 
-// countSeries sets hasManySeries if the survey may depend on it.
-func (s *surveyor) countSeries() error {
-	if !s.avoidsRange(s.stepSeconds) {
-		return nil
+// tryRange is sample, or returns errNeedsSparse if the methods of this file should replace it.
+func (s *surveyor) tryRange(expression string, from, until, step int64) ([]sampledSeries, error) {
+	mayBeSparse := !s.isPrometheus && step >= minSparseStepSeconds
+	if mayBeSparse && step >= maxBlockSeconds {
+		return nil, errNeedsSparse
 	}
 
-	list, err := s.cache.upstream.sampleAt(s.cache.ctx, "count("+s.selector()+")", s.until)
-	s.hasManySeries = len(list) > 0 && list[0].Value.Value > maxFewSeries
-	return ignorePartial(err) // the count only chooses between queries with equal results
+	list, err := s.cache.upstream.sample(s.cache.ctx, expression, from, until, step)
+	if mayBeSparse && errors.Is(err, ErrTooLarge) {
+		return nil, errNeedsSparse
+	}
+	return list, err
 }
 
 // sampleSparsely is sample by instant queries, with one term for each step. term returns the expression for

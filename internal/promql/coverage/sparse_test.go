@@ -86,7 +86,7 @@ func TestTakeSurvey_AsksOnlyPrometheusForLongRanges(t *testing.T) {
 		c := NewCache(oneSeries{"a"}, api, remotewrite.Options{})
 		defer c.Close()
 
-		if _, err := c.takeSurvey(entryKey{Name{"x", "x"}, levels[2]}, nil, time.Unix(testSpan.To, 0), false, nil); err != nil {
+		if _, err := c.takeSurvey(entryKey{Name{"x", "x"}, levels[3]}, nil, time.Unix(testSpan.To, 0), false, nil); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -97,15 +97,12 @@ func TestTakeSurvey_AsksOnlyPrometheusForLongRanges(t *testing.T) {
 }
 
 func TestTakeSurvey_TriesARangeFirstIfThatIsFaster(t *testing.T) {
-	f := func(series int, l level, rangeErr error, want ...string) {
+	f := func(l level, rangeErr error, want ...string) {
 		t.Helper()
 		var paths []string
 		healthy := fixedAPI("{}", "[]", "{}")
 		api := func(ctx context.Context, path string, form url.Values) (json.RawMessage, error) {
-			switch query := form.Get("query"); {
-			case strings.HasPrefix(query, "count("):
-				return fmt.Appendf(nil, `{"result":[{"metric":{},"value":[1,"%d"]}]}`, series), nil
-			case strings.Contains(query, "timestamp"):
+			if strings.Contains(form.Get("query"), "timestamp") {
 				paths = append(paths, path)
 			}
 			if path == "query_range" && rangeErr != nil {
@@ -118,12 +115,11 @@ func TestTakeSurvey_TriesARangeFirstIfThatIsFaster(t *testing.T) {
 
 		_, err := c.takeSurvey(entryKey{Name{"x", "x"}, l}, nil, time.Unix(testSpan.To, 0), false, nil)
 		if got := slices.Compact(paths); err != nil || !slices.Equal(got, want) {
-			t.Errorf("a survey of %d series in steps of %d s calls %v with the error %v, want %v", series, l.stepSeconds, got, err, want)
+			t.Errorf("a survey in steps of %d s calls %v with the error %v, want %v", l.stepSeconds, got, err, want)
 		}
 	}
 
-	f(maxFewSeries, levels[2], nil, "query")
-	f(maxFewSeries+1, levels[2], nil, "query_range")
-	f(maxFewSeries+1, levels[2], ErrTooLarge, "query_range", "query")
-	f(maxFewSeries+1, levels[3], nil, "query")
+	f(levels[2], nil, "query_range")
+	f(levels[2], ErrTooLarge, "query_range", "query")
+	f(levels[3], nil, "query")
 }

@@ -102,8 +102,6 @@ type surveyor struct {
 	configured   map[string]string // the upstream's external labels
 	isPrometheus bool              // the upstream skips the samples between the steps of a range query
 
-	hasManySeries bool // set only if a range query is avoided
-
 	scraped     map[string]*scrapedSeries // by labels
 	jobs        map[string]*job
 	stored      []storedSeries
@@ -159,9 +157,6 @@ func (c *Cache) takeSurvey(
 		From: s.from - lookbackSeconds,
 		To:   now.Unix() + settleSeconds,
 	}
-	if err := s.countSeries(); err != nil {
-		return nil, err
-	}
 	if err := s.readUpstream(span); err != nil {
 		return nil, err
 	}
@@ -216,23 +211,16 @@ func (s *surveyor) readScrapeAges(selector string, groupBy []string, from, until
 		return fmt.Sprintf("min by (%s) (%s)", strings.Join(groupBy, ","), recent)
 	}
 
-	c := s.cache
-	if !s.avoidsRange(step) {
-		return c.upstream.sample(c.ctx, ages(0), from, until, step)
-	}
-
-	if s.hasManySeries && step < maxBlockSeconds {
-		list, err := c.upstream.sample(c.ctx, ages(0), from, until, step)
-		if !errors.Is(err, ErrTooLarge) {
-			return list, err
-		}
+	list, err := s.tryRange(ages(0), from, until, step)
+	if !errors.Is(err, errNeedsSparse) {
+		return list, err
 	}
 
 	limit := maxSeries
 	if s.byTarget {
 		limit = maxTargets
 	}
-	return c.upstream.sampleSparsely(c.ctx, ages, from, until, step, limit)
+	return s.cache.upstream.sampleSparsely(s.cache.ctx, ages, from, until, step, limit)
 }
 
 // scrapeTime converts a point of readScrapeAges. Ingestion dates a scrape just before its timestamp.
@@ -449,16 +437,14 @@ func (s *surveyor) locateShortSeries(pairs map[string]*pair) error {
 		}
 	}
 
-	c := s.cache
 	step := s.stepSeconds
-	matchers := splitMatcher(c.rules.NodeLabel, nodes)
-	if len(nodes) > 0 && s.avoidsRange(step) {
-		return s.listShortSeries(isShort, matchers)
-	}
-
+	matchers := splitMatcher(s.cache.rules.NodeLabel, nodes)
 	for _, onNodes := range matchers {
 		counts := fmt.Sprintf("count_over_time(%s[%ds])", s.selector(onNodes), step)
-		list, err := c.upstream.sample(c.ctx, counts, s.from+step, s.until, step)
+		list, err := s.tryRange(counts, s.from+step, s.until, step)
+		if errors.Is(err, errNeedsSparse) {
+			return s.listShortSeries(isShort, matchers)
+		}
 		if err := s.acceptPartial(err); err != nil {
 			return err
 		}
