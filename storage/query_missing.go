@@ -38,10 +38,10 @@ func (f missingNodeFinder) find(g metricGroup, reported *rows.NodeSet) (*window.
 	}
 	c, missing, err := f.findSilentNodes(g, reported)
 	if err == nil {
-		err = f.estimateMissingValues(c, missing)
+		err = f.estimateMissingValues(c, missing.nodes)
 	}
 	if err == nil {
-		c.MissingNodes, err = f.listMissingNodes(missing, c.Before)
+		c.MissingNodes, err = f.listMissingNodes(missing.nodes, c.Before)
 	}
 	if err == nil {
 		err = f.describeReplacedNodes(c, missing)
@@ -52,26 +52,26 @@ func (f missingNodeFinder) find(g metricGroup, reported *rows.NodeSet) (*window.
 	return c, nil
 }
 
-// findSilentNodes counts the expected nodes, and returns the missing ones in ascending order.
-func (f missingNodeFinder) findSilentNodes(g metricGroup, reported *rows.NodeSet) (*window.Completeness, []uint32, error) {
+// findSilentNodes counts the expected nodes, and returns the missing ones.
+func (f missingNodeFinder) findSilentNodes(g metricGroup, reported *rows.NodeSet) (*window.Completeness, silentNodes, error) {
 	before := f.plan.grid.alignOutward(f.plan.previousSpan)
 	nodes, err := f.findNodes(g.metrics, f.plan.grid.cover(before))
 	if err != nil {
-		return nil, nil, err
+		return nil, silentNodes{}, err
 	}
 	if err := f.memory.Need(querymem.Nodes, nodes.Count, nodeNumberBytes); err != nil {
-		return nil, nil, err
+		return nil, silentNodes{}, err
 	}
 
 	expected := f.nodeFilter.filter(nodes.AppendTo(nil))
 	c := &window.Completeness{Before: before, Reported: reported.Count, Expected: len(expected)}
 	absent := slices.DeleteFunc(expected, reported.Has)
 	if err := f.memory.Need(querymem.Nodes, len(absent), absentNodeBytes); err != nil {
-		return nil, nil, err
+		return nil, silentNodes{}, err
 	}
 
 	missing, err := f.filterSilentNodes(absent, before)
-	c.Missing = len(missing)
+	c.Missing = len(missing.nodes)
 	return c, missing, err
 }
 
@@ -141,13 +141,13 @@ func (f missingNodeFinder) listMissingNodes(missing []uint32, before window.Span
 }
 
 // describeReplacedNodes sets c.Replaced and c.NotReplaced.
-func (f missingNodeFinder) describeReplacedNodes(c *window.Completeness, missing []uint32) error {
+func (f missingNodeFinder) describeReplacedNodes(c *window.Completeness, missing silentNodes) error {
 	replaced, err := f.findReplacedNodes(missing, c.Before)
 	if err != nil || replaced.Count == 0 {
 		return err
 	}
 
-	lost, err := f.listMissingNodes(slices.DeleteFunc(missing, replaced.Has), c.Before)
+	lost, err := f.listMissingNodes(slices.DeleteFunc(missing.nodes, replaced.Has), c.Before)
 	if f.reachedRowLimit(err) { // the complete list is still right
 		return nil
 	}
@@ -182,6 +182,12 @@ type absentNodeLiveness struct {
 	stoppedServices []string // job labels of the series that have stopped
 }
 
+// silentNodes are the absent nodes that have not ended their series.
+type silentNodes struct {
+	nodes    []uint32             // ascending
+	liveness []absentNodeLiveness // of each node; nil for quarantined values
+}
+
 // filterSilentNodes returns the absent nodes that went silent without ending their series. The
 // absent argument lists, in ascending order, the nodes that have values in the previous window but
 // none in the queried window. That slice is overwritten.
@@ -191,9 +197,9 @@ type absentNodeLiveness struct {
 //
 // Liveness is not recorded before ClusterFormat2, or for quarantined values. In those cases all
 // absent nodes are returned.
-func (f missingNodeFinder) filterSilentNodes(absent []uint32, before window.Span) ([]uint32, error) {
+func (f missingNodeFinder) filterSilentNodes(absent []uint32, before window.Span) (silentNodes, error) {
 	if len(absent) == 0 || f.plan.query.Quarantined {
-		return absent, nil
+		return silentNodes{nodes: absent}, nil
 	}
 
 	base, services := f.cluster.Tiers.Base(), make(serviceNameCache)
@@ -219,7 +225,7 @@ func (f missingNodeFinder) filterSilentNodes(absent []uint32, before window.Span
 		}
 	})
 	if err != nil {
-		return nil, err
+		return silentNodes{}, err
 	}
 	for i, a := range found {
 		if f.ended != nil && a.seriesEnded && !a.hasSilentSeries && !a.liveInWindow {
@@ -228,12 +234,12 @@ func (f missingNodeFinder) filterSilentNodes(absent []uint32, before window.Span
 	}
 	absent, found = dropLiveOrEndedNodes(absent, found)
 	if len(absent) == 0 || f.selection.selected.exact == nil && len(f.selection.selected.conditions) == 0 {
-		return absent, nil // if the query selects every label set of the name, no other one can be live
+		return silentNodes{absent, found}, nil // if the query selects every label set of the name, no other one can be live
 	}
 
 	named, err := f.readFamily(f.ctx, f.selection.selector.Name(), f.selection.metricVisibility)
 	if err != nil {
-		return nil, err
+		return silentNodes{}, err
 	}
 	isSelected := make(map[uint32]bool)
 	err = f.eachSeriesOf(absent, named, f.plan.span, func(i int, m *metric, last rows.LiveSpan) {
@@ -244,8 +250,8 @@ func (f missingNodeFinder) filterSilentNodes(absent []uint32, before window.Span
 			a.liveInWindow = slices.Contains(a.stoppedServices, services.serviceOf(m))
 		}
 	})
-	absent, _ = dropLiveOrEndedNodes(absent, found)
-	return absent, err
+	absent, found = dropLiveOrEndedNodes(absent, found)
+	return silentNodes{absent, found}, err
 }
 
 // dropLiveOrEndedNodes removes the nodes that are not missing: those that were live in the window,

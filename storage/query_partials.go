@@ -187,13 +187,14 @@ func (f missingNodeFinder) findAbsence(g metricGroup, reported *rows.NodeSet) (*
 	if f.plan.partial.Suspects != nil {
 		return f.examineSuspects(reported)
 	}
-	c, missing, err := f.findSilentNodes(g, reported)
+	c, silent, err := f.findSilentNodes(g, reported)
 	if err != nil {
 		return nil, err
 	}
 	a := &federation.Absence{Before: c.Before, Reported: c.Reported, Expected: c.Expected}
 
 	// The gateway gives up once the names exceed its limit, so it needs no further ones.
+	missing := silent.nodes
 	for nameBytes := 0; len(missing) > 0 && nameBytes <= federation.MaxSuspectBytes; missing = missing[1:] {
 		id := f.nodes.ID(missing[0])
 		nameBytes += len(id)
@@ -215,17 +216,17 @@ func (f missingNodeFinder) examineSuspects(reported *rows.NodeSet) (*federation.
 
 	known = f.nodeFilter.filter(known)
 	f.ended = new(rows.NodeSet)
-	silent, err := f.filterSilentNodes(slices.DeleteFunc(slices.Clone(known), reported.Has), a.Before)
+	missing, err := f.filterSilentNodes(slices.DeleteFunc(slices.Clone(known), reported.Has), a.Before)
 	if err != nil {
 		return nil, err
 	}
-	replaced, err := f.findReplacedNodes(silent, a.Before)
+	replaced, err := f.findReplacedNodes(missing, a.Before)
 	if err != nil {
 		return nil, err
 	}
 	a.Replaced = f.idsOf(replaced.AppendTo(nil))
 
-	silent = f.ended.AppendTo(silent)
+	silent := f.ended.AppendTo(missing.nodes)
 	slices.Sort(silent)
 	a.Present, a.Ended = f.idsOf(slices.DeleteFunc(known, newNodeSet(silent).Has)), f.idsOf(f.ended.AppendTo(nil))
 	lastSeen, err := f.findLastSeen(silent, a.Before)

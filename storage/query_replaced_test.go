@@ -46,6 +46,15 @@ func TestCompleteness_TellsReplacedNodesFromLostOnes(t *testing.T) {
 	f(all, "3 missing, lost [a]", "a {job='s'} 70 42", "b {job='s'} 70 41", "c {job='s'} 70 40", "x {job='s'} 41 1", "y {job='s'} 40 1")
 	f(`{code="500",*}`, "1 missing, lost []", "a {code='500',job='s'} 70 40", "x {code='200',job='s'} 40 1")
 
+	// A slow roll-out, and one node that is replaced beside an old one.
+	f(all, "3 missing, lost []", "a {job='s'} 90 55", "b {job='s'} 90 47", "c {job='s'} 90 39", "x {job='s'} 59 1", "y {job='s'} 51 1", "z {job='s'} 43 1")
+	f(all, "1 missing, lost []", "a {job='s'} 70 40", "b {job='s'} 70 1", "x {job='s'} 41 1")
+
+	// A scale-up hides no loss, whatever roll-outs there are at other times.
+	f(all, "1 missing, lost [a]", "a {job='s'} 70 40", "b {job='s'} 70 1", "x {job='s'} 42 1")
+	f(all, "1 missing, lost [a]", "a {job='s'} 70 40", "b {job='s'} 70 20", "x {job='s'} 45 20", "y {job='s'} 22 1", "z {job='s'} 22 1")
+	f(all, "3 missing, lost [x]", "a {job='s'} 90 55", "b {job='s'} 90 55", "x {job='s'} 58 35", "y {job='s'} 58 1", "z {job='s'} 40 1")
+
 	// losses: alone, beside another service's roll-out, and before a roll-out within the window
 	f(all, "1 missing, lost [a]", "a {job='s'} 70 40", "b {job='s'} 70 1")
 	f(all, "2 missing, lost [a]", "a {job='s'} 70 40", "b {job='t'} 70 45", "x {job='t'} 45 1", "y {job='t'} 40 1")
