@@ -204,7 +204,7 @@ func (c MetricChange) ExplainQuery() ExplainQuery {
 	}
 }
 
-// DisruptionKind tells what has happened to the requests of a service.
+// DisruptionKind classifies a Disruption.
 type DisruptionKind string
 
 // These are the values of DisruptionKind. Later releases may add more.

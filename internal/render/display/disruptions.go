@@ -17,7 +17,7 @@ func RequestRate(r window.Requests) float64 {
 	return float64(r.Count) / float64(max(1, r.Span.Seconds()))
 }
 
-// DisruptionState says in a few words what has happened, such as "stopped". The time of the disruption can follow it.
+// DisruptionState returns the state of the service in a few words, such as "stopped". A time can follow it.
 func DisruptionState(d window.Disruption) string {
 	switch {
 	case d.Kind == window.DisruptionSilent && d.HasEnded:

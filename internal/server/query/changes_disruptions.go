@@ -186,14 +186,18 @@ func (f disruptionFinder) unusedRuleWarnings(ctx context.Context, filter storage
 
 // examineOrSkip searches a selector at each scale. It turns an error that concerns no other metric into a warning.
 func (f disruptionFinder) examineOrSkip(ctx context.Context, selector window.Selector, result *nameDisruptions) error {
-	for _, s := range f.scales {
+	for i, s := range f.scales {
 		if f.budget.isSpent() {
 			return nil
 		}
 
 		err := f.examine(ctx, selector, s, result)
 		if isAboutOneMetric(err) {
-			result.warning = fmt.Sprintf("%s was not searched for stopped or failing services: %v", selector.Name(), err)
+			extent := "not"
+			if i > 0 || len(result.rows) > 0 {
+				extent = "only partly"
+			}
+			result.warning = fmt.Sprintf("%s was %s searched for stopped or failing services: %v", selector.Name(), extent, err)
 			return nil
 		}
 		if err != nil {
@@ -225,8 +229,7 @@ func (f disruptionFinder) examine(ctx context.Context, selector window.Selector,
 	}
 
 	// Services that are each too sparse to judge can still fall silent together.
-	isStop := func(row disruptionRow) bool { return row.Kind != window.DisruptionFailing }
-	if len(groups) < 2 || slices.ContainsFunc(result.rows, isStop) {
+	if len(groups) < 2 {
 		return nil
 	}
 	var all []window.Requests
@@ -235,20 +238,11 @@ func (f disruptionFinder) examine(ctx context.Context, selector window.Selector,
 			all = append(all, window.Requests{Span: c.Span, Count: c.Count})
 		}
 	}
-
-	var whole nameDisruptions
-	err = f.judge(ctx, changes.Search{Span: f.searched}, s, disruptionRow{whole: selector, step: int64(s.step)}, nil, all, &whole)
-	for _, row := range whole.rows {
-		if isStop(row) && row.After.Count == 0 {
-			row.Kind = window.DisruptionSilent
-			result.rows = append(result.rows, row)
-		}
-	}
-	return err
+	return f.judge(ctx, changes.Search{Span: f.searched}, s, disruptionRow{whole: selector, step: int64(s.step)}, nil, all, result)
 }
 
-// judge adds the disruptions of one group to a result, unless that has them already. The row identifies the group, labels
-// select it, and counts are those of the windows of the scale.
+// judge adds the disruptions of a group or a whole name to a result, unless that has them already. The row identifies the
+// group, labels select it, and counts are those of the windows of the scale.
 func (f disruptionFinder) judge(
 	ctx context.Context, search changes.Search, s scale,
 	row disruptionRow, labels []window.Label, counts []window.Requests, result *nameDisruptions,
@@ -283,7 +277,7 @@ func (f disruptionFinder) judge(
 		row.Disruption = window.Disruption{
 			Kind: d.Kind, Name: selector.Name(), Metric: window.Metric(selector.String()), Before: d.Before, After: d.After, HasEnded: d.HasEnded,
 		}
-		if d.After.Span.From < f.earliest || !d.After.Span.Overlaps(f.searched) || slices.ContainsFunc(result.rows, row.repeats) {
+		if d.After.Span.From < f.earliest || !d.After.Span.Overlaps(f.searched) || !row.addsTo(result.rows) {
 			continue
 		}
 
@@ -303,6 +297,10 @@ func (f disruptionFinder) judge(
 			row.Before.Failed, row.After.Failed = 0, 0
 		} else if row.FailedLabels, err = f.findFailedLabels(ctx, selector, d.After.Span); err != nil {
 			return err
+		}
+
+		if row.group == "" {
+			row.Kind = window.DisruptionSilent
 		}
 		result.rows = append(result.rows, row)
 	}

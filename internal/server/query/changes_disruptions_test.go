@@ -153,6 +153,21 @@ func TestChanges_SaysOnceThatAllSendersAreSilent(t *testing.T) {
 	})
 }
 
+func TestChanges_AStopHidesNoLaterSilence(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := openSearchable(t)
+		s.add(stretch{`a{job="busy"}`, 400, 50, 60, 5}, stretch{`pause{job="busy"}`, 400, 50, 60, 5})
+		for i := range 10 {
+			job := fmt.Sprintf(`{job="%d"}`, i)
+			s.add(stretch{"a" + job, 400, 10, 1, 5}, stretch{"pause" + job, 400, 15, 1, 5}, stretch{"pause" + job, 5, 0, 1, 5})
+		}
+
+		const busy = `{job="busy",*} stopped 50: 1740 in 29m, then 0 in 50m`
+		s.want(named("a"), "a"+busy, "a{*} all senders are silent 10: 290 in 29m, then 0 in 10m")
+		s.want(named("pause"), "pause"+busy)
+	})
+}
+
 func TestChanges_ListsFailingServices(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := openSearchable(t)
@@ -194,11 +209,11 @@ func TestChanges_ListsFailingServices(t *testing.T) {
 	})
 }
 
-// costlyCountsSource rejects the reads of the counts of "a", and takes a second for each other one.
+// costlyCountsSource rejects the reads of the counts of "a", and those of "b" from a day ago. Each other one takes a second.
 type costlyCountsSource struct{ Source }
 
 func (s costlyCountsSource) QueryWindows(ctx context.Context, q storage.WindowsQuery, send func(storage.WindowsPart) error) error {
-	if q.Name == "a" {
+	if q.Name == "a" || q.Name == "b" && q.Windows[0].From < time.Now().Add(-24*time.Hour).Unix() {
 		return &window.InputError{Field: "group_by", Reason: window.ReasonTooMany, Message: "too many"}
 	}
 	time.Sleep(time.Second)
@@ -213,6 +228,8 @@ func TestChanges_WarnsOfNamesThatWereNotSearchedForDisruptions(t *testing.T) {
 		}
 		s.source = costlyCountsSource{s.source}
 		s.want(named("a", "b"), "a was not searched for stopped or failing services: group_by: too many")
+		s.want(window.ChangesQuery{Names: []string{"b"}, Span: window.Last(24 * time.Hour)},
+			"b was only partly searched for stopped or failing services: group_by: too many")
 
 		ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
 		defer cancel()

@@ -24,11 +24,28 @@ const (
 
 func isSameTime(a, b, step int64) bool { return max(a-b, b-a) <= sameTimeSteps*step }
 
+// addsTo reports whether r should be listed beside the earlier rows of its name. A whole name is listed only for silence.
+func (r disruptionRow) addsTo(earlier []disruptionRow) bool {
+	if r.group == "" {
+		return r.After.Count == 0 && !slices.ContainsFunc(earlier, r.isSilenceOf)
+	}
+	return !slices.ContainsFunc(earlier, r.repeats)
+}
+
 // repeats reports whether r describes the same disruption of the same values as an earlier row of its name.
 func (r disruptionRow) repeats(earlier disruptionRow) bool {
 	isSameKind := (r.Kind == window.DisruptionFailing) == (earlier.Kind == window.DisruptionFailing)
 	isSameGroup := r.group == earlier.group || earlier.Kind == window.DisruptionSilent
 	return isSameKind && isSameGroup && r.After.Span.Overlaps(earlier.After.Span)
+}
+
+// isSilenceOf reports whether an earlier row already accounts for r, a time without any requests of their name. While one
+// service is stopped, every pause of the others is such a time, so only one that lasts and began later is news.
+func (r disruptionRow) isSilenceOf(earlier disruptionRow) bool {
+	if earlier.Kind == window.DisruptionFailing || !r.After.Span.Overlaps(earlier.After.Span) {
+		return false
+	}
+	return r.HasEnded || r.Since() <= earlier.Since()+sameTimeSteps*max(r.step, earlier.step)
 }
 
 // coincides reports whether two rows have the same kind and the same time.
