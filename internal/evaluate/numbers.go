@@ -172,7 +172,9 @@ func (e *Evaluator) describeForNumbers(r *window.Result, acc *sketch.Accumulator
 	}
 
 	if e.numbers.SumIfWide && r.Resolutions != nil {
-		e.query.Describe(r, values)
+		var sum window.Result
+		window.Query{Stats: e.query.Stats}.Describe(&sum, values)
+		r.Stats = sum.Stats
 	}
 
 	e.confirmExcludedEdges(r, acc)

@@ -178,15 +178,18 @@ func (p *windowPass) Run(scan Scan, sink Sink) error {
 		if err := scan.ReadUntil(subwindow.To, add); err != nil {
 			return err
 		}
-		nodes.add(scan.Nodes())
+
+		nodeCount, words := scan.Nodes()
 		if overlaps {
+			nodes.add(nodeCount, words)
 			if err := sink.End(Boundary{}); err != nil {
 				return err
 			}
 		}
 		for ; next < len(p.windows) && p.windows[next].To == subwindow.To; next++ {
-			b := Boundary{Window: p.windows[next], Nodes: nodes.countInLastSubwindows(p.lengths[next])}
+			b := Boundary{Window: p.windows[next], Nodes: nodeCount}
 			if overlaps {
+				b.Nodes = nodes.countInLastSubwindows(p.lengths[next])
 				b.Subwindows = p.lengths[next]
 			}
 			if err := sink.End(b); err != nil {

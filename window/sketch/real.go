@@ -188,7 +188,12 @@ func quotient(numerator *big.Int, exponent int, denominator *big.Int) (down, up 
 	z := new(big.Float).SetInt(numerator)
 	z.SetMantExp(z, exponent)
 	q := new(big.Float).SetPrec(quotientBits).SetMode(big.ToNegativeInf)
-	q.Quo(z, new(big.Float).SetInt(denominator))
+	if denominator.BitLen() == 1 { // a sum needs only the rounding, which is far cheaper
+		q.Set(z)
+	} else {
+		q.Quo(z, new(big.Float).SetInt(denominator))
+	}
+
 	exact := q.Acc() == big.Exact
 	if magnitude := q.MantExp(nil); magnitude < integerBits {
 		floor, accuracy := q.Int(nil) // big.Float.Int rounds towards zero
