@@ -32,16 +32,23 @@ const (
 // The zero value is ready for use. It is safe for concurrent use.
 type Monitor struct {
 	mu        sync.Mutex
-	arrivals  recentMap[uint64, int64] // time of the newest point, by arrivalKey
+	arrivals  recentMap[uint64, arrival] // by arrivalKey, without classic histograms
 	scrapes   recentMap[Source, ScrapeTimes]
 	restarts  recentMap[Key, restartStreak]
 	otherSums recentMap[Key, summary]
 	replaced  recentMap[Key, bool]   // the stream has restarted with a similar histogram
 	bursts    recentMap[Key, uint64] // values in the largest unexplained rise since the stream last fell
 
-	totals        recentMap[uint64, latestTotal] // by arrivalKey, for streams with enough values to restart plainly
-	plainRestarts recentMap[scrapeID, int64]     // the results of DownSince
-	scrapeSeconds recentMap[scrapeID, bool]      // the newest scrapes, by Unix second; a span in scrapes hides short outages
+	classicArrivals recentMap[uint64, arrival] // only streams with enough values to restart plainly
+	plainRestarts   recentMap[scrapeID, int64] // the results of DownSince
+	scrapeSeconds   scrapeSeconds              // a span in scrapes hides short outages
+}
+
+// arrival describes the newest point of a stream from one replica.
+type arrival struct {
+	at       int64
+	total    uint32 // saturates
+	hasEnded bool   // an end marker has followed a total of at least minPlainRestartValues
 }
 
 type restartStreak struct {
@@ -117,19 +124,43 @@ func (r *Result) Observation() Observation {
 // arrivalKey identifies a stream and a Prometheus replica. The end of a key is a hash already.
 func arrivalKey(k Key, replica uint64) uint64 { return binary.BigEndian.Uint64(k[8:]) ^ replica }
 
-// RecordArrival records that the leader has received a point of a stream.
+// RecordArrival records that the leader has received a point of a stream, and whether that is a plain
+// restart. It needs no checkpoint, so the streams of a request can be processed in any order afterwards.
 func (m *Monitor) RecordArrival(id *Identity, p *Point) {
-	if !p.Cumulative || p.Recheck {
+	if !p.Cumulative || p.Recheck || p.Provisional || p.Conflicting {
 		return
 	}
+	key := arrivalKey(id.Key, p.Replica)
+	total := uint32(min(p.totalCount(), math.MaxUint32))
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	m.recordTotal(id, p)
-	if !p.Classic && !p.End {
-		key := arrivalKey(id.Key, p.Replica)
-		m.arrivals.set(key, max(m.arrivals.get(key), p.At), maxArrivals)
+	// Classic histograms are never awaited, and must not displace the streams that are.
+	table := &m.arrivals
+	if p.Classic {
+		table = &m.classicArrivals
+	}
+
+	before := table.get(key)
+	if p.At <= before.at {
+		return
+	}
+
+	if p.End {
+		if before.total >= minPlainRestartValues {
+			before.hasEnded = true
+			table.set(key, before, maxArrivals)
+		}
+		return
+	}
+
+	if before.hasEnded && isSmallShare(uint64(total), uint64(before.total)) {
+		scrape := scrapeID{Source{id.Sender.ID, p.Replica}, p.At}
+		m.plainRestarts.set(scrape, max(before.at, m.plainRestarts.get(scrape)), maxRecurrences)
+	}
+	if !p.Classic || max(total, before.total) >= minPlainRestartValues {
+		table.set(key, arrival{at: p.At, total: total}, maxArrivals)
 	}
 }
 
@@ -138,7 +169,7 @@ func (m *Monitor) HasArrived(s Sibling) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	return m.arrivals.get(arrivalKey(s.Key, s.Replica)) >= s.NotBefore
+	return m.arrivals.get(arrivalKey(s.Key, s.Replica)).at >= s.NotBefore
 }
 
 // RecordScrapes records that a source was scraped without an outage from first to last.
@@ -147,7 +178,7 @@ func (m *Monitor) RecordScrapes(source Source, first, last int64) {
 	defer m.mu.Unlock()
 
 	m.scrapes.set(source, m.scrapes.get(source).Add(first, last), maxArrivals)
-	m.scrapeSeconds.set(scrapeID{source, last / int64(time.Second)}, true, maxRecurrences)
+	m.scrapeSeconds.add(source, last/int64(time.Second))
 }
 
 // ScrapedUntil returns ScrapeTimes.ScrapedUntil for the recorded scrapes of a source.
@@ -263,13 +294,9 @@ func (m *Monitor) wasDropped(id *Identity, p *Point, before restartStreak) bool 
 	}
 
 	// The points of one export differ slightly in time, so the adjacent seconds prove nothing.
-	source := Source{id.Sender.ID, before.replica}
-	for second := p.At/int64(time.Second) - 2; second >= before.seenAt/int64(time.Second)+2; second-- {
-		if m.scrapeSeconds.get(scrapeID{source, second}) {
-			return true
-		}
-	}
-	return false
+	from := before.seenAt/int64(time.Second) + 2
+	to := p.At/int64(time.Second) - 1
+	return m.scrapeSeconds.hasAny(Source{id.Sender.ID, before.replica}, from, to)
 }
 
 // observeOtherSum records a point with the counts of its checkpoint, but another sum. It reports

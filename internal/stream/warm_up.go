@@ -11,49 +11,19 @@ const (
 	// a small share of them afterwards. With a smaller number, a worker's exit does that by chance.
 	minPlainRestartValues = 100
 
+	// A warm-up has at most maxWarmUpShare of the former total. A smaller share loses more warm-ups, and a
+	// larger one counts more totals that were saved across the restart.
+	maxWarmUpShare = 0.75
+
 	// A saved copy lacks at most the traffic of maxCopyAge. With a longer time, more warm-ups are lost if
 	// one restart soon follows another. With a shorter one, more copies count again.
 	maxCopyAge = 6 * time.Minute
 )
 
-// latestTotal describes the newest point of a stream from one replica.
-type latestTotal struct {
-	at       int64
-	total    uint32 // saturates
-	hasEnded bool
-}
-
 // scrapeID identifies one scrape of a sender.
 type scrapeID struct {
 	source Source
-	at     int64
-}
-
-// recordTotal records a point's total, and its scrape if the point is a plain restart. It needs no
-// checkpoint, so the streams of a request can be processed in any order afterwards.
-func (m *Monitor) recordTotal(id *Identity, p *Point) {
-	key := arrivalKey(id.Key, p.Replica)
-	before := m.totals.get(key)
-	if p.At <= before.at || p.Provisional || p.Conflicting {
-		return
-	}
-
-	if p.End {
-		if before.total >= minPlainRestartValues {
-			before.hasEnded = true
-			m.totals.set(key, before, maxArrivals)
-		}
-		return
-	}
-
-	total := p.totalCount()
-	if before.hasEnded && isSmallShare(total, uint64(before.total)) {
-		scrape := scrapeID{Source{id.Sender.ID, p.Replica}, p.At}
-		m.plainRestarts.set(scrape, max(before.at, m.plainRestarts.get(scrape)), maxRecurrences)
-	}
-	if max(total, uint64(before.total)) >= minPlainRestartValues {
-		m.totals.set(key, latestTotal{at: p.At, total: uint32(min(total, 1<<32-1))}, maxArrivals)
-	}
+	at     int64 // Point.At
 }
 
 // DownSince returns the time of a source's last scrape before a restart, if a histogram has restarted
@@ -95,5 +65,5 @@ func (c *comparison) isWarmUp() bool {
 	life := time.Duration(c.last.lastPointAt - c.last.valuesIngestedSince)
 	mayBeCopy := c.beganWithRestart(c.last) && (1-share)*life.Seconds() <= maxCopyAge.Seconds()
 
-	return share <= keptShareAfterAbsence && !mayBeCopy
+	return share <= maxWarmUpShare && !mayBeCopy
 }
