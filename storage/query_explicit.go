@@ -325,6 +325,7 @@ func (s *scanner) groupGapRows(plan *queryPlan, nodes *nodeFilter) (map[gapResul
 		}
 	}
 
+	outages := outageFinder{scanner: s}
 	for m, span := range readSpans {
 		gaps = gaps[:0]
 		if err := scanGapsOfMetric(s.tx, &s.fileState, m.number, span, add); err != nil {
@@ -338,7 +339,7 @@ func (s *scanner) groupGapRows(plan *queryPlan, nodes *nodeFilter) (map[gapResul
 		}
 
 		if plan.numbers != nil && plan.numbers.OmitOutages && len(gaps) > 0 {
-			if gaps, err = s.dropOutages(m, gaps); err != nil {
+			if gaps, err = outages.dropOutages(m, gaps); err != nil {
 				return nil, err
 			}
 		}

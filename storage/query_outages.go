@@ -48,8 +48,14 @@ type endedGap struct {
 	live       []rows.LiveSpan
 }
 
+// outageFinder decides the gaps of one query. It reuses its buffers for all metrics.
+type outageFinder struct {
+	*scanner
+	counts [][]bucketCount // the result of countByBucket
+}
+
 // dropOutages removes the outages from the gap rows of a metric, in place.
-func (s *scanner) dropOutages(m *metric, gaps []rows.Gap) ([]rows.Gap, error) {
+func (s *outageFinder) dropOutages(m *metric, gaps []rows.Gap) ([]rows.Gap, error) {
 	ended, err := s.findEndedGaps(m, gaps)
 	if len(ended) == 0 || err != nil {
 		return gaps, err
@@ -70,12 +76,17 @@ func (s *scanner) dropOutages(m *metric, gaps []rows.Gap) ([]rows.Gap, error) {
 	for _, markerEnd := range slices.Sorted(maps.Keys(byMarker)) {
 		before := grid.alignOutward(window.Span{From: markerEnd - usualScrapeSeconds, To: markerEnd})
 		for batch := range slices.Chunk(byMarker[markerEnd], endedGapsPerScan) {
-			counts, err := s.countByBucket(m, lists.Map(batch, func(g endedGap) uint32 { return g.node }), grid, before)
+			nodes := lists.Map(batch, func(g endedGap) uint32 { return g.node })
+			slices.Sort(nodes)
+			nodes = slices.Compact(nodes)
+
+			counts, err := s.countByBucket(m, nodes, grid, before)
 			if err != nil {
 				return nil, err
 			}
 			for _, g := range batch {
-				isOutage[g.index] = isAboutOneScrape(g.count, g.usualScrape(counts[g.node], before, s.cluster.Tiers.Base()))
+				at, _ := slices.BinarySearch(nodes, g.node)
+				isOutage[g.index] = isAboutOneScrape(g.count, g.usualScrape(counts[at], before, s.cluster.Tiers.Base()))
 			}
 		}
 	}
@@ -129,38 +140,45 @@ type bucketCount struct {
 	count uint64
 }
 
-// countByBucket returns the buckets with values of some nodes of a metric, in a span that is aligned to the grid.
-func (s *scanner) countByBucket(m *metric, nodes []uint32, grid *rowGrid, span window.Span) (map[uint32][]bucketCount, error) {
+// countByBucket returns the buckets with values for each of some sorted nodes of a metric, in a span that is aligned to
+// the grid. The result is valid until the next call.
+func (s *outageFinder) countByBucket(m *metric, nodes []uint32, grid *rowGrid, span window.Span) ([][]bucketCount, error) {
 	snapshot, err := s.readMetric(m)
 	if err != nil {
 		return nil, err
 	}
-	nodes = slices.Compact(slices.Sorted(slices.Values(nodes)))
 	reader := s.newNodeRowReader(nodes, nodeRows)
 
+	s.counts = slices.Grow(s.counts[:0], len(nodes))[:len(nodes)]
+	for at := range s.counts {
+		s.counts[at] = s.counts[at][:0]
+	}
+
 	// Members roll up at different times, so the stored buckets may be finer than those that all of them have.
-	counts := make(map[uint32][]bucketCount, len(nodes))
 	for run, cover := range grid.logicalRuns(span) {
+		var bucket window.Span
 		add := func(at int, r evaluate.Row) error {
 			n, err := sketch.CompactCount(r.Sketch)
 			if err != nil {
 				return s.RowError(r, err)
 			}
 
-			bucket := window.Span{From: r.Bucket.Start, To: r.Bucket.Start + 1}.Outward(run.Width)
-			list := counts[nodes[at]]
+			if !bucket.Contains(r.Bucket.Start) {
+				bucket = window.Span{From: r.Bucket.Start, To: r.Bucket.Start + 1}.Outward(run.Width)
+			}
+			list := s.counts[at]
 			if len(list) == 0 || list[len(list)-1].span != bucket {
 				list = append(list, bucketCount{span: bucket})
 			}
 			list[len(list)-1].count += n
-			counts[nodes[at]] = list
+			s.counts[at] = list
 			return nil
 		}
 		if err := s.eachBucketOf(snapshot, cover, func(b bucketRows) error { return reader.read(b, add) }); err != nil {
 			return nil, err
 		}
 	}
-	return counts, nil
+	return s.counts, nil
 }
 
 // usualScrape returns a lower confidence bound on the median number of values in a scrape. It takes the buckets with
@@ -183,7 +201,7 @@ func (g endedGap) usualScrape(buckets []bucketCount, before window.Span, base wi
 		interval = min(interval, max(next, b.span.To)-b.span.From+int64(base)/2)
 	}
 
-	var scrapes []float64
+	scrapes := make([]float64, 0, usualScrapeSeconds/window.TenSeconds)
 	idleSeconds := liveSecondsIn(before) - int64(base) // without the marker's bucket
 	for _, b := range buckets {
 		// A wide bucket may include the gap itself, and time in which the series was not scraped.

@@ -155,6 +155,30 @@ func TestOutages_AllowForRandomArrivals(t *testing.T) {
 	}
 }
 
+func TestOutages_MetricsShareBuffersButNotCounts(t *testing.T) {
+	const nodes, routes = 50, 20
+	db := newLiveDB(t, ClusterFormat7, window.ForeverTiers())
+	for node := range nodes {
+		for route := range routes {
+			// The gap is about one scrape only for the busy routes.
+			usual := eachScrape(5 + route%2*35)
+			db.apply(interruption{600, 15, usual, true, 600 + 30*int64(route), 40}.entry(fmt.Sprintf(`m{route="%d"}`, route), fmt.Sprint(node)))
+		}
+	}
+	db.restart()
+
+	if got := len(db.nodesWithGaps(true)); got != nodes*routes/2 {
+		t.Errorf("estimates spread %d gaps, want %d", got, nodes*routes/2)
+	}
+
+	allocations := func(omitsOutages bool) float64 {
+		return testing.AllocsPerRun(2, func() { db.nodesWithGaps(omitsOutages) }) / (nodes * routes)
+	}
+	if got := allocations(true) - allocations(false); got > 6 {
+		t.Errorf("a decision takes %.1f allocations, want at most 6", got)
+	}
+}
+
 // BenchmarkOutages reads the gaps of 10,000 busy series, with and without finding that all are outages.
 func BenchmarkOutages(b *testing.B) {
 	db := newLiveDB(b, ClusterFormat7, window.ForeverTiers())
