@@ -3,8 +3,13 @@ package main
 import (
 	"encoding/hex"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -66,6 +71,27 @@ func TestLoad_AdoptsALoadWithAnotherHeader(t *testing.T) {
 	g.loadUntimed(pandasRows(5), 6, 0, "--no-header")
 	g.dmt("delete", g.metric, "--node", "*", "--yes")
 	g.loadUntimed(pandasRows(5), 5, 0)
+}
+
+func TestLoad_SeeksNoOtherReadingInAnEmptyRange(t *testing.T) {
+	t.Parallel()
+	addr, _, _ := strings.Cut(bulkCluster(t), ",")
+	member := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: addr})
+
+	// The search in a reading looks up the IDs of a whole block of rows.
+	var searches atomic.Int64
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.HasSuffix(r.URL.Path, "/Settled") && r.ContentLength > 16*blockRows {
+			searches.Add(1)
+		}
+		member.ServeHTTP(w, r)
+	}))
+	defer proxy.Close()
+
+	newGrowingLog(t, proxy.Listener.Addr().String(), "one_reading").loadUntimed(pandasRows(blockRows), blockRows, 0)
+	if got := searches.Load(); got != 1 {
+		t.Errorf("the first load of a metric searches %d readings, want 1", got)
+	}
 }
 
 func TestLoad_FinishesAnInterruptedLoadWithAnotherHeader(t *testing.T) {

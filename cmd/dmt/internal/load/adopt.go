@@ -64,6 +64,12 @@ func (l *loader) findFurthestReading(ctx context.Context, f *loadFile) (furthest
 
 	for _, reading := range readings {
 		other := &loadFile{File: reading, name: f.name, isOtherReading: true}
+
+		// A scan takes a third of a load's time. It is needless if the cluster lacks even the first row.
+		if l.beginsInRangeOf(other, f) && l.clusterHasNoValuesInRange(ctx, f) {
+			continue
+		}
+
 		if _, _, err := l.scanFile(ctx, other, window.MinTime); err != nil || other.rowCount == 0 {
 			continue // an earlier load would have failed too
 		}
@@ -79,6 +85,19 @@ func (l *loader) findFurthestReading(ctx context.Context, f *loadFile) (furthest
 
 	earlier.parts = slices.DeleteFunc(earlier.parts, func(p plannedRowRange) bool { return p.end > earlier.oldRowCount })
 	return furthest, earlier, ctx.Err()
+}
+
+// beginsInRangeOf reports whether the first row of another reading lies in the time range of f. That reading may
+// take its times from another column, or in another zone.
+func (l *loader) beginsInRangeOf(other, f *loadFile) bool {
+	rows, err := l.openRowStream(other, io.Discard)
+	if err != nil {
+		return false
+	}
+
+	first, err := rows.next()
+	err = errors.Join(err, rows.Close())
+	return err == nil && f.earliestTime <= first.Unix && first.Unix <= f.latestTime
 }
 
 // markLinesAsSent writes the done marker for the rows of f up to a line, with its record and resume hint.
