@@ -56,10 +56,9 @@ func (c *Client) Query(ctx context.Context, q window.Query) (window.Answer, erro
 	}
 	request := api.QueryToProto(q)
 	request.Partial = c.allowPartial()
-	if clienthook.IsCountsOnly(ctx) {
-		if ans, err := c.queryCounts(ctx, request); !errors.Is(err, errNeedsQuery) {
-			return ans, err
-		}
+	request.MissingClusters = clienthook.MissingClusters(ctx)
+	if clienthook.IsPresenceOnly(ctx) {
+		request.PresenceOnly = new(true)
 	}
 
 	res, err := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.QueryResponse], error) {

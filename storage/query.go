@@ -17,7 +17,16 @@ import (
 // query exceeds a limit on memory, rows, groups or points, and a *DamagedError if it needs a
 // corrupt record. Memory use depends on the size of the result, not on the rows read.
 func (db *DB) Query(ctx context.Context, q window.Query) (window.Answer, error) {
-	return db.runQuery(ctx, queryRequest{query: q, laterParts: evaluate.LaterPartsIn(ctx)}, func(r *queryRun) error {
+	req := queryRequest{query: q, laterParts: evaluate.LaterPartsIn(ctx)}
+	if evaluate.IsPresenceOnly(ctx, q) {
+		req.presenceOnly, req.countsOnly = true, true
+	}
+
+	return db.runQuery(ctx, req, func(r *queryRun) error {
+		if presence := newPresenceRun(r); presence != nil {
+			return presence.evaluate()
+		}
+
 		err := r.evaluate(math.MaxInt, func() error { return nil })
 		return r.evaluator.AdviseOnSteps(err, r.plan.countSeries(), r.plan.span)
 	})

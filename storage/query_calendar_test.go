@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -251,5 +252,24 @@ func TestCalendar_RejectionsNameHoursThatWork(t *testing.T) {
 	q.Span.From = f.at(70, 0)
 	if _, err := f.Query(ctx, checkedQuery(t, q)); err == nil || strings.Contains(err.Error(), "instead") {
 		t.Errorf("Query of daily buckets = %v, want a rejection without other hours", err)
+	}
+}
+
+func TestQuery_PresenceReadsOneRowForEachStep(t *testing.T) {
+	f := newCalendarFixture(t)
+	for hour := range int64(72) {
+		f.ingest(newDelta("lat", "a", f.at(8, hour-1), 1), newDelta("lat", "b", f.at(8, hour-1), 1))
+	}
+	f.settle()
+
+	days := window.Span{From: f.at(8, -1), To: f.at(5, -1)}
+	for _, q := range []window.Query{{}, {ByNode: true}, {Nodes: []string{"b"}}} {
+		q.Metric, q.Span = "lat", days
+		q.Step, q.Zone = 24*time.Hour, fixedZone(3600)
+
+		a, err := f.Query(evaluate.WithPresenceOnly(ctx), checkedQuery(t, q))
+		if err != nil || a.BucketsMerged != 3 || a.Results[0].Span != days {
+			t.Errorf("Query(%+v) = %+v, %v; want a run of 3 days from 3 rows", q, a, err)
+		}
 	}
 }

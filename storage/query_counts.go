@@ -23,10 +23,7 @@ type countsRun struct {
 	windows []window.Span
 	cover   tieredCover
 	counts  []uint64
-	nodes   []rows.NodeSet
-
-	nodeSetBytes    []int // of each window
-	allNodeSetBytes int
+	nodeSets
 }
 
 // newCountsRun returns nil if the query needs more than a countsRun gives.
@@ -47,10 +44,7 @@ func newCountsRun(r *queryRun) *countsRun {
 		return nil
 	}
 
-	return &countsRun{
-		queryRun: r, windows: windows, counts: make([]uint64, len(windows)), nodes: make([]rows.NodeSet, len(windows)),
-		nodeSetBytes: make([]int, len(windows)),
-	}
+	return &countsRun{queryRun: r, windows: windows, counts: make([]uint64, len(windows)), nodeSets: newNodeSets(len(windows))}
 }
 
 // evaluate appends the results of each group to those of the evaluator, and then calls afterGroup.
@@ -103,20 +97,32 @@ func (r *countsRun) countGroup(g metricGroup) error {
 				r.counts[at] += count
 			}
 		}
-		return cmp.Or(scan.readFleetRows(b, add), r.addNodes(at, b))
+		return cmp.Or(scan.readFleetRows(b, add), r.addNodes(r.scanner, at, b))
 	})
 }
 
+// nodeSets holds the nodes with values in each of some windows.
+type nodeSets struct {
+	nodes []rows.NodeSet
+
+	sizeBytes  []int // of each set
+	totalBytes int
+}
+
+func newNodeSets(windows int) nodeSets {
+	return nodeSets{nodes: make([]rows.NodeSet, windows), sizeBytes: make([]int, windows)}
+}
+
 // addNodes adds the nodes of a bucket to the set of the window with the given index, and declares its growth.
-func (r *countsRun) addNodes(at int, b *bucketRows) error {
-	nodes := &r.nodes[at]
+func (n *nodeSets) addNodes(s *scanner, at int, b *bucketRows) error {
+	nodes := &n.nodes[at]
 	before := nodes.Count
-	if err := r.scanner.addNodesOf(b, nodes); err != nil || nodes.Count == before {
+	if err := s.addNodesOf(b, nodes); err != nil || nodes.Count == before {
 		return err
 	}
 
 	size := nodes.SizeBytes()
-	r.allNodeSetBytes += size - r.nodeSetBytes[at]
-	r.nodeSetBytes[at] = size
-	return r.scanner.memory.Need(querymem.Sketches, 1, r.allNodeSetBytes)
+	n.totalBytes += size - n.sizeBytes[at]
+	n.sizeBytes[at] = size
+	return s.memory.Need(querymem.Sketches, 1, n.totalBytes)
 }

@@ -19,6 +19,7 @@ type bucketRows struct {
 	fleetRow    rows.FleetRow // empty if the file has no row for the bucket
 	headBuckets []bucketView
 	split       *sketch.Split // if not nil, it replaces fleetRow.Sketch; see sweep
+	skipUntil   int64         // the visitor of a sweep may set it, to skip the earlier rows of this metric and tier
 }
 
 func (b *bucketRows) storedFleetRow() evaluate.Row {

@@ -27,6 +27,7 @@ func (db *DB) QueryPartials(ctx context.Context, q WindowsQuery, o federation.Op
 		}
 	}
 	req.partial, req.countsOnly = &o, o.CountsOnly
+	req.presenceOnly = o.CountsOnly && len(q.Windows) == 0 && evaluate.IsPresenceOnly(ctx, q.Query)
 	if o.OnlyExpiry {
 		before, err := db.queryExpiry(ctx, req)
 		if err != nil {
@@ -75,7 +76,12 @@ func (r *queryRun) sendPartials(batching queryBatching, send sendFunc[federation
 		return send(part, time.Duration(len(list))*waitPerSketch)
 	})
 	end := new(federation.End)
-	switch {
+	switch presence := newPresenceRun(r); {
+	case presence != nil:
+		if err = presence.evaluate(); err == nil {
+			err = r.evaluator.FlushPartials()
+		}
+		end.RowsMerged = r.scanner.rowsYielded
 	case r.plan.numbers != nil:
 		err = r.addUpPartials(batching)
 	case r.plan.query.ByNode:

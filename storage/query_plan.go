@@ -25,7 +25,8 @@ type queryRequest struct {
 	query   window.Query
 	partial *federation.Options // set by QueryPartials
 
-	laterParts *evaluate.LaterParts // may be set by Query and Outliers
+	laterParts   *evaluate.LaterParts // may be set by Query and Outliers
+	presenceOnly bool                 // may be set by Query and QueryPartials, together with countsOnly
 
 	// The other fields serve QueryWindows.
 	labelConditions       []LabelCondition

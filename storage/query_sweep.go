@@ -48,7 +48,7 @@ func (s *scanner) sweep(metrics []source, cover tieredCover, maySplit bool, visi
 
 		for tier, spans := range cover.spans {
 			if ends := t.row.EndsOf(tier); ends.Exists && len(spans) > 0 {
-				b = bucketRows{Bucket: window.Bucket{Width: s.cluster.Tiers[tier].Width}, metric: t.metric, tier: tier}
+				b = bucketRows{Bucket: window.Bucket{Width: s.cluster.Tiers[tier].Width}, metric: t.metric, tier: tier, skipUntil: window.MinTime}
 				if err := s.sweepTier(&b, ends, spans, maySplit, visit); err != nil {
 					return err
 				}
@@ -75,7 +75,10 @@ func (s *scanner) sweepTier(b *bucketRows, ends rows.Ends, spans []window.Span, 
 	cursor := s.rowReader.Fleet(b.Width).Cursor(b.metric.number)
 	spans = spans[sort.Search(len(spans), func(i int) bool { return spans[i].To > ends.First }):]
 	for ; len(spans) > 0 && spans[0].From <= ends.Last; spans = spans[1:] {
-		for unread := ends.Clip(spans[0]); unread.From < unread.To; unread.From = b.Start + int64(b.Width) {
+		unread := ends.Clip(spans[0])
+		unread.From = max(unread.From, b.skipUntil)
+
+		for ; unread.From < unread.To; unread.From = max(b.End(), b.skipUntil) {
 			start, found, err := cursor.Advance(unread)
 			if found {
 				b.fleetRow, b.split, err = cursor.Peek(maySplit)

@@ -11,7 +11,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
-	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/internal/query/failure"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
@@ -43,12 +42,7 @@ func (a *sloArgs) examine(ctx context.Context, c slo.Cluster, r *sloReport) erro
 		run     func(context.Context, slo.Cluster) error
 	}{
 		{"whether failed requests count as good", r.findUncountedFailures},
-		{"whether the window has time without values", func(ctx context.Context, c slo.Cluster) error {
-			if !a.IsGateway() { // a gateway would only log the attempt as a rejected request
-				ctx = clienthook.WithCountsOnly(ctx)
-			}
-			return r.findCoverage(ctx, c)
-		}},
+		{"whether the window has time without values", r.findCoverage},
 		{"which threshold would decide", func(ctx context.Context, c slo.Cluster) error { return r.explainUndecided(ctx, c, &a.Output) }},
 	}
 	for _, check := range checks {

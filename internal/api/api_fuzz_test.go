@@ -25,6 +25,7 @@ func FuzzUnmarshalJSON_Query(f *testing.F) {
 		`{"metric":"m","period":"2026-Q2","tz":"+0530","step":"month","except":["2026-04-08T14:00/PT2H","2026-05-01"]}`,
 		`{"metric":"m","period":"yesterday","tz":"utc","hours":["Mon-Fri","09:00-17:00"]}`,
 		`{"metric":"m","period":"2026-04-08","except":["2026-04-08T14:00/2h"]}`,
+		`{"metric":"m","step":"1d","presence_only":true,"partial":true,"missing_clusters":["us"]}`,
 		`{"metric":"m","metric":"m"}`, `{"maxStaleness":""}`, `{"metric":null}`, `[`, `{"quantiles":["NaN"]}`,
 	} {
 		f.Add([]byte(s))

@@ -94,8 +94,8 @@ const (
 	hoursWarningPrefix  = "hours: "
 )
 
-// CalendarWarnings describes the hours and exceptions of a valid request that probably do not mean what their
-// author intended. It gives at most one warning for each field.
+// CalendarWarnings describes probable mistakes in the hours and exceptions of a valid request. It gives at most
+// one warning for each field.
 func CalendarWarnings(r *dmtv1.QueryRequest, now time.Time, zone *time.Location) (warnings []string) {
 	for _, text := range r.GetExcept() {
 		if written, _ := ReadSpan(text, now, zone); !written.meant.Empty() {

@@ -3,6 +3,7 @@ package server_test
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -44,14 +45,23 @@ func (c withoutGroups) Query(ctx context.Context, q window.Query) (window.Answer
 	return c.Client.Query(ctx, q)
 }
 
-// checkCountsOnly wants a member to answer with the counts of a, and without its estimates.
-func (m *calendarModel) checkCountsOnly(q window.Query, a window.Answer) {
-	counts, err := m.one.Query(clienthook.WithCountsOnly(m.t.Context()), q)
-	isCountOf := func(got, want window.Result) bool {
-		return got.Node == want.Node && got.Span == want.Span && got.Count == want.Count && got.Estimates == nil
+// checkPresence wants the runs of steps with values to cover the same selected time as the results of a.
+func (m *calendarModel) checkPresence(cluster *client.Client, q window.Query, a window.Answer) {
+	selected, err := q.Spans(a.Span)
+	if err != nil {
+		m.t.Fatal(err)
 	}
-	if err != nil || counts.Span != a.Span || counts.UTCUntil != a.UTCUntil || !slices.EqualFunc(counts.Results, a.Results, isCountOf) {
-		m.t.Errorf("the counts are %+v with the error %v, want those of %+v", counts, err, a)
+	timeByNode := func(a window.Answer) map[string]spanset.Set {
+		sets := make(map[string]spanset.Set)
+		for _, r := range a.Results {
+			sets[r.Node] = spanset.AddAll(sets[r.Node], slices.Collect(spanset.Within(selected, r.Span)))
+		}
+		return sets
+	}
+
+	runs, err := cluster.Query(clienthook.WithPresenceOnly(m.t.Context()), q)
+	if err != nil || runs.Span != a.Span || runs.UTCUntil != a.UTCUntil || !maps.EqualFunc(timeByNode(runs), timeByNode(a), slices.Equal) {
+		m.t.Errorf("the runs are %+v with the error %v, want those of %+v", runs, err, a)
 	}
 }
 
@@ -77,9 +87,7 @@ func (m *calendarModel) checkReport(cluster *client.Client, q window.Query, c re
 		return
 	}
 
-	if cluster == m.one {
-		m.checkCountsOnly(q, a)
-	}
+	m.checkPresence(cluster, q, a)
 
 	rule, err := failure.Parse([]string{`status=~"5..",error_type=""`, `error_type!=""`})
 	if err != nil {
@@ -95,7 +103,7 @@ func (m *calendarModel) checkReport(cluster *client.Client, q window.Query, c re
 	}
 
 	now := time.Now()
-	coverage, err := slo.FindCoverage(clienthook.WithCountsOnly(ctx), cluster, q, a, now)
+	coverage, err := slo.FindCoverage(ctx, cluster, q, a, now)
 	if err != nil || coverage.IsUpperBound {
 		m.t.Errorf("FindCoverage returns the upper bound %v, and %v", coverage.IsUpperBound, err)
 		return

@@ -72,7 +72,13 @@ func (s *readService) Query(ctx context.Context, req *connect.Request[dmtv1.Quer
 	if err != nil {
 		return nil, s.errors.Map(err)
 	}
-	return respondWithList(ctx, s, requestOf(req.Msg), resultList, queryReader(q, now, api.RequestWarnings(req.Msg, now)))
+
+	r := requestOf(req.Msg)
+	r.MissingClusters = req.Msg.GetMissingClusters()
+	if req.Msg.GetPresenceOnly() {
+		ctx = evaluate.WithPresenceOnly(ctx)
+	}
+	return respondWithList(ctx, s, r, resultList, queryReader(q, now, api.RequestWarnings(req.Msg, now)))
 }
 
 // queryReader returns the read of a query. The response repeats the warnings about its request.
@@ -85,7 +91,11 @@ func queryReader(q window.Query, now time.Time, warnings []string) func(context.
 			return nil, nil, hints.ExtendError(ctx, q, err)
 		}
 
-		advice := hints.Advise(ctx, q, now, res.Results)
+		// A test for values often finds none, and the hints would take longer than the query.
+		var advice hint.Advice
+		if !evaluate.IsPresenceOnly(ctx, q) {
+			advice = hints.Advise(ctx, q, now, res.Results)
+		}
 		res.Warnings = slices.Concat(res.Warnings, warnings, advice.Warnings)
 		res.Warnings = append(res.Warnings, retentionWarnings(source, res.Metric, res.ExpiredBefore)...)
 

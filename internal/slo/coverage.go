@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -29,14 +28,13 @@ type Coverage struct {
 }
 
 // FindCoverage returns the coverage of an answer to q at the time now. It makes no query if the answer's own steps show it.
-// Its queries need only counts, so ctx may come from clienthook.WithCountsOnly.
 func FindCoverage(ctx context.Context, c Cluster, q window.Query, answer window.Answer, now time.Time) (Coverage, error) {
 	span := answer.Span
 	if lacksStart(q) && len(answer.Results) > 0 {
 		all := over(q, window.All())
 		all.GroupBy = nil
 		all.ByNode = false
-		values, err := query(ctx, c, all)
+		values, err := queryPresence(ctx, c, all)
 		if err != nil {
 			return Coverage{}, err
 		}
@@ -98,7 +96,7 @@ func findCoverageIn(
 		stepped.Step = d.step
 
 		var err error
-		if answer, err = querySteps(ctx, c, stepped, answer, now); err != nil {
+		if answer, err = queryPresence(ctx, c, stepped); err != nil {
 			return Coverage{}, err
 		}
 	}
@@ -110,61 +108,9 @@ func findCoverageIn(
 	return Coverage{Timeline: t, Span: span, Unit: d.unit, IsUpperBound: joinsSteps(t.steps, answer.Results)}, nil
 }
 
-// querySteps returns an answer that has a result for each step of q with values. whole is the answer without those steps.
-func querySteps(ctx context.Context, c Cluster, q window.Query, whole window.Answer, now time.Time) (window.Answer, error) {
-	// Local days consist of hourly or finer buckets, whereas the whole window was read from daily ones. One hour
-	// of each day usually suffices to show that none is empty.
-	if q.Step == Day && !q.Zone.IsUTC() && len(q.Hours) == 0 && whole.UTCUntil == 0 && isDense(whole, now) {
-		sample, days := sampleDays(q, now)
-		answer, err := query(ctx, c, sample)
-		switch {
-		case errors.As(err, new(*client.RefusedError)): // the sample may split old buckets
-		case err != nil:
-			return answer, err
-		case hasAllSteps(answer, whole, days):
-			return answer, nil
-		}
-	}
-	return query(ctx, c, q)
-}
-
-// isDense reports whether each result has on average a value in every other past hour. With fewer, a sample is
-// likely to miss some, and there are few buckets to read anyway.
-func isDense(answer window.Answer, now time.Time) bool {
-	return !slices.ContainsFunc(answer.Results, func(r window.Result) bool {
-		return float64(r.Count) < float64(min(r.Span.To, now.Unix())-r.Span.From)/(2*Hour).Seconds()
-	})
-}
-
-// sampleDays returns q for at most one hour of each selected day until now, and the number of those days. q must have no hours.
-func sampleDays(q window.Query, now time.Time) (_ window.Query, days int) {
-	selected := spanset.Subtract(spanset.Set{q.Span}, q.Except)
-	steps := q.Steps(nil)
-
-	var sample spanset.Set
-	for t := q.Span.From; t < min(q.Span.To, now.Unix()) && days <= window.MaxPoints; t = steps.At(t).To {
-		for part := range spanset.Within(selected, steps.At(t)) {
-			middle := max(part.From, (part.From+min(part.To, now.Unix()))/2) // most services are busy at noon
-			sample = spanset.Add(sample, window.Span{From: middle, To: middle + 1}.Outward(window.Hour).Intersect(part))
-			days++
-			break
-		}
-	}
-
-	q.Except = spanset.Subtract(spanset.Set{q.Span}, sample)
-	return q, days
-}
-
-// hasAllSteps reports whether each group and node of whole has a number of results in an answer.
-func hasAllSteps(answer, whole window.Answer, steps int) bool {
-	counts := make(map[string]int)
-	for _, r := range answer.Results {
-		counts[seriesKey(r.Labels, r.Node)]++
-	}
-	return !slices.ContainsFunc(whole.Results, func(r window.Result) bool { return counts[seriesKey(r.Labels, r.Node)] != steps })
-}
-
-// joinsSteps reports whether any result covers more than one step.
+// joinsSteps reports whether any result covers several steps, of which some may be empty. A run of queryPresence has none.
 func joinsSteps(steps shiftedSteps, results []window.Result) bool {
-	return slices.ContainsFunc(results, func(r window.Result) bool { return steps.number(r.Span.From) != steps.number(r.Span.To-1) })
+	return slices.ContainsFunc(results, func(r window.Result) bool {
+		return r.Count > 0 && steps.number(r.Span.From) != steps.number(r.Span.To-1)
+	})
 }

@@ -195,7 +195,7 @@ func hasValues(ctx context.Context, c Cluster, q window.Query, condition string)
 	q.Metric = narrowed
 	q.GroupBy = nil
 	q.ByNode = false
-	answer, err := query(ctx, c, q)
+	answer, err := queryPresence(ctx, c, q)
 	return len(answer.Results) > 0, err
 }
 
@@ -213,7 +213,7 @@ func FindFailureLabels(ctx context.Context, c Cluster, q window.Query, answer wi
 	if _, isOpen := narrow(q.Metric); !isOpen {
 		q.GroupBy = rule.Labels()
 		q.ByNode = false
-		groups, err := query(ctx, c, q)
+		groups, err := queryPresence(ctx, c, q)
 		if err != nil {
 			return nil, err
 		}

@@ -1,5 +1,5 @@
-// Package slo finds what a verdict on an objective needs beyond the count of good values: the failed requests,
-// the time without values, and the bin that leaves a verdict undecided.
+// Package slo qualifies the verdict on an objective. It finds the failed requests, the time without values, and
+// the bin that leaves a verdict undecided.
 //
 // It uses only ordinary queries, so it works with gateways and older members. Each function starts from a query
 // and its answer, and reads the same window again in another way.
@@ -14,6 +14,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -33,7 +34,9 @@ type withoutClusters struct {
 }
 
 func (c withoutClusters) Query(ctx context.Context, q window.Query) (window.Answer, error) {
-	// The gateway would wait for a silent cluster in every query. The selector of a single metric has to accept that.
+	// The gateway would wait for a silent cluster in every query. Version 0.6.0 ignores the list, but honours a
+	// condition, which only an open selector can take.
+	ctx = clienthook.WithMissingClusters(ctx, c.missing)
 	for _, name := range c.missing {
 		q.Metric, _ = narrow(q.Metric, translate.Condition{Label: api.ClusterLabel, Op: "!=", Value: name}.String())
 	}
@@ -54,6 +57,12 @@ func query(ctx context.Context, c Cluster, q window.Query) (window.Answer, error
 		return answer, nil
 	}
 	return answer, err
+}
+
+// queryPresence is query for a caller that only needs the groups and steps with values. A result with a Count
+// of 0 is a run of such steps, and results may overlap.
+func queryPresence(ctx context.Context, c Cluster, q window.Query) (window.Answer, error) {
+	return query(clienthook.WithPresenceOnly(ctx), c, q)
 }
 
 // over returns q for an absolute span, without steps and counts. The span does not move with the clock.

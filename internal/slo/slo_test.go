@@ -134,9 +134,6 @@ func TestFindCoverage_ReadsLittle(t *testing.T) {
 	days := []window.Span{span(-hour, day-hour), span(day-hour, 2*day-hour), span(2*day-hour, 3*day-hour)}
 	whole := span(-hour, 3*day-hour)
 
-	dense := answerOf(whole, whole)
-	dense.Results[0].Count = 72
-
 	var secondsRead int64
 	c := clusterFunc(func(q window.Query) (window.Answer, error) {
 		selected, err := q.Spans(q.Span)
@@ -154,8 +151,7 @@ func TestFindCoverage_ReadsLittle(t *testing.T) {
 	}{
 		{"steps of a day", window.Query{Zone: zoneAt(1), Step: Day}, answerOf(whole, days...), 0},
 		{"shorter steps", window.Query{Zone: zoneAt(1), Step: Hour}, answerOf(whole, span(0, hour)), 0},
-		{"local days without a gap", window.Query{Zone: zoneAt(1)}, dense, 3 * hour},
-		{"few values in local days", window.Query{Zone: zoneAt(1)}, answerOf(whole, whole), 3 * day},
+		{"local days", window.Query{Zone: zoneAt(1)}, answerOf(whole, whole), 3 * day},
 		{"a long future", window.Query{}, answerOf(span(0, 50_000*day), span(0, 50_000*day)), 366 * day},
 	}
 	for _, test := range tests {

@@ -270,7 +270,9 @@ func (r *mergeRun) mergeSeries(first *partial) error {
 		}
 
 		if r.options.CountsOnly {
-			e.Results = append(e.Results, sum)
+			if err := e.Append(sum); err != nil {
+				return err
+			}
 			continue
 		}
 		boundary := evaluate.Boundary{Window: sum.Span, Nodes: sum.Nodes}

@@ -37,6 +37,13 @@ func (s *session) startQuery(ctx context.Context, q window.Query, now time.Time)
 	req := t.request(dmtv1.ReadRequest_PARTIALS)
 	req.Partials = new(dmtv1.PartialsOptions)
 	o := evaluate.Options{Query: t.query, LaterParts: evaluate.LaterPartsIn(ctx)}
+	if evaluate.IsPresenceOnly(ctx, t.query) {
+		// An older cluster ignores the first field, and sends the count of each step.
+		req.Query.PresenceOnly = new(true)
+		req.Partials.CountsOnly = true
+		o.CountsOnly = true
+	}
+
 	r, err := s.startMerge(ctx, t.clusters, req, o, nil)
 	if err != nil {
 		return nil, nil, err

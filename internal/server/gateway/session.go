@@ -161,6 +161,10 @@ func (s *session) begin(ctx context.Context, clusters []*cluster, req *dmtv1.Beg
 		err error
 	}
 	outcomes := inParallel(clusters, func(c *cluster) outcome {
+		if slices.Contains(s.request.MissingClusters, c.name) {
+			return outcome{err: &clusterError{name: c.name, state: api.ClusterUnavailable, text: "the request lists it in missing_clusters"}}
+		}
+
 		began := time.Now()
 		p, err := c.begin(ctx, timeout, req)
 

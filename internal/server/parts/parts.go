@@ -16,6 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
@@ -397,6 +398,10 @@ func (s *Service) readPartials(ctx context.Context, req *dmtv1.ReadRequest, q wi
 		AllTime:      SpanFromProto(m.GetAllTime()),
 		Suspects:     m.GetSuspects(),
 		ByMetric:     m.GetByMetric(),
+	}
+
+	if req.GetQuery().GetPresenceOnly() {
+		ctx = evaluate.WithPresenceOnly(ctx)
 	}
 
 	merged := 0

@@ -26,6 +26,8 @@ type Opener interface {
 type Request struct {
 	// Partial permits results without the unavailable clusters.
 	Partial bool
+	// MissingClusters count as unavailable, and are not contacted.
+	MissingClusters []string
 	// Selectors holds the conditions of each selector that will be read after the first call. A cluster
 	// that all of them and that call exclude is not contacted. With CatchUp, nil excludes none.
 	Selectors [][]storage.LabelCondition

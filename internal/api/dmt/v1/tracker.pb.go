@@ -1517,7 +1517,15 @@ type QueryRequest struct {
 	NodeSyntax *string `protobuf:"bytes,38,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
 	// Lets a gateway answer without its unavailable clusters, which the response then names. A member
 	// ignores it. In a watch it has no effect.
-	Partial       *bool `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
+	Partial *bool `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
+	// Clusters that a gateway treats as unavailable without waiting for them, such as those that an earlier
+	// response has missed. Only Query honours it.
+	MissingClusters []string `protobuf:"bytes,40,rep,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"`
+	// Asks only which steps have values, so only the labels, node, from, to and count of a result are valid.
+	// A count of 0 marks a run of steps that all have values, apart from steps that hours and except omit.
+	// Any other result is an ordinary step. On a gateway, the results of different clusters may overlap.
+	// Only Query honours it, and not with range, vote or max_share.
+	PresenceOnly  *bool `protobuf:"varint,41,opt,name=presence_only,json=presenceOnly,proto3,oneof" json:"presence_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1786,6 +1794,20 @@ func (x *QueryRequest) GetNodeSyntax() string {
 func (x *QueryRequest) GetPartial() bool {
 	if x != nil && x.Partial != nil {
 		return *x.Partial
+	}
+	return false
+}
+
+func (x *QueryRequest) GetMissingClusters() []string {
+	if x != nil {
+		return x.MissingClusters
+	}
+	return nil
+}
+
+func (x *QueryRequest) GetPresenceOnly() bool {
+	if x != nil && x.PresenceOnly != nil {
+		return *x.PresenceOnly
 	}
 	return false
 }
@@ -13871,7 +13893,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x06number\x18\v \x01(\x04R\x06number\"G\n" +
 	"\x11AddValuesResponse\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x04R\x05count\x12\x1c\n" +
-	"\tduplicate\x18\x02 \x01(\bR\tduplicate\"\xf7\x06\n" +
+	"\tduplicate\x18\x02 \x01(\bR\tduplicate\"\xde\a\n" +
 	"\fQueryRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -13909,11 +13931,14 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"tz_offsets\x18% \x03(\x12R\ttzOffsets\x12$\n" +
 	"\vnode_syntax\x18& \x01(\tH\x01R\n" +
 	"nodeSyntax\x88\x01\x01\x12\x1d\n" +
-	"\apartial\x18' \x01(\bH\x02R\apartial\x88\x01\x01B\t\n" +
+	"\apartial\x18' \x01(\bH\x02R\apartial\x88\x01\x01\x12)\n" +
+	"\x10missing_clusters\x18( \x03(\tR\x0fmissingClusters\x12(\n" +
+	"\rpresence_only\x18) \x01(\bH\x03R\fpresenceOnly\x88\x01\x01B\t\n" +
 	"\a_closedB\x0e\n" +
 	"\f_node_syntaxB\n" +
 	"\n" +
-	"\b_partial\"\xbf\b\n" +
+	"\b_partialB\x10\n" +
+	"\x0e_presence_only\"\xbf\b\n" +
 	"\rQueryResponse\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +

@@ -1,0 +1,80 @@
+package server_test
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/slo"
+	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// recordedCluster keeps the results of its last query.
+type recordedCluster struct {
+	*client.Client
+	results []window.Result
+}
+
+func (c *recordedCluster) Query(ctx context.Context, q window.Query) (window.Answer, error) {
+	a, err := c.Client.Query(ctx, q)
+	c.results = a.Results
+	return a, err
+}
+
+func TestFindCoverage_GetsOneResultForEachRunOfDays(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		midnight := func(day int) int64 { return time.Date(2026, time.February, day, 0, 0, 0, 0, time.UTC).Unix() }
+		cluster := startWithMonths(t)
+		for _, day := range []int{12, 13, 19} { // the cluster has a value on Monday, the 16th
+			addAt(t, cluster, "lat", "web-1", midnight(day), 1)
+		}
+		want := []window.Span{{From: midnight(12), To: midnight(17)}, {From: midnight(19), To: midnight(20)}}
+		isRun := func(r window.Result, s window.Span) bool { return r.Span == s && r.Count == 0 && r.Estimates == nil }
+
+		for _, address := range []string{cluster.Addr(0), startGateway(t, nil, cluster).Addr()} {
+			c := &recordedCluster{Client: connectTo(t, address, "")}
+			for _, byNode := range []bool{false, true} {
+				q := window.Query{Metric: "lat", Period: "2026-02", Hours: []string{"Mon-Fri"}, ByNode: byNode}
+				a, err := c.Query(t.Context(), q)
+				if err != nil {
+					t.Fatal(err)
+				}
+
+				coverage, err := slo.FindCoverage(t.Context(), c, q, a, time.Now())
+				if err != nil || coverage.IsUpperBound || !slices.EqualFunc(c.results, want, isRun) {
+					t.Errorf("the coverage of %+v at %s reads %+v with the error %v, want the runs %v", q, address, c.results, err, want)
+				}
+			}
+		}
+	})
+}
+
+func TestGateway_LeavesOutTheMissingClustersOfARequest(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		a, b := startTwoClusters(t)
+		c, err := client.New([]string{startGateway(t, nil, a, b).Addr()}, client.Options{
+			HTTPClient: &http.Client{Transport: &http.Transport{DialContext: memnet.Shared.DialContext}},
+			OnPartial:  func([]string) {},
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close(t.Context())
+
+		q := window.Query{Metric: "lat"}
+		got, err := slo.Without(c, []string{"c1"}).Query(t.Context(), q)
+		if err != nil || got.Count() != 1 || !slices.Equal(got.MissingClusters, []string{"c1"}) {
+			t.Errorf("got %d values without %v, and the error %v; want 1 without c1", got.Count(), got.MissingClusters, err)
+		}
+		if _, err := slo.Without(c, []string{"c0", "c1"}).Query(t.Context(), q); !errors.Is(err, client.ErrUnavailable) {
+			t.Errorf("a query without any cluster gives %v, want %v", err, client.ErrUnavailable)
+		}
+	})
+}
