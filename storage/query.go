@@ -1,7 +1,9 @@
 package storage
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"math"
 	"slices"
 
@@ -117,6 +119,11 @@ func (db *DB) runQuery(ctx context.Context, req queryRequest, run func(*queryRun
 		}
 		return err
 	})
+
+	// An invalid request takes precedence over an unknown metric.
+	if errors.Is(err, window.ErrUnknownMetric) && req.query.OmitsTime() {
+		err = cmp.Or(db.checkTimeOfUnknownMetric(ctx, req), err)
+	}
 	return a, err
 }
 

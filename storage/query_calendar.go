@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strconv"
@@ -120,6 +121,9 @@ func (p *queryPlan) joinsCalendarSteps() bool {
 // checkStrictAlignment returns an error if the plan has moved an end that the query has given.
 func (p *queryPlan) checkStrictAlignment() error {
 	asked, covered := p.query.Span, p.span
+	if p.query.OmitsTime() && !covered.Empty() {
+		covered = covered.Outward(p.grid.tiers.Base()) // widen keeps any end in omitted time
+	}
 	if asked.From == window.MinTime && p.query.UsesCalendar() {
 		covered.From = asked.From
 	}
@@ -154,7 +158,16 @@ func (p *queryPlan) cutAtSteps() (parts []window.Span, _ error) {
 
 // checkSelectedTime rejects hours and exceptions that would split a bucket in the span of the results.
 // It tolerates buckets before the first value, as in a young cluster, since any cover of those is empty.
+// A plan without a span needs only its query and grid, and no scanner.
 func (p *planner) checkSelectedTime(plan *queryPlan) error {
+	// An exception inside one of the finest buckets works for no window, so the values do not matter.
+	for _, s := range p.query.Except {
+		for _, end := range [...]int64{s.From, s.To} {
+			if plan.grid.tiers.Base().Floor(end) != end {
+				return plan.splitBucketError(end, window.MaxTime)
+			}
+		}
+	}
 	if !p.query.OmitsTime() || plan.resultSpan.Empty() {
 		return nil
 	}
@@ -180,17 +193,35 @@ func (p *planner) checkSelectedTime(plan *queryPlan) error {
 	if hadValues, err := p.hadValuesIn(split); !hadValues {
 		return err
 	}
-	return plan.splitBucketError(firstEnd)
-}
 
-// splitBucketError describes an end of the hours or an exception that splits a bucket. It names ends that work
-// for this window, and the earliest time for which the given ones work.
-func (p *queryPlan) splitBucketError(end int64) error {
-	earliest, err := p.findEarliestStart(end)
+	earliest, err := plan.findEarliestStart(firstEnd)
 	if err != nil {
 		return err
 	}
+	return plan.splitBucketError(firstEnd, earliest)
+}
 
+// checkTimeOfUnknownMetric is checkSelectedTime for a request that has no plan, because its metric is unknown.
+func (db *DB) checkTimeOfUnknownMetric(ctx context.Context, req queryRequest) error {
+	v, err := db.openView(ctx, &metricSelection{})
+	if err != nil {
+		return err
+	}
+	defer v.close()
+
+	// A gateway may relay the advice, so it should suit the clusters that know the metric.
+	kind := fleetRows
+	if q := &req.query; q.ByNode || q.Weighs() || len(q.Nodes)+len(q.Exclude) > 0 {
+		kind = nodeRows
+	}
+
+	p := planner{queryRequest: req}
+	return p.checkSelectedTime(&queryPlan{queryRequest: req, grid: v.newRowGrid(kind, nil)})
+}
+
+// splitBucketError describes an end of the hours or an exception that splits a bucket. It names ends that work
+// for this window, and the earliest time for which the given ones work, unless that is window.MaxTime.
+func (p *queryPlan) splitBucketError(end, earliest int64) error {
 	e := &window.InputError{Field: "hours", Reason: window.ReasonNotAligned}
 	subject := "these hours"
 	if slices.ContainsFunc(p.query.Except, func(s window.Span) bool { return s.From == end || s.To == end }) {
@@ -199,14 +230,12 @@ func (p *queryPlan) splitBucketError(end int64) error {
 
 	zone := p.query.Zone
 	bucket := p.grid.alignOutward(window.Span{From: end, To: end + 1})
-	width, finest := window.Width(bucket.Seconds()), "the finest kept for that time"
+	width := max(window.Width(bucket.Seconds()), p.grid.tiers.Base()) // expired time has no bucket
+	finest := "the finest kept for that time"
 	if width == p.grid.tiers.Base() {
 		finest = "the finest of this cluster"
 	}
-	e.Message = fmt.Sprintf("%s lies inside a bucket of %s, %s", zone.FormatTime(end), width, finest)
-	if advice := p.adviseOmittedTime(); advice != "" {
-		e.Message += "; " + advice
-	}
+	e.Message = fmt.Sprintf("%s lies inside a bucket of %s, %s; %s instead", zone.FormatTime(end), width, finest, p.adviseOmittedTime())
 	if earliest >= window.MaxTime {
 		if e.Field == "except" {
 			e.Limit = p.grid.tiers.Base().String()
@@ -228,19 +257,20 @@ func (p *queryPlan) splitBucketError(end int64) error {
 // maxAdvisedSpans limits the exceptions that an error lists. With fewer, a report with many needs several attempts.
 const maxAdvisedSpans = 20
 
-// adviseOmittedTime names the nearest hours and exceptions that split no bucket in the window. It returns "" if
-// it finds none, as for times of the day where only whole days are kept.
+// adviseOmittedTime names the nearest hours and exceptions that split no bucket in the window.
 func (p *queryPlan) adviseOmittedTime() string {
+	given := &p.query
 	q := p.query
-	q.Except = slices.Clone(q.Except)
+	q.Except = lists.Map(given.Except, p.widenException)
+	q.Hours, q.Zone = p.findFittingHours(q)
 
+	// In another zone, the user's text would mean other times, so all exceptions are then spelt out.
+	changesZone := q.Zone.IsUTC() != given.Zone.IsUTC()
 	var spans []string
-	for i, s := range q.Except {
-		if !s.Overlaps(p.resultSpan) {
-			continue
-		}
-		if q.Except[i] = p.widenException(s); q.Except[i] != s {
-			spans = append(spans, q.Zone.FormatTime(q.Except[i].From)+"/"+q.Zone.FormatTime(q.Except[i].To))
+	for i, s := range given.Except {
+		isChecked := p.resultSpan.Empty() || s.Overlaps(p.resultSpan) || !s.Aligned(p.grid.tiers.Base())
+		if wider := q.Except[i]; changesZone || isChecked && wider != s {
+			spans = append(spans, given.Zone.FormatTime(wider.From)+"/"+given.Zone.FormatTime(wider.To))
 		}
 	}
 	if rest := len(spans) - maxAdvisedSpans; rest > 0 {
@@ -251,18 +281,42 @@ func (p *queryPlan) adviseOmittedTime() string {
 	if len(spans) > 0 {
 		advice = append(advice, "leave out "+strings.Join(spans, " and "))
 	}
-
-	// The width that the hours need varies within the window, so try each, from the finest on.
-	for i := 0; !p.fitsBuckets(q); i++ {
-		if i == len(p.grid.tiers) {
-			return ""
-		}
-		q.Hours = q.Zone.WidenHours(p.query.Hours, p.grid.tiers[i].Width, p.resultSpan.From)
-	}
-	if !slices.Equal(q.Hours, p.query.Hours) {
+	switch {
+	case slices.Equal(q.Hours, given.Hours):
+	case len(q.Hours) == 0:
+		advice = append(advice, "omit the hours")
+	default:
 		advice = append(advice, "use the hours "+strings.Join(lists.Map(q.Hours, strconv.Quote), " or "))
 	}
-	return strings.Join(advice, " and ") + " instead"
+	if changesZone {
+		advice = append(advice, "use the time zone UTC")
+	}
+	return strings.Join(advice, " and ")
+}
+
+// findFittingHours returns the nearest hours that split no bucket in the window, with their zone. It returns no hours if
+// only the whole week fits. The exceptions of q must split no bucket.
+func (p *queryPlan) findFittingHours(q window.Query) ([]string, window.Zone) {
+	hours, zone := q.Hours, q.Zone
+	if p.resultSpan.Empty() || p.fitsBuckets(q) {
+		return hours, zone
+	}
+
+	// The width that the hours need varies within the window, so try each, from the finest on.
+	for _, tier := range p.grid.tiers {
+		q.Hours = zone.WidenHours(hours, tier.Width, p.resultSpan.From)
+		if p.fitsBuckets(q) {
+			return q.Hours, zone
+		}
+	}
+
+	// Daily buckets can still tell the days of the week apart, but only those of UTC.
+	q.Zone = window.Zone{}
+	q.Hours = q.Zone.WidenHours(hours, window.Day, p.resultSpan.From)
+	if len(q.Hours) > 0 && p.fitsBuckets(q) {
+		return q.Hours, q.Zone
+	}
+	return nil, zone
 }
 
 // widenException moves each end of an exception that splits a retained bucket to the outer end of that bucket.
@@ -270,10 +324,10 @@ func (p *queryPlan) widenException(s window.Span) window.Span {
 	if first := p.grid.alignOutward(window.Span{From: s.From, To: s.From + 1}); !first.Empty() {
 		s.From = first.From
 	}
-	if p.grid.splitsBucket(s.To) {
-		s.To = p.grid.alignOutward(window.Span{From: s.To, To: s.To + 1}).To
+	if last := p.grid.alignOutward(window.Span{From: s.To, To: s.To + 1}); !last.Empty() && p.grid.splitsBucket(s.To) {
+		s.To = last.To
 	}
-	return s
+	return s.Outward(p.grid.tiers.Base()) // for an end that has expired
 }
 
 // fitsBuckets reports whether the hours and exceptions of q split no bucket in the span of the results.

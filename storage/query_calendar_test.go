@@ -229,10 +229,16 @@ func TestCalendar_RejectsExceptionsInsideTheFinestBuckets(t *testing.T) {
 		t.Errorf("Query(%+v) = %#v, want an exception that splits a bucket of 10s", q, err)
 	}
 
-	// No value can lie in a split bucket before the first one.
-	q.Except = []window.Span{{From: start - 95, To: start - 33}}
-	if a := mustQuery(t, db.DB, q); a.Count() != 1 {
-		t.Errorf("Query(%+v) has %d values, want 1", q, a.Count())
+	// The values do not matter: these exceptions lie before the first one, and outside the window.
+	for _, from := range []int64{start - 95, start - 50*secondsPerDay - 5} {
+		q.Except = []window.Span{{From: from, To: from + 62}}
+		_, err := db.Query(ctx, checkedQuery(t, q))
+		if err == nil {
+			t.Fatalf("Query(%+v) succeeds, want a rejection", q)
+		}
+		if q.Except = advisedSpans(t, err.Error(), q.Zone); len(q.Except) != 1 || mustQuery(t, db.DB, q).Count() != 1 {
+			t.Errorf("got %q, want one exception that leaves the value", err)
+		}
 	}
 }
 
@@ -250,9 +256,21 @@ func TestCalendar_RejectionsNameHoursThatWork(t *testing.T) {
 	mustQuery(t, f.DB, q)
 
 	q.Span.From = f.at(70, 0)
-	if _, err := f.Query(ctx, checkedQuery(t, q)); err == nil || strings.Contains(err.Error(), "instead") {
-		t.Errorf("Query of daily buckets = %v, want a rejection without other hours", err)
+	utc, india := window.Zone{}, q.Zone
+	overDailyBuckets := func(hours string, zone window.Zone, advice string, advisedZone window.Zone, advisedHours ...string) {
+		t.Helper()
+		q.Hours, q.Zone = []string{hours}, zone
+		if _, err := f.Query(ctx, checkedQuery(t, q)); err == nil || !strings.Contains(err.Error(), "; "+advice+" instead") {
+			t.Errorf("Query of %q = %v, want the advice to %s", hours, err, advice)
+		}
+		q.Hours, q.Zone = advisedHours, advisedZone
+		mustQuery(t, f.DB, q)
 	}
+	overDailyBuckets("Mon-Fri 09:00-17:00", utc, `use the hours "Mon-Fri"`, utc, "Mon-Fri")
+	overDailyBuckets("Fri 22:00-06:00", india, `use the hours "Fri" and use the time zone UTC`, utc, "Fri")
+	overDailyBuckets("Sat,Sun", india, "use the time zone UTC", utc, "Sat,Sun")
+	overDailyBuckets("09:00-17:00", india, "omit the hours", india)
+	overDailyBuckets("09:00-17:00", utc, "omit the hours", utc)
 }
 
 func TestQuery_PresenceReadsOneRowForEachStep(t *testing.T) {

@@ -71,7 +71,8 @@ func parseHours(text string) (days []int64, times Span, _ error) {
 
 // WidenHours returns entries of Query.Hours whose times lie between buckets of width w, at the zone's offset at
 // a Unix time. Times move outward, unless the start would then lie on the day before. An entry is unchanged
-// if it is invalid, needs no change, or has no such times.
+// if it is invalid, needs no change, or has no such times. One that fills its days loses its times, and if it names
+// no days, the result is nil, which selects all time.
 func (z Zone) WidenHours(hours []string, w Width, at int64) []string {
 	offset := z.offsetSeconds(at)
 	widened := slices.Clone(hours)
@@ -85,6 +86,21 @@ func (z Zone) WidenHours(hours []string, w Width, at int64) []string {
 		if s == times {
 			continue
 		}
+
+		days := text
+		if digit := strings.IndexAny(text, "0123456789"); digit >= 0 {
+			days = text[:digit]
+		}
+		days = strings.TrimSpace(days)
+
+		if s.From == 0 && s.To >= int64(Day) {
+			if days == "" {
+				return nil
+			}
+			widened[i] = days
+			continue
+		}
+
 		if s.From < 0 {
 			s.From += int64(w)
 		}
@@ -95,12 +111,8 @@ func (z Zone) WidenHours(hours []string, w Width, at int64) []string {
 			continue
 		}
 
-		days := text
-		if digit := strings.IndexAny(text, "0123456789"); digit >= 0 {
-			days = text[:digit]
-		}
 		clock := func(t int64) string { return time.Unix(t, 0).UTC().Format("15:04") }
-		widened[i] = strings.TrimSpace(strings.TrimSpace(days) + " " + clock(s.From) + "-" + clock(s.To))
+		widened[i] = strings.TrimSpace(days + " " + clock(s.From) + "-" + clock(s.To))
 	}
 	return widened
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/internal/hint"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -243,7 +244,7 @@ func queryFile(ctx context.Context, s cli.Streams, a *queryArgs) (err error) {
 	if err != nil {
 		return err
 	}
-	if q, err = q.Check(now, cluster.Tiers.Base()); err != nil {
+	if q, err = checkBackupQuery(ctx, db, q, now, cluster.Tiers.Base()); err != nil {
 		return err
 	}
 
@@ -260,6 +261,21 @@ func queryFile(ctx context.Context, s cli.Streams, a *queryArgs) (err error) {
 	}
 	hinted.Err = backupError(a.backupFile, err)
 	return hinted
+}
+
+// checkBackupQuery is q.Check. If the window splits a bucket, it prefers the error of the file, which names one that works.
+func checkBackupQuery(ctx context.Context, db *storage.DB, q window.Query, now time.Time, base window.Width) (window.Query, error) {
+	valid, err := q.Check(now, base)
+	if !query.SplitsBucket(err) {
+		return valid, err
+	}
+
+	if unaligned, otherErr := q.Check(now, 1); otherErr == nil {
+		if _, planErr := db.Query(ctx, unaligned); query.SplitsBucket(planErr) {
+			err = planErr
+		}
+	}
+	return valid, err
 }
 
 // queryBackup returns the result of q with the warnings and hints that a member would add.

@@ -81,6 +81,33 @@ func TestCalendar_OverHTTP(t *testing.T) {
 	})
 }
 
+func TestCalendar_RejectsUnalignedTimesWhateverTheValues(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startWithMonths(t)
+		for _, address := range []string{cluster.Addr(0), startGateway(t, nil, cluster).Addr()} {
+			c := dial(t, address)
+			f := func(request, advice string) {
+				t.Helper()
+				status, body := c.post("Query", "{"+request+"}")
+				if status != 400 || !strings.Contains(body, "not_aligned") || !strings.Contains(body, advice) {
+					t.Errorf("%s at %s gives %d %s, want not_aligned and %q", request, address, status, body, advice)
+				}
+			}
+
+			const advice = "2026-01-15T10:00:00Z/2026-01-16T00:00:00Z"
+			for _, fields := range []string{`"lat"`, `"unknown"`, `"lat{a=\"b\",*}"`, `"lat","period":"2025-12"`, `"lat","nodes":["none"]`} {
+				f(`"except":["2026-01-15T10:03:27/2026-01-16"],"metric":`+fields, advice)
+			}
+
+			const strict = `"from":"2026-01-15T10:03:27","to":"2026-01-16","align":"strict",`
+			f(strict+`"metric":"lat"`, advice)
+			f(strict+`"metric":"unknown"`, "")
+			f(strict+`"metric":"lat","hours":["Mon"]`, "2026-01-15T10:03:20Z/2026-01-16T00:00:00Z")
+		}
+	})
+}
+
 func TestCalendar_RejectsHoursInsideCoarseValues(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {

@@ -279,7 +279,13 @@ func (s *Service) readQuery(ctx context.Context, req *dmtv1.ReadRequest, w *resp
 	if err != nil {
 		return err
 	}
-	q, err = q.Check(now, cluster.Tiers.Base())
+
+	// The planner rejects a window that splits a bucket too, and names one that works.
+	given := q
+	q, err = given.Check(now, cluster.Tiers.Base())
+	if query.SplitsBucket(err) && req.GetKind() == dmtv1.ReadRequest_PARTIALS {
+		q, err = given.Check(now, 1)
+	}
 	if err != nil {
 		return err
 	}

@@ -112,9 +112,9 @@ func runQuery[Q selfValidatingQuery[Q], T any](ctx context.Context, r *Reader, q
 		valid, err := q.Check(now, tiers.Base())
 
 		// Only the planner knows the retained buckets, so let it reject the window, and name one that works.
-		if splitsBucket(err) {
+		if SplitsBucket(err) {
 			if unaligned, otherErr := q.Check(now, 1); otherErr == nil {
-				if res, planErr := read(ctx, unaligned); planErr == nil || splitsBucket(planErr) {
+				if res, planErr := read(ctx, unaligned); planErr == nil || SplitsBucket(planErr) {
 					return res, planErr
 				}
 			}
@@ -126,8 +126,8 @@ func runQuery[Q selfValidatingQuery[Q], T any](ctx context.Context, r *Reader, q
 	})
 }
 
-// splitsBucket reports whether err rejects an absolute time inside a bucket.
-func splitsBucket(err error) bool {
+// SplitsBucket reports whether err rejects an absolute time inside a bucket.
+func SplitsBucket(err error) bool {
 	in, ok := errors.AsType[*window.InputError](err)
 	return ok && in.Reason == window.ReasonNotAligned && in.Field != "last"
 }
