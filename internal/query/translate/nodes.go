@@ -1,9 +1,10 @@
 package translate
 
 import (
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 )
 
 // IsNodeLabel reports whether PromQL uses the label for dmt's node.
@@ -43,7 +44,7 @@ var (
 	globEscaper = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`)
 
 	// globLike matches the regular expressions that regexpToGlob translates.
-	globLike     = regexp.MustCompile(`^([\w:/@-]|\\[.-]|\.[*+]?|\[\w[\w-]*\])+$`)
+	globLike     = lazy.Regexp(`^([\w:/@-]|\\[.-]|\.[*+]?|\[\w[\w-]*\])+$`)
 	regexpToGlob = strings.NewReplacer(`\.`, ".", `\-`, "-", ".*", "*", ".+", "?*", ".", "?")
 )
 
@@ -63,7 +64,7 @@ func nodePatterns(c Condition) []string {
 
 	var patterns []string
 	for alternative := range strings.SplitSeq(expression, "|") {
-		if !globLike.MatchString(alternative) {
+		if !globLike().MatchString(alternative) {
 			return nil
 		}
 		patterns = append(patterns, regexpToGlob.Replace(alternative))

@@ -112,7 +112,7 @@ func (q *Query) addCondition(c Condition) {
 	isNumber := err == nil && c.Op == "=" && !math.IsNaN(number)
 
 	switch {
-	case variablePattern.MatchString(c.Value):
+	case variablePattern().MatchString(c.Value):
 		q.Approximate = true
 	case c.Label == "le" && q.Suffix == "_bucket":
 		if isNumber && !math.IsInf(number, 0) {

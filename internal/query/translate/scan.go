@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -16,16 +17,16 @@ const variableRange = 5 * time.Minute
 const quotedPattern = `"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|` + "`[^`]*`"
 
 var (
-	namePattern      = regexp.MustCompile(`^[a-zA-Z_:][\w:.]*`)
-	numberPattern    = regexp.MustCompile(`^(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?`)
-	variablePattern  = regexp.MustCompile(`^\$(\w+|\{[\w:]+\})`)
-	operatorPattern  = regexp.MustCompile(`^([-+*/%^<>]=?|[=!]=)`)
-	labelListPattern = regexp.MustCompile(`^\(([\w.,\s"]*)\)`)
-	callPattern      = regexp.MustCompile(`^(\(|(?i:by|without)\s*\()`)
-	rangePattern     = regexp.MustCompile(`^\[\s*([\w${}.]+)\s*(:[^\]]*)?\]`)
-	offsetPattern    = regexp.MustCompile(`^(?i:offset)\s+(\w+)`)
-	matcherPattern   = regexp.MustCompile(`^([a-zA-Z_][\w.]*|"[\w.]+")\s*(=~|!~|!=|=)\s*(` + quotedPattern + `|[^,{}"'=]+)`)
-	quotedName       = regexp.MustCompile(`^"([\w:.]+)"`)
+	namePattern      = lazy.Regexp(`^[a-zA-Z_:][\w:.]*`)
+	numberPattern    = lazy.Regexp(`^(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?`)
+	variablePattern  = lazy.Regexp(`^\$(\w+|\{[\w:]+\})`)
+	operatorPattern  = lazy.Regexp(`^([-+*/%^<>]=?|[=!]=)`)
+	labelListPattern = lazy.Regexp(`^\(([\w.,\s"]*)\)`)
+	callPattern      = lazy.Regexp(`^(\(|(?i:by|without)\s*\()`)
+	rangePattern     = lazy.Regexp(`^\[\s*([\w${}.]+)\s*(:[^\]]*)?\]`)
+	offsetPattern    = lazy.Regexp(`^(?i:offset)\s+(\w+)`)
+	matcherPattern   = lazy.Regexp(`^([a-zA-Z_][\w.]*|"[\w.]+")\s*(=~|!~|!=|=)\s*(` + quotedPattern + `|[^,{}"'=]+)`)
+	quotedName       = lazy.Regexp(`^"([\w:.]+)"`)
 )
 
 // outline lists the parts of an expression, without their nesting.
@@ -85,16 +86,16 @@ func (s *scanner) match(pattern *regexp.Regexp) []string {
 }
 
 func (s *scanner) scanPart() bool {
-	if m := s.match(namePattern); m != nil {
+	if m := s.match(namePattern()); m != nil {
 		return s.scanAfterName(m[0])
 	}
-	if m := s.match(operatorPattern); m != nil {
+	if m := s.match(operatorPattern()); m != nil {
 		s.operators = append(s.operators, m[0])
 		return true
 	}
-	if m := s.match(numberPattern); m != nil {
+	if m := s.match(numberPattern()); m != nil {
 		s.addArgument(m[0])
-		return !namePattern.MatchString(s.rest) || len(s.selectors) > 0 // 9x is a misspelt name
+		return !namePattern().MatchString(s.rest) || len(s.selectors) > 0 // 9x is a misspelt name
 	}
 
 	switch {
@@ -106,7 +107,7 @@ func (s *scanner) scanPart() bool {
 	case len(s.openCalls) > 0 && s.skip(")"):
 		s.openCalls = s.openCalls[:len(s.openCalls)-1]
 	case len(s.openCalls) > 0 && s.skip(","):
-	case s.match(variablePattern) != nil, s.match(rangePattern) != nil:
+	case s.match(variablePattern()) != nil, s.match(rangePattern()) != nil:
 		s.operators = append(s.operators, "variable or subquery")
 	default:
 		return false
@@ -128,18 +129,18 @@ func (s *scanner) addArgument(text string) {
 func (s *scanner) scanAfterName(name string) bool {
 	switch keyword := strings.ToLower(name); {
 	case keyword == "by":
-		m := s.match(labelListPattern)
+		m := s.match(labelListPattern())
 		if m == nil {
 			return false
 		}
 		isSeparator := func(r rune) bool { return r <= ' ' || r == ',' || r == '"' }
 		s.groupings = append(s.groupings, strings.FieldsFunc(replaceDots(m[1]), isSeparator))
 	case slices.Contains([]string{"without", "on", "ignoring", "group_left", "group_right"}, keyword):
-		s.match(labelListPattern)
+		s.match(labelListPattern())
 		s.operators = append(s.operators, keyword)
 	case slices.Contains([]string{"and", "or", "unless", "bool"}, keyword):
 		s.operators = append(s.operators, keyword)
-	case callPattern.MatchString(s.rest):
+	case callPattern().MatchString(s.rest):
 		s.pendingCall = len(s.calls)
 		s.calls = append(s.calls, call{name: keyword})
 	default:
@@ -157,14 +158,14 @@ func (s *scanner) scanSelector(name string) bool {
 	sel.name = replaceDots(sel.name)
 
 	var err error
-	if m := s.match(rangePattern); m != nil {
+	if m := s.match(rangePattern()); m != nil {
 		if strings.HasPrefix(m[1], "$") {
 			sel.length = variableRange
 		} else if sel.length, err = window.ParseDuration(m[1]); err != nil {
 			return false
 		}
 	}
-	if m := s.match(offsetPattern); m != nil {
+	if m := s.match(offsetPattern()); m != nil {
 		if sel.offset, err = window.ParseDuration(m[1]); err != nil {
 			return false
 		}
@@ -177,14 +178,14 @@ func (s *scanner) scanSelector(name string) bool {
 // scanMatchers reads up to and including the closing brace.
 func (s *scanner) scanMatchers(sel *selector) bool {
 	for !s.skip("}") {
-		if m := s.match(matcherPattern); m != nil {
+		if m := s.match(matcherPattern()); m != nil {
 			c := Condition{Label: replaceDots(unquote(m[1])), Op: m[2], Value: unquote(m[3])}
 			if c.Label == "__name__" && c.Op == "=" {
 				sel.name = c.Value
 			} else {
 				sel.conditions = append(sel.conditions, c)
 			}
-		} else if m := s.match(quotedName); m != nil {
+		} else if m := s.match(quotedName()); m != nil {
 			sel.name = m[1]
 		} else if !s.skip("*") {
 			return false

@@ -30,10 +30,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
 )
 
-var (
-	trackerPathPrefix = "/" + dmtv1connect.TrackerName + "/"
-	trackerMethods    = dmtv1.File_dmt_v1_tracker_proto.Services().ByName("Tracker").Methods()
-)
+const trackerPathPrefix = "/" + dmtv1connect.TrackerName + "/"
+
+// trackerMethods returns the methods of the service. Its first call decodes the descriptors, which only servers need.
+func trackerMethods() protoreflect.MethodDescriptors {
+	return dmtv1.File_dmt_v1_tracker_proto.Services().ByName("Tracker").Methods()
+}
 
 // Wrap adapts plain HTTP calls of the Tracker service. Other requests pass
 // unchanged.
@@ -53,7 +55,7 @@ func Wrap(next http.Handler) http.Handler {
 			rejectRequest(w, r, status, err)
 			return
 		}
-		if method := trackerMethods.ByName(protoreflect.Name(r.URL.Path[len(trackerPathPrefix):])); method.IsStreamingServer() {
+		if method := trackerMethods().ByName(protoreflect.Name(r.URL.Path[len(trackerPathPrefix):])); method.IsStreamingServer() {
 			serveNDJSON(next, w, r)
 			return
 		}
@@ -65,7 +67,7 @@ func Wrap(next http.Handler) http.Handler {
 // type.
 func checkRPCRequest(r *http.Request) (err *connect.Error, status int) {
 	name := strings.TrimPrefix(r.URL.Path, trackerPathPrefix)
-	method := trackerMethods.ByName(protoreflect.Name(name))
+	method := trackerMethods().ByName(protoreflect.Name(name))
 	mediaType, _, _ := strings.Cut(r.Header.Get("Content-Type"), ";")
 	mediaType = strings.ToLower(strings.TrimSpace(mediaType))
 	switch {
@@ -97,9 +99,9 @@ func isReadOnly(method protoreflect.MethodDescriptor) bool {
 }
 
 func trackerMethodNames() []string {
-	names := make([]string, trackerMethods.Len())
+	names := make([]string, trackerMethods().Len())
 	for i := range names {
-		names[i] = string(trackerMethods.Get(i).Name())
+		names[i] = string(trackerMethods().Get(i).Name())
 	}
 	slices.Sort(names)
 	return names

@@ -14,13 +14,13 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
-	"regexp"
 	"sync"
 	"time"
 
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
@@ -248,7 +248,7 @@ func (p *Reporter) countAndLog(path string, s Source, rejected intake.RejectionS
 	}
 }
 
-var reasonPattern = regexp.MustCompile(`^[a-z][a-z0-9_]{0,39}$`)
+var reasonPattern = lazy.Regexp(`^[a-z][a-z0-9_]{0,39}$`)
 
 // reasonAsMetricLabel returns the metric label value for a rejection reason. To bound the label's
 // cardinality, it returns "other" for a malformed reason, and for any new reason once maxReasons
@@ -256,7 +256,7 @@ var reasonPattern = regexp.MustCompile(`^[a-z][a-z0-9_]{0,39}$`)
 func (p *Reporter) reasonAsMetricLabel(reason string) string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !p.seenReasons[reason] && (len(p.seenReasons) >= maxReasons || !reasonPattern.MatchString(reason)) {
+	if !p.seenReasons[reason] && (len(p.seenReasons) >= maxReasons || !reasonPattern().MatchString(reason)) {
 		return "other"
 	}
 	p.seenReasons[reason] = true

@@ -16,6 +16,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"connectrpc.com/connect"
@@ -37,7 +38,7 @@ import (
 //go:embed pages
 var pageFiles embed.FS
 
-var pageTemplates = template.Must(template.ParseFS(pageFiles, "pages/*.html"))
+var pageTemplates = sync.OnceValue(func() *template.Template { return template.Must(template.ParseFS(pageFiles, "pages/*.html")) })
 
 const (
 	// pageTimeout limits the time to build one page.
@@ -179,7 +180,7 @@ func (p *renderedPage) write(w http.ResponseWriter, r *http.Request) {
 // renderTemplate executes the named HTML template.
 func renderTemplate(name string, data any) (*renderedPage, error) {
 	var b bytes.Buffer
-	if err := pageTemplates.ExecuteTemplate(&b, name, data); err != nil {
+	if err := pageTemplates().ExecuteTemplate(&b, name, data); err != nil {
 		return nil, err
 	}
 	return &renderedPage{http.StatusOK, "text/html; charset=utf-8", b.Bytes()}, nil

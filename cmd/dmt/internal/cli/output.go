@@ -5,7 +5,6 @@ import (
 	"encoding/csv"
 	"fmt"
 	"io"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 )
 
@@ -116,7 +116,7 @@ var textColumns = []string{
 }
 
 // signedNumber matches a signed number, duration or percentage, and the dash of an absent value.
-var signedNumber = regexp.MustCompile(`^[-+]([Ii]nf|([0-9.]+(e[-+]?[0-9]+|[hms]|[mµn]s| ?%)?)*)$`)
+var signedNumber = lazy.Regexp(`^[-+]([Ii]nf|([0-9.]+(e[-+]?[0-9]+|[hms]|[mµn]s| ?%)?)*)$`)
 
 // WriteRows writes the rows as CSV, without the header. A cell that starts like a spreadsheet formula
 // is prefixed with an apostrophe, unless it is a number. "dmt load" removes that apostrophe again.
@@ -130,7 +130,7 @@ func (t *Table) WriteRows(w io.Writer) error {
 				column = row[0]
 			}
 			escaped := datafile.EscapeFormula(cell)
-			if escaped != cell && (slices.Contains(textColumns, column) || !signedNumber.MatchString(cell)) {
+			if escaped != cell && (slices.Contains(textColumns, column) || !signedNumber().MatchString(cell)) {
 				row[i] = escaped
 			}
 		}

@@ -1,8 +1,9 @@
 package cli
 
 import (
-	"regexp"
 	"runtime/debug"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 )
 
 // Release is the version of this source tree. It equals the first heading of the changelog, and
@@ -19,7 +20,7 @@ func Version() string {
 }
 
 // pseudoVersion matches the end of a Go pseudo-version and captures its commit hash.
-var pseudoVersion = regexp.MustCompile(`[-.]\d{14}-([0-9a-f]{12})(\+|$)`)
+var pseudoVersion = lazy.Regexp(`[-.]\d{14}-([0-9a-f]{12})(\+|$)`)
 
 // Commit returns the abbreviated hash of the commit that the binary was built from. It is empty for
 // a binary installed from a tagged version, or built without git.
@@ -33,7 +34,7 @@ func Commit() string {
 			return s.Value[:min(len(s.Value), 12)]
 		}
 	}
-	if m := pseudoVersion.FindStringSubmatch(info.Main.Version); m != nil {
+	if m := pseudoVersion().FindStringSubmatch(info.Main.Version); m != nil {
 		return m[1]
 	}
 	return ""

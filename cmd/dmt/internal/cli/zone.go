@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -15,17 +14,18 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // meansUTC matches the values of TZ for which UTC is right: none, its name, and POSIX rules such as UTC0.
-var meansUTC = regexp.MustCompile(`^:?(|UTC|[A-Za-z]{3,}[+-]?00?(:00)*)$`)
+var meansUTC = lazy.Regexp(`^:?(|UTC|[A-Za-z]{3,}[+-]?00?(:00)*)$`)
 
 // WarnOfUnknownTZ warns if TZ is set and Go cannot load it. Go then silently uses UTC as the local zone,
 // although other programs understand a POSIX rule such as JST-9.
 func WarnOfUnknownTZ(cmd *cobra.Command, stderr io.Writer) {
 	value := os.Getenv("TZ")
-	if meansUTC.MatchString(value) || time.Local.String() != "UTC" {
+	if meansUTC().MatchString(value) || time.Local.String() != "UTC" {
 		return
 	}
 
@@ -69,7 +69,7 @@ func formatZoneFlag(l *time.Location) string {
 	return l.String()
 }
 
-var utcTime = regexp.MustCompile(`\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ`)
+var utcTime = lazy.Regexp(`\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ`)
 
 // inZoneOfFlag rewrites the UTC times in a member's message in the zone of --tz, if that is set. The member knows
 // the zone only if the request has a calendar.
@@ -84,7 +84,7 @@ func inZoneOfFlag(cmd *cobra.Command, message string) string {
 	}
 
 	zone := window.ZoneOf(location)
-	return utcTime.ReplaceAllStringFunc(message, func(text string) string {
+	return utcTime().ReplaceAllStringFunc(message, func(text string) string {
 		if unix, err := window.ParseTime(text, time.Time{}); err == nil {
 			return zone.FormatTime(unix)
 		}

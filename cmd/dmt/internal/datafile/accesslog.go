@@ -1,10 +1,11 @@
 package datafile
 
 import (
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 )
 
 // An access log has space-separated fields, a time in square brackets, and quoted text. It has no
@@ -86,8 +87,8 @@ func splitLogLine(cells []string, line string, columns []string) []string {
 }
 
 var (
-	logRequestPattern = regexp.MustCompile(`^"[A-Z]+ \S.*"$`)
-	logKeyPattern     = regexp.MustCompile(`^([A-Za-z_][\w.-]{0,63})=`)
+	logRequestPattern = lazy.Regexp(`^"[A-Z]+ \S.*"$`)
+	logKeyPattern     = lazy.Regexp(`^([A-Za-z_][\w.-]{0,63})=`)
 )
 
 // logColumnsOf returns the column names for an access log line, or nil if the line has no time in
@@ -111,14 +112,14 @@ func logColumnsOf(line string) []string {
 			if strings.Contains(inner, " ") {
 				columns = append(columns, logZoneColumn)
 			}
-		case expected == nil && logRequestPattern.MatchString(field):
+		case expected == nil && logRequestPattern().MatchString(field):
 			columns = append(columns, logMethodColumn, "path", "protocol")
 			expected = []string{"status", "bytes", "referer", "user_agent"}
 		case len(expected) > 2 && (isDigits(field) || field == "-"), len(expected) > 0 && len(expected) <= 2 && quoted:
 			columns, expected = append(columns, expected[0]), expected[1:]
 		default:
 			name := strconv.Itoa(len(columns) + 1)
-			if m := logKeyPattern.FindStringSubmatch(field); m != nil {
+			if m := logKeyPattern().FindStringSubmatch(field); m != nil {
 				name = m[1]
 			}
 			columns, expected = append(columns, name), expected[:0]

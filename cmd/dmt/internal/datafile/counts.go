@@ -3,11 +3,11 @@ package datafile
 import (
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/flagerr"
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -120,7 +120,7 @@ func (r *Reader) findCountCandidates() (columns []int) {
 }
 
 // onePattern matches 1, 1.0 and 1,00. With three zeros, the number could be a thousand.
-var onePattern = regexp.MustCompile(`^1([.,]0{1,2}|[.,]0{4,})?$`)
+var onePattern = lazy.Regexp(`^1([.,]0{1,2}|[.,]0{4,})?$`)
 
 // checkCountCandidates sets unusedCountColumn if a candidate has a number that would change the count
 // of the current row.
@@ -131,7 +131,7 @@ func (r *Reader) checkCountCandidates(cells []string) {
 
 	for _, i := range r.countCandidates {
 		cell := normaliseCell(cells[i])
-		if !onePattern.MatchString(cell) && classifyCell(cell).isNumber() {
+		if !onePattern().MatchString(cell) && classifyCell(cell).isNumber() {
 			r.unusedCountColumn = columnNameOrNumber(r.format.columnNames, i)
 			return
 		}

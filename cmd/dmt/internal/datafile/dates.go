@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 )
 
 // parsedDate is a date and time split into numbers. dateNumbers holds the three parts of the date
@@ -114,16 +116,16 @@ var errNotTime = errors.New("neither unix time nor a date")
 
 // dateRewrites convert unusual date layouts to a layout that parseDateParts accepts.
 var dateRewrites = []struct {
-	pattern     *regexp.Regexp
+	pattern     func() *regexp.Regexp
 	replacement string
 }{
 	// output of the Unix date command
-	{regexp.MustCompile(`^(?:[A-Za-z]{3} )?([A-Za-z]{3}) +(\d+) ([\d:]+)( [A-Za-z]+)? (\d{4})$`), "$1 $2 $5 $3$4"},
-	{regexp.MustCompile(`^(\d{4})(\d\d)(\d\d)[Tt](\d\d)(\d\d)(\d\d)`), "$1-$2-${3}T$4:$5:$6"},
+	{lazy.Regexp(`^(?:[A-Za-z]{3} )?([A-Za-z]{3}) +(\d+) ([\d:]+)( [A-Za-z]+)? (\d{4})$`), "$1 $2 $5 $3$4"},
+	{lazy.Regexp(`^(\d{4})(\d\d)(\d\d)[Tt](\d\d)(\d\d)(\d\d)`), "$1-$2-${3}T$4:$5:$6"},
 }
 
 // redundantZoneSuffix matches a zone name that follows a numeric UTC offset and can be ignored.
-var redundantZoneSuffix = regexp.MustCompile(`^ *(\[[^\]]+\]|\([^)]+\)|[A-Z]{3,5})$`)
+var redundantZoneSuffix = lazy.Regexp(`^ *(\[[^\]]+\]|\([^)]+\)|[A-Z]{3,5})$`)
 
 // parseDate parses a date, with optional time of day and zone, in any of the common layouts.
 func parseDate(s string) (parsedDate, error) {
@@ -132,8 +134,8 @@ func parseDate(s string) (parsedDate, error) {
 	}
 	d, err := parseDateParts(s)
 	for _, r := range dateRewrites {
-		if err != nil && r.pattern.MatchString(s) {
-			return parseDateParts(r.pattern.ReplaceAllString(s, r.replacement))
+		if err != nil && r.pattern().MatchString(s) {
+			return parseDateParts(r.pattern().ReplaceAllString(s, r.replacement))
 		}
 	}
 	return d, err
@@ -181,7 +183,7 @@ func parseDateParts(s string) (d parsedDate, err error) {
 	if err := p.scanZone(&d); err != nil {
 		return d, err
 	}
-	if p.rest != "" && !(d.hasUTCOffset && redundantZoneSuffix.MatchString(p.rest)) {
+	if p.rest != "" && !(d.hasUTCOffset && redundantZoneSuffix().MatchString(p.rest)) {
 		return d, fmt.Errorf("unexpected text %.40q after the time", p.rest)
 	}
 	return d, nil
@@ -234,7 +236,7 @@ func (p *dateScanner) skipAny(set string) int {
 }
 
 // meridiemPattern matches AM or PM after a time of day, also spelled as "p.m." or "a. m.".
-var meridiemPattern = regexp.MustCompile(`^ *([AaPp])\.? ?[Mm]\b\.?`)
+var meridiemPattern = lazy.Regexp(`^ *([AaPp])\.? ?[Mm]\b\.?`)
 
 // scanTimeOfDay consumes a time such as 10:00, 10:00:59, 10:00:59.123 or 10:00 PM.
 func (p *dateScanner) scanTimeOfDay(d *parsedDate) error {
@@ -259,7 +261,7 @@ func (p *dateScanner) scanTimeOfDay(d *parsedDate) error {
 			}
 		}
 	}
-	half := meridiemPattern.FindStringSubmatch(p.rest)
+	half := meridiemPattern().FindStringSubmatch(p.rest)
 	if half == nil {
 		return nil
 	}

@@ -4,10 +4,11 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"unicode/utf8"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 )
 
 // dialectSampleBytes is how much of the file is examined to detect the delimiter and the columns.
@@ -266,7 +267,7 @@ func (d formatDetector) detectSpacesAsLastResort(top []byte, whole bool, others 
 	return f, err == nil && fields > 1
 }
 
-var fieldsLinePattern = regexp.MustCompile(`(?m)^(#[Ff]ields[:\t].*)\n(?:#.*\n)*([^#\s].*)`)
+var fieldsLinePattern = lazy.Regexp(`(?m)^(#[Ff]ields[:\t].*)\n(?:#.*\n)*([^#\s].*)`)
 
 // delimiterDeclaredInFile returns the delimiter that the file declares, if any. It recognises
 // Excel's "sep=;" line, and a "#Fields:" line above tab- or space-separated rows.
@@ -276,7 +277,7 @@ func delimiterDeclaredInFile(top []byte) (byte, bool) {
 	if len(line) == 5 && bytes.EqualFold(line[:4], []byte("sep=")) {
 		return line[4], true
 	}
-	m := fieldsLinePattern.FindSubmatch(top[:min(len(top), dialectSampleBytes)])
+	m := fieldsLinePattern().FindSubmatch(top[:min(len(top), dialectSampleBytes)])
 	if m == nil {
 		return 0, false
 	}

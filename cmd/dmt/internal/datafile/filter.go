@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 )
 
@@ -133,7 +133,7 @@ func quantityLikelihoodOf(name string) quantityColumnLikelihood {
 
 // genericValueNamePattern matches value column names, such as "value", that do not identify a
 // measurement.
-var genericValueNamePattern = regexp.MustCompile(`(?i)\b(value|val|state|reading|wert|messwert)\b`)
+var genericValueNamePattern = lazy.Regexp(`(?i)\b(value|val|state|reading|wert|messwert)\b`)
 
 func (s *rowFilter) findQuantityNameColumns(f *fileFormat, labels []labelColumn) {
 	s.quantityNameColumns = nil
@@ -143,7 +143,7 @@ func (s *rowFilter) findQuantityNameColumns(f *fileFormat, labels []labelColumn)
 	}
 	// A doubtful column such as "type" matters only if the value column has a generic name such as
 	// "value".
-	generic := genericValueNamePattern.MatchString(strings.Join(splitWords(value), " "))
+	generic := genericValueNamePattern().MatchString(strings.Join(splitWords(value), " "))
 	confidences := make([]quantityColumnLikelihood, len(f.columnNames))
 	for i, name := range f.columnNames {
 		if !f.isNestedKey[name] {

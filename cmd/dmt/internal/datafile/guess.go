@@ -2,12 +2,12 @@ package datafile
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 )
 
@@ -294,13 +294,13 @@ var (
 	identifierWords = strings.Fields("id pid spid ppid tid uid gid status code errno port seq severity version")
 	// identifierNamePattern matches the names of ID columns, in lower case and without punctuation.
 	// It also matches the empty name, because an unnamed column is usually a row index.
-	identifierNamePattern = regexp.MustCompile(`^((log)?level|lvl|priority|(status|exit|return|response|error)code|rc|sequence|index|idx|no|nr|(line|row|seq)(no|num|number)?|` +
+	identifierNamePattern = lazy.Regexp(`^((log)?level|lvl|priority|(status|exit|return|response|error)code|rc|sequence|index|idx|no|nr|(line|row|seq)(no|num|number)?|` +
 		`thread|worker|table|shard|partition|year|month|attempt|iteration|vu|(user|thread|request|process|trace|session|job|query|conn)id|unnamed\d+|)$`)
 )
 
 func hasIdentifierName(name string) bool {
 	words := splitWords(name)
-	return identifierNamePattern.MatchString(canonicalName(name)) || slices.Contains(identifierWords, strings.ToLower(words[len(words)-1]))
+	return identifierNamePattern().MatchString(canonicalName(name)) || slices.Contains(identifierWords, strings.ToLower(words[len(words)-1]))
 }
 
 func (g *columnGuesser) isIdentifierColumn(i int) bool {

@@ -3,9 +3,10 @@ package datafile
 import (
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 )
 
 // parseW3CFieldsLine returns the names in the "#Fields:" line of a W3C log or the "#fields" line
@@ -33,7 +34,7 @@ func headerNames(r sampleRow) []string {
 
 // spreadsheetErrorPattern matches spreadsheet error cells such as #N/A, and the "###" that replaces
 // a time too wide for its column.
-var spreadsheetErrorPattern = regexp.MustCompile(`^(#{3,}|#[\p{Lu}¡¿/0_ ]+[!?]|#N/?[AVDB])$`)
+var spreadsheetErrorPattern = lazy.Regexp(`^(#{3,}|#[\p{Lu}¡¿/0_ ]+[!?]|#N/?[AVDB])$`)
 
 // isComment reports whether a row that failed to parse is a comment.
 func isComment(r sampleRow) bool {
@@ -44,7 +45,7 @@ func isComment(r sampleRow) bool {
 		return true
 	}
 	first := strings.TrimSpace(r.cells[0])
-	return !spreadsheetErrorPattern.MatchString(first) || len(r.cells) < 2 && strings.Trim(first, "#") == ""
+	return !spreadsheetErrorPattern().MatchString(first) || len(r.cells) < 2 && strings.Trim(first, "#") == ""
 }
 
 // isCommentRow reports whether a row is certainly a comment. If the row contains a time, it must

@@ -3,9 +3,10 @@ package datafile
 import (
 	"cmp"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 )
 
 // unitFromName is the unit found in the name of a column or metric. At most one field is set.
@@ -15,15 +16,15 @@ type unitFromName struct {
 	unrecognisedText string // bracketed text that is not a known unit, or a unit in the middle of the name
 }
 
-var bracketedTextPattern = regexp.MustCompile(`[(\[（［]([^()\[\]（）［］]*)[)\]）］]`)
+var bracketedTextPattern = lazy.Regexp(`[(\[（［]([^()\[\]（）［］]*)[)\]）］]`)
 
 // unitInName extracts the unit from a name such as latency_ms, durationMs, "Duration (min)" or
 // "Time [ms/op]". A rate such as "Wind (m/s)" or requests_per_second has no known unit.
 func unitInName(name string) (found unitFromName) {
-	outside := bracketedTextPattern.ReplaceAllString(name, " ")
-	for _, m := range bracketedTextPattern.FindAllStringSubmatch(name, 4) {
+	outside := bracketedTextPattern().ReplaceAllString(name, " ")
+	for _, m := range bracketedTextPattern().FindAllStringSubmatch(name, 4) {
 		found = unitFromBracketedText(strings.TrimSpace(m[1]))
-		if slices.Contains([]string{"min", "hour", "day", "week"}, strings.ToLower(strings.Trim(m[1], " ."))) && !longDurationPattern.MatchString(outside) {
+		if slices.Contains([]string{"min", "hour", "day", "week"}, strings.ToLower(strings.Trim(m[1], " ."))) && !longDurationPattern().MatchString(outside) {
 			// In "RTT (min)" or "Latency (day)", the bracketed word is probably not a unit.
 			found = unitFromName{ambiguousWord: found.knownUnit}
 		}
@@ -40,16 +41,16 @@ func unitInName(name string) (found unitFromName) {
 
 var (
 	// statisticWordPattern matches words that name an aggregation, such as max or p99.
-	statisticWordPattern = regexp.MustCompile(`(?i)^(max|maximum|avg|average|mean|median|sum|total|p\d+)$`)
+	statisticWordPattern = lazy.Regexp(`(?i)^(max|maximum|avg|average|mean|median|sum|total|p\d+)$`)
 	// longDurationPattern matches the names of quantities that are plausibly measured in minutes or
 	// longer units.
-	longDurationPattern = regexp.MustCompile(`(?i)^\W*(time|t|zeit)\W*$|duration|dauer|elapsed|runtime|uptime|downtime|\bage\b|wait`)
+	longDurationPattern = lazy.Regexp(`(?i)^\W*(time|t|zeit)\W*$|duration|dauer|elapsed|runtime|uptime|downtime|\bage\b|wait`)
 	// shortDurationPattern matches the names of quantities that are too short to be measured in
 	// minutes.
-	shortDurationPattern = regexp.MustCompile(`(?i)latency|rtt|ping|jitter|^\s*min\s*$`)
+	shortDurationPattern = lazy.Regexp(`(?i)latency|rtt|ping|jitter|^\s*min\s*$`)
 	// attachedUnitPattern matches a unit attached directly to a duration word, as in durationms or
 	// RTTMs. Other words are not split, so that "CPUs" does not yield "us".
-	attachedUnitPattern = regexp.MustCompile(`(?i)(duration|latency|time|elapsed|rtt|delay|p\d\d+)(ms|us|ns|secs?|seconds|millis)$`)
+	attachedUnitPattern = lazy.Regexp(`(?i)(duration|latency|time|elapsed|rtt|delay|p\d\d+)(ms|us|ns|secs?|seconds|millis)$`)
 	// periodWords are words that introduce a period of time in a column name. In
 	// latency_business_hours, "business" shows that "hours" is not the unit.
 	periodWords = strings.Fields("all last past by business office working work peak off after two three four seven thirty")
@@ -65,7 +66,7 @@ func unitFromBracketedText(text string) unitFromName {
 		return unitFromName{}
 	}
 	words := strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(" ,;.:_", r) })
-	words = slices.DeleteFunc(words, func(word string) bool { return word == "in" || statisticWordPattern.MatchString(word) })
+	words = slices.DeleteFunc(words, func(word string) bool { return word == "in" || statisticWordPattern().MatchString(word) })
 	for i, word := range slices.Backward(words) {
 		switch {
 		case isUnit(word) && i > 0 && strings.EqualFold(words[i-1], "per"):
@@ -84,8 +85,8 @@ func unitFromBracketedText(text string) unitFromName {
 }
 
 func unitFromNameWords(name string) (found unitFromName) {
-	words := splitWords(strings.ReplaceAll(attachedUnitPattern.ReplaceAllString(name, "$1 $2"), "/", " slash "))
-	for n := len(words); n > 1 && (statisticWordPattern.MatchString(words[n-1]) || words[n-1] == "min" && isTypicalValueUnit(words[n-2])); n-- {
+	words := splitWords(strings.ReplaceAll(attachedUnitPattern().ReplaceAllString(name, "$1 $2"), "/", " slash "))
+	for n := len(words); n > 1 && (statisticWordPattern().MatchString(words[n-1]) || words[n-1] == "min" && isTypicalValueUnit(words[n-2])); n-- {
 		words = words[:n-1] // drop a trailing statistic, as in latency_ms_p99
 	}
 	word := func(i int) string {
@@ -158,7 +159,7 @@ func (l *columnLayout) isMinimumRatherThanMinutes(name string) bool {
 	at := strings.LastIndex(name, "min")
 	return at >= 0 && slices.ContainsFunc(l.columnNames, func(other string) bool {
 		rest, ok := strings.CutPrefix(strings.ToLower(other), name[:at])
-		return ok && statisticWordPattern.MatchString(strings.TrimSuffix(rest, name[at+len("min"):]))
+		return ok && statisticWordPattern().MatchString(strings.TrimSuffix(rest, name[at+len("min"):]))
 	})
 }
 
@@ -181,7 +182,7 @@ func (f *fileFormat) columnUnit(i int) (string, error) {
 		// The header's word may or may not be a unit, but it equals the metric's unit. Either way,
 		// the values need no conversion.
 		return "", nil
-	case strings.EqualFold(stated.ambiguousWord, "min") && wanted.decimalExponent < 0 && shortDurationPattern.MatchString(f.columnNames[i]):
+	case strings.EqualFold(stated.ambiguousWord, "min") && wanted.decimalExponent < 0 && shortDurationPattern().MatchString(f.columnNames[i]):
 		f.warnf("%q in the header of %s is interpreted as the minimum; use --unit min if it is the unit", stated.ambiguousWord, f.describeColumn(i))
 	case stated.ambiguousWord != "" && wanted.dimension == dimensionDuration:
 		unit := "UNIT"

@@ -2,17 +2,18 @@ package datafile
 
 import (
 	"math/big"
-	"regexp"
 	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 )
 
 // maxIntervalBytes is the longest text that parseInterval accepts.
 const maxIntervalBytes = 64
 
 var (
-	isoIntervalPattern   = regexp.MustCompile(`^(-?)P(\d+D)?(?:T([\d.]+H)?([\d.]+M)?([\d.]+S)?)?$`)
-	intervalPartPattern  = regexp.MustCompile(`^([-+]?)(\d+(?:\.\d+)?) ?(\pL+),? ?`)
-	intervalClockPattern = regexp.MustCompile(`^([-+]?)(?:(\d+)\.)?(\d+):([0-5]\d):([0-5]\d)(?:[.,](\d+))?$`)
+	isoIntervalPattern   = lazy.Regexp(`^(-?)P(\d+D)?(?:T([\d.]+H)?([\d.]+M)?([\d.]+S)?)?$`)
+	intervalPartPattern  = lazy.Regexp(`^([-+]?)(\d+(?:\.\d+)?) ?(\pL+),? ?`)
+	intervalClockPattern = lazy.Regexp(`^([-+]?)(?:(\d+)\.)?(\d+):([0-5]\d):([0-5]\d)(?:[.,](\d+))?$`)
 )
 
 // parseInterval parses a compound duration and returns it in seconds. It accepts 00:01:30.25, "1
@@ -22,7 +23,7 @@ func parseInterval(s string) (seconds float64, ok bool) {
 	if s == "" || len(s) > maxIntervalBytes || !isDigit(s[0]) && !strings.Contains("+-P", s[:1]) {
 		return 0, false
 	}
-	if m := isoIntervalPattern.FindStringSubmatch(s); m != nil {
+	if m := isoIntervalPattern().FindStringSubmatch(s); m != nil {
 		s = strings.Replace(strings.ToLower(strings.Join(m[1:], "")), "m", "min", 1)
 	}
 	// If the text has an hh:mm:ss part, each part has its own sign, as in "-1 days +02:00:00".
@@ -33,7 +34,7 @@ func parseInterval(s string) (seconds float64, ok bool) {
 		s = s[1:]
 	}
 	sum, parts := new(big.Rat), 0
-	for m := intervalPartPattern.FindStringSubmatch(s); m != nil; m = intervalPartPattern.FindStringSubmatch(s) {
+	for m := intervalPartPattern().FindStringSubmatch(s); m != nil; m = intervalPartPattern().FindStringSubmatch(s) {
 		u := lookupUnit(m[3])
 		// "m" means minutes only next to other parts; 250m alone may be metres or millicores
 		if m[3] == "m" && (parts > 0 || len(m[0]) < len(s)) {
@@ -45,7 +46,7 @@ func parseInterval(s string) (seconds float64, ok bool) {
 		sum.Add(sum, toSeconds(m[1]+m[2], u))
 		s, parts = s[len(m[0]):], parts+1
 	}
-	if m := intervalClockPattern.FindStringSubmatch(s); m != nil {
+	if m := intervalClockPattern().FindStringSubmatch(s); m != nil {
 		for i, symbol := range []string{"d", "h", "min"} {
 			sum.Add(sum, toSeconds(m[1]+"0"+m[2+i], unitBySpelling[symbol]))
 		}

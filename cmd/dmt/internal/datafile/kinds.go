@@ -1,9 +1,10 @@
 package datafile
 
 import (
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 )
 
 // cellKind is the data type of a cell, or of the majority of the cells in a column.
@@ -23,7 +24,7 @@ func (k cellKind) isTime() bool   { return k == kindUnixTime || k == kindDate }
 func (k cellKind) isText() bool   { return k >= kindNumberWithUnit }
 
 // quantityPattern matches "12 parsecs", "1.5x", "21°", "<5" and "$12", but not the IDs "5xx" and "3f".
-var quantityPattern = regexp.MustCompile(`^(?:[<>~$€£] ?-?\d[\d.,]*|-?\d[\d.,]* [^\d\s]{1,12}|-?\d+[.,]\d+[^\d\s.,]{1,12}|-?\d+[^\w\s.,:-]\pL{0,12}|\d+:\d\d(?:\.\d+)?)$`)
+var quantityPattern = lazy.Regexp(`^(?:[<>~$€£] ?-?\d[\d.,]*|-?\d[\d.,]* [^\d\s]{1,12}|-?\d+[.,]\d+[^\d\s.,]{1,12}|-?\d+[^\w\s.,:-]\pL{0,12}|\d+:\d\d(?:\.\d+)?)$`)
 
 func classifyCell(cell string) cellKind {
 	cell = normaliseCell(cell)
@@ -49,7 +50,7 @@ func classifyCell(cell string) cellKind {
 			return kindNumberWithUnit
 		}
 	}
-	if _, ok := parseInterval(cell); ok || len(cell) < maxIntervalBytes && quantityPattern.MatchString(cell) {
+	if _, ok := parseInterval(cell); ok || len(cell) < maxIntervalBytes && quantityPattern().MatchString(cell) {
 		return kindNumberWithUnit
 	}
 	return kindText

@@ -3,12 +3,12 @@ package datafile
 import (
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"unicode"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/flagerr"
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -28,8 +28,8 @@ type labelColumn struct {
 }
 
 var (
-	labelNamePattern        = regexp.MustCompile(`^[a-zA-Z_][a-zA-Z0-9_]*$`)
-	labelPunctuationPattern = regexp.MustCompile(`[ -/:-@\[-^{-~]+`)
+	labelNamePattern        = lazy.Regexp(`^[a-zA-Z_][a-zA-Z0-9_]*$`)
+	labelPunctuationPattern = lazy.Regexp(`[ -/:-@\[-^{-~]+`)
 )
 
 // hasLabelColumn reports whether column i is one of the labels.
@@ -39,7 +39,7 @@ func hasLabelColumn(labels []labelColumn, i int) bool {
 
 // splitLabelFlag splits [LABEL=]COLUMN.
 func splitLabelFlag(text string) (label, column string) {
-	if label, column, ok := strings.Cut(text, "="); ok && labelNamePattern.MatchString(label) {
+	if label, column, ok := strings.Cut(text, "="); ok && labelNamePattern().MatchString(label) {
 		return label, column
 	}
 	return "", text
@@ -56,9 +56,9 @@ func findLabelColumns(flags, header []string) (labels []labelColumn, err error) 
 		}
 		ref := columnNameOrNumber(header, column)
 		if label == "" {
-			label = strings.Trim(labelPunctuationPattern.ReplaceAllString(lastKeyPathPart(header[column]), "_"), "_")
+			label = strings.Trim(labelPunctuationPattern().ReplaceAllString(lastKeyPathPart(header[column]), "_"), "_")
 		}
-		if !labelNamePattern.MatchString(label) || slices.ContainsFunc(labels, func(l labelColumn) bool { return l.labelName == label }) {
+		if !labelNamePattern().MatchString(label) || slices.ContainsFunc(labels, func(l labelColumn) bool { return l.labelName == label }) {
 			return nil, fmt.Errorf("the column %.80q needs a valid, unique label name: use --label-column %s", ref, shell.Quote("NAME="+ref))
 		}
 		labels = append(labels, labelColumn{labelName: label, columnNameOrNumber: ref, columnIndex: column})

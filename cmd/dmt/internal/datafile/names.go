@@ -57,7 +57,7 @@ func flagMatchesName(requested, name string) bool {
 // duration.
 func nameWithoutUnitOrZone(name string) string {
 	unit, zone := unitInName(name).knownUnit, zoneInName(name)
-	words := splitWords(bracketedTextPattern.ReplaceAllString(name, " "))
+	words := splitWords(bracketedTextPattern().ReplaceAllString(name, " "))
 	words = slices.DeleteFunc(words, func(word string) bool { return word == unit || word == zone || word == "in" && unit != "" })
 	return strings.ToLower(strings.Join(words, ""))
 }

@@ -2,10 +2,11 @@ package datafile
 
 import (
 	"math"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 )
 
 // A header with numbers as names, such as "run,16,256", looks like a row of data. It is recognised
@@ -27,12 +28,12 @@ const comparedRows = 20
 
 var (
 	// usualNamePattern matches further common column names, in the form that canonicalName returns.
-	usualNamePattern = regexp.MustCompile(`^(run|trial|round|step|iter|rep|sample|rank|name|label|size|bytes|threads|workers|clients|` +
+	usualNamePattern = lazy.Regexp(`^(run|trial|round|step|iter|rep|sample|rank|name|label|size|bytes|threads|workers|clients|` +
 		`concurrency|batch|hour|day|week|ms|us|ns|mean|avg|median|std|p\d\d+)$`)
 	// rowNameHeadings are the names that stand above a column of text, but hardly in it.
 	rowNameHeadings = []string{"node", "host", "hostname", "name", "label", "id"}
 	// outcomePattern matches the words that programs write in place of a number.
-	outcomePattern = regexp.MustCompile(`(?i)time.?out|timed|err|fail|refused|reset|abort|cancel|unknown|invalid|missing|warm|cold|^[-+]?(inf|infinity|nil|ok)$`)
+	outcomePattern = lazy.Regexp(`(?i)time.?out|timed|err|fail|refused|reset|abort|cancel|unknown|invalid|missing|warm|cold|^[-+]?(inf|infinity|nil|ok)$`)
 )
 
 // findNumericHeader returns the index of the only row that can be a header with numbers as names,
@@ -118,7 +119,7 @@ func (d *formatDetector) compareWithRowsBelow(cells []string, below []sampleRow)
 			hasName = true // even above a few cells such as "Total"
 		case !column.isNumeric():
 			hasWord = hasWord || slices.Contains(rowNameHeadings, canonicalName(cell)) || column.texts == 0 && isUsualColumnName(cell)
-		case outcomePattern.MatchString(cell):
+		case outcomePattern().MatchString(cell):
 			hasOutcome = true
 		case i == valueColumn:
 			hasName = true
@@ -166,7 +167,7 @@ func isAbout(a, b float64) bool { return math.Abs(a-b) < 1e-9 }
 
 func isUsualColumnName(name string) bool {
 	plain := canonicalName(name)
-	return plain != "" && (isWellKnownColumnName(name) || hasIdentifierName(name) || slices.Contains(countNames, plain) || usualNamePattern.MatchString(plain))
+	return plain != "" && (isWellKnownColumnName(name) || hasIdentifierName(name) || slices.Contains(countNames, plain) || usualNamePattern().MatchString(plain))
 }
 
 // hasIndexColumn reports whether the first column has ascending whole numbers.

@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"fmt"
 	"math"
-	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 )
 
@@ -31,14 +31,14 @@ const (
 )
 
 var (
-	hdrHeaderPattern = regexp.MustCompile(`(?im)(?:^|\r)\W*value\W+(?:percentile|quantile).{0,60}1/\(1-(?:percentile|quantile)\)\W*?(?:$|\r)`)
+	hdrHeaderPattern = lazy.Regexp(`(?im)(?:^|\r)\W*value\W+(?:percentile|quantile).{0,60}1/\(1-(?:percentile|quantile)\)\W*?(?:$|\r)`)
 
 	// These match column names in the form that canonicalName returns.
-	percentileNamePattern = regexp.MustCompile(`^(percentiles?|quantiles?|pctl|pctile|perzentil|quantil|pct|percent|percentage|p|q|e?cdf)$`)
-	totalNamePattern      = regexp.MustCompile(`^(cum|cumul|cumulative|cumulated|running)(count|counts|total|n|freq|frequency|samples|requests|pct|percent|percentage|share|probability)?$`)
+	percentileNamePattern = lazy.Regexp(`^(percentiles?|quantiles?|pctl|pctile|perzentil|quantil|pct|percent|percentage|p|q|e?cdf)$`)
+	totalNamePattern      = lazy.Regexp(`^(cum|cumul|cumulative|cumulated|running)(count|counts|total|n|freq|frequency|samples|requests|pct|percent|percentage|share|probability)?$`)
 
 	// statisticPattern matches the cells that name a statistic, as those of pandas' describe do.
-	statisticPattern = regexp.MustCompile(`(?i)^(count|sum|mean|avg|average|std|stdev|stddev|min|max|med|median|p\(?[\d.]+\)?|[\d.]+ ?%|\d+th)$`)
+	statisticPattern = lazy.Regexp(`(?i)^(count|sum|mean|avg|average|std|stdev|stddev|min|max|med|median|p\(?[\d.]+\)?|[\d.]+ ?%|\d+th)$`)
 
 	// usualShares are the percentiles that reports list.
 	usualShares = []float64{0.5, 0.75, 0.9, 0.95, 0.99, 0.999, 0.9999}
@@ -47,7 +47,7 @@ var (
 // checkHdrHistogram returns an error if the sample has HdrHistogram's table of percentiles. It needs
 // no columns, because tools such as wrk2 print the table within a report.
 func checkHdrHistogram(sample []byte) error {
-	if !hdrHeaderPattern.Match(sample[:min(len(sample), dialectSampleBytes)]) {
+	if !hdrHeaderPattern().Match(sample[:min(len(sample), dialectSampleBytes)]) {
 		return nil
 	}
 	return fmt.Errorf("file is a table of percentiles from HdrHistogram, so its rows are not measurements, and TotalCount is a running total: %s", differencesAdvice)
@@ -124,7 +124,7 @@ func (f *fileFormat) checkStatistics(rows []summaryRow, i int) error {
 		if name == "" {
 			continue // pandas leaves the corner of its tables empty
 		}
-		if !statisticPattern.MatchString(name) || slices.Contains(names, name) {
+		if !statisticPattern().MatchString(name) || slices.Contains(names, name) {
 			return nil
 		}
 		names = append(names, name)
@@ -195,8 +195,8 @@ func areUsualPercentiles(usual []float64) bool {
 // of the rows. Raw values with their ranks, and counts beside their totals, do not.
 func (f *fileFormat) checkPercentiles(rows []summaryRow, i int) error {
 	name := f.canonicalNameOf(i)
-	isTotal := totalNamePattern.MatchString(name) || name == "totalcount"
-	if !isTotal && name != "" && !percentileNamePattern.MatchString(name) {
+	isTotal := totalNamePattern().MatchString(name) || name == "totalcount"
+	if !isTotal && name != "" && !percentileNamePattern().MatchString(name) {
 		return nil
 	}
 	points := readShares(rows, i, isTotal)
@@ -334,7 +334,7 @@ func (f *fileFormat) checkRunningTotals(rows []summaryRow) error {
 
 	// Prometheus calls the upper bound of a cumulative bucket "le". A column "running" may count processes.
 	name := f.canonicalNameOf(f.countColumn)
-	isNamed := totalNamePattern.MatchString(name) || f.canonicalNameOf(f.valueColumn) == "le"
+	isNamed := totalNamePattern().MatchString(name) || f.canonicalNameOf(f.valueColumn) == "le"
 	switch {
 	case isNamed && name != "running" && rises+1 >= minSummaryRows:
 		return fmt.Errorf("%s has running totals, not the count of each value: %s", f.describeColumn(f.countColumn), differencesAdvice)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"regexp"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -13,6 +12,7 @@ import (
 	"github.com/tidwall/gjson"
 	"golang.org/x/text/unicode/norm"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -159,7 +159,7 @@ func (r *Reader) readRow() (Row, error) {
 }
 
 // tableFooterPattern matches the lines that psql and other database clients print below a table.
-var tableFooterPattern = regexp.MustCompile(`^\s*(\(\d+ \pL+( \pL+)?\)|\d+ rows? in set.*|Time: [\d.,]+ ms.*)[\s,;|]*$`)
+var tableFooterPattern = lazy.Regexp(`^\s*(\(\d+ \pL+( \pL+)?\)|\d+ rows? in set.*|Time: [\d.,]+ ms.*)[\s,;|]*$`)
 
 // classifyLineError chooses the error for a line that failed to parse as data. It returns nil
 // for a header, a comment, a footer, or a row that --where excludes. Otherwise it returns the error
@@ -176,7 +176,7 @@ func (r *Reader) classifyLineError(err error) error {
 	} else if !errors.Is(headerErr, errNotHeader) {
 		return r.splitter.rejectRow(headerErr)
 	}
-	if errors.Is(err, errFilteredInvalid) || r.isCommentLine() || tableFooterPattern.MatchString(r.splitter.text) || r.jsonReader != nil && isK6MetricDeclarationLine(r.splitter.text) {
+	if errors.Is(err, errFilteredInvalid) || r.isCommentLine() || tableFooterPattern().MatchString(r.splitter.text) || r.jsonReader != nil && isK6MetricDeclarationLine(r.splitter.text) {
 		return nil
 	}
 	if ambiguous, ok := errors.AsType[*AmbiguousError](err); ok {
@@ -335,7 +335,7 @@ func (f *fileFormat) findNumberSplitAtComma(cells []string) string {
 	}
 	for i := 0; i+1 < len(cells) && (f.nodeByColumn != nil || i <= max(f.valueColumn, f.nodeColumn, f.countColumn)); i++ {
 		both := cells[i] + "," + cells[i+1]
-		if i == f.timeColumn || i == f.nodeColumn || !commaNumberPattern.MatchString(both) {
+		if i == f.timeColumn || i == f.nodeColumn || !commaNumberPattern().MatchString(both) {
 			continue
 		}
 		// Check that the cell after the comma is a number. A long number is classified as a Unix
@@ -349,7 +349,7 @@ func (f *fileFormat) findNumberSplitAtComma(cells []string) string {
 
 // commaNumberPattern matches the start of a number that uses a comma as decimal mark or thousands
 // separator.
-var commaNumberPattern = regexp.MustCompile(`^\s*[-+−]?(\d+|\d{1,3}(\.\d{3})+),\d`)
+var commaNumberPattern = lazy.Regexp(`^\s*[-+−]?(\d+|\d{1,3}(\.\d{3})+),\d`)
 
 // parseRowWithColumnPerNode queues one row for each non-empty value cell. One invalid cell rejects
 // the whole line, so that the corrected line can be loaded again without duplicating values.

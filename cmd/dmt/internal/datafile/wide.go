@@ -3,9 +3,10 @@ package datafile
 import (
 	"fmt"
 	"net/netip"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 )
 
 // A wide file has one column of values for each node.
@@ -59,17 +60,17 @@ func looksLikeNodes(names []string) bool {
 var (
 	// measurementWordPattern matches names that contain a word typical of measurements, such as cpu
 	// or p99.
-	measurementWordPattern = regexp.MustCompile(`(?i)^(.*[^a-z])?(t?p\d\d+|pm\d+|pct|ldavg|field|col|column|\d\d+(th|%)|min|max|avg|average|mean|median|sum|total|count|rate|cpu|load|mem|memory|disk|usage|used|free|idle|user|system|core|temp|http|read|write|rx|tx|eth|requests?|errors?|bytes|packets|latency|duration|temperature|status|code|size|id|port|pid)([^a-z].*)?$`)
+	measurementWordPattern = lazy.Regexp(`(?i)^(.*[^a-z])?(t?p\d\d+|pm\d+|pct|ldavg|field|col|column|\d\d+(th|%)|min|max|avg|average|mean|median|sum|total|count|rate|cpu|load|mem|memory|disk|usage|used|free|idle|user|system|core|temp|http|read|write|rx|tx|eth|requests?|errors?|bytes|packets|latency|duration|temperature|status|code|size|id|port|pid)([^a-z].*)?$`)
 	// numberedHostPattern matches web-1, "Server 2", api-7d9f8-x2k, eu-west-1a, fra01, redis1 and
 	// web:9100.
-	numberedHostPattern = regexp.MustCompile(`(?i)^[\pL\x{FFFD}][\pL\x{FFFD}\d_-]*(-\pL*\d[\pL\d-]*|[ _]\d+|0\d+|:\d+)$|^\pL{4,}\d+$`)
+	numberedHostPattern = lazy.Regexp(`(?i)^[\pL\x{FFFD}][\pL\x{FFFD}\d_-]*(-\pL*\d[\pL\d-]*|[ _]\d+|0\d+|:\d+)$|^\pL{4,}\d+$`)
 	// roleHostPattern matches names made of common host role words, such as db1, k8s-master or
 	// db.prod.
-	roleHostPattern = regexp.MustCompile(`(?i)^((web|www|db|pg|zk|app|api|node|host|srv|server|k8s|master|worker|primary|replica|cache|proxy|lb|gw|ns|mx|vm|pc|prod|staging|dev|test)(\d+\pL?)?[._-]?)+$`)
+	roleHostPattern = lazy.Regexp(`(?i)^((web|www|db|pg|zk|app|api|node|host|srv|server|k8s|master|worker|primary|replica|cache|proxy|lb|gw|ns|mx|vm|pc|prod|staging|dev|test)(\d+\pL?)?[._-]?)+$`)
 	// domainNamePattern matches names that end in a common or two-letter top-level domain.
-	domainNamePattern      = regexp.MustCompile(`(?i)^([\pL\d-]+\.)+(com|org|net|edu|gov|dev|app|cloud|local|localdomain|internal|lan|corp|home|example|test|[a-z]{2})$`)
-	nonDomainSuffixPattern = regexp.MustCompile(`(?i)^[^.]+\.(in|up|ok|ms|ns|us|kb|mb|gb)$`)
-	hostPortPattern        = regexp.MustCompile(`^(.*[.\]].*):\d+$`)
+	domainNamePattern      = lazy.Regexp(`(?i)^([\pL\d-]+\.)+(com|org|net|edu|gov|dev|app|cloud|local|localdomain|internal|lan|corp|home|example|test|[a-z]{2})$`)
+	nonDomainSuffixPattern = lazy.Regexp(`(?i)^[^.]+\.(in|up|ok|ms|ns|us|kb|mb|gb)$`)
+	hostPortPattern        = lazy.Regexp(`^(.*[.\]].*):\d+$`)
 )
 
 // isHostName reports whether a column name is an IP address, a URL, a domain name or a numbered
@@ -79,24 +80,24 @@ func isHostName(name string, stems map[string]int) bool {
 	if strings.Contains(name, "://") {
 		return true
 	}
-	host := hostPortPattern.ReplaceAllString(name, "$1")
+	host := hostPortPattern().ReplaceAllString(name, "$1")
 	if _, err := netip.ParseAddr(strings.Trim(host, "[]")); err == nil {
 		return true
 	}
-	if measurementWordPattern.MatchString(host) {
+	if measurementWordPattern().MatchString(host) {
 		return false
 	}
 	first, _, _ := strings.Cut(host, ".")
 	stem := strings.TrimRight(name, "0123456789")
-	return domainNamePattern.MatchString(host) && !nonDomainSuffixPattern.MatchString(host) || roleHostPattern.MatchString(first) && first != host && strings.ContainsAny(first, "0123456789") ||
-		roleHostPattern.MatchString(host) && strings.ContainsAny(host, "0123456789.") || numberedHostPattern.MatchString(first) && !strings.Contains(host[len(first):], " ") ||
+	return domainNamePattern().MatchString(host) && !nonDomainSuffixPattern().MatchString(host) || roleHostPattern().MatchString(first) && first != host && strings.ContainsAny(first, "0123456789") ||
+		roleHostPattern().MatchString(host) && strings.ContainsAny(host, "0123456789.") || numberedHostPattern().MatchString(first) && !strings.Contains(host[len(first):], " ") ||
 		stem != name && stems[stem] > 1 && len(splitWords(stem)) == 1 && !isDigits(splitWords(stem)[0])
 }
 
 // trimUnitSuffix removes a bracketed unit from the end of a name, so "web-1 (ms)" becomes web-1.
 func trimUnitSuffix(name string) string {
 	name = strings.TrimSpace(name)
-	for _, at := range bracketedTextPattern.FindAllStringSubmatchIndex(name, 4) {
+	for _, at := range bracketedTextPattern().FindAllStringSubmatchIndex(name, 4) {
 		if at[0] > 0 && at[1] == len(name) && isUnit(name[at[2]:at[3]]) {
 			return strings.TrimSpace(name[:at[0]])
 		}
@@ -153,21 +154,21 @@ func (c *columnIndexes) assignNodesToColumns(header []string, skip []bool) error
 // nodeLabelPattern extracts the node from a Prometheus or Grafana column name such as
 // up{instance="web-1:9100",job="node"}, or from a Windows counter such as \\WEB-1\Memory\Available
 // Bytes.
-var nodeLabelPattern = regexp.MustCompile(`[{,]\s*(?:instance|node|host|hostname)\s*[=:]\s*"?([^",}]+)"?|^\\\\([^\\]+)\\`)
+var nodeLabelPattern = lazy.Regexp(`[{,]\s*(?:instance|node|host|hostname)\s*[=:]\s*"?([^",}]+)"?|^\\\\([^\\]+)\\`)
 
 func nodeFromLabelInColumnName(name string) string {
-	if m := nodeLabelPattern.FindStringSubmatch(name); m != nil {
+	if m := nodeLabelPattern().FindStringSubmatch(name); m != nil {
 		return m[1] + m[2]
 	}
 	return ""
 }
 
-var nameLabelPattern = regexp.MustCompile(`__name__="([^"]*)"`)
+var nameLabelPattern = lazy.Regexp(`__name__="([^"]*)"`)
 
 // quantityInColumnName returns the part of a column name that identifies the measured quantity,
 // without the node label.
 func quantityInColumnName(name string) string {
-	switch m := nameLabelPattern.FindStringSubmatch(name); {
+	switch m := nameLabelPattern().FindStringSubmatch(name); {
 	case m != nil:
 		return m[1]
 	case nodeFromLabelInColumnName(name) == "":

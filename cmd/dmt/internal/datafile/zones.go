@@ -7,17 +7,19 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 )
 
 var (
-	zoneOffsetPattern = regexp.MustCompile(`(?i)(?:utc|gmt) ?[-+]\d[\d:.,]{0,4}`)
-	zoneRegionPattern = regexp.MustCompile(`\b(?:Africa|America|Antarctica|Asia|Atlantic|Australia|Canada|Etc|Europe|Indian|Pacific|US)/[A-Za-z][\w/+-]*`)
+	zoneOffsetPattern = lazy.Regexp(`(?i)(?:utc|gmt) ?[-+]\d[\d:.,]{0,4}`)
+	zoneRegionPattern = lazy.Regexp(`\b(?:Africa|America|Antarctica|Asia|Atlantic|Australia|Canada|Etc|Europe|Indian|Pacific|US)/[A-Za-z][\w/+-]*`)
 	// bracketedZonePattern matches zone spellings that are recognised only inside brackets, because
 	// they are ambiguous elsewhere.
-	bracketedZonePattern = regexp.MustCompile(`^(?:[-+]\d\d(?::?\d\d)?|Z|[PMCE]T|.* (?:Standard|Daylight|Summer|European) Time|(?:Pacific|Mountain|Central|Eastern|Atlantic)(?: Time)?)$`)
+	bracketedZonePattern = lazy.Regexp(`^(?:[-+]\d\d(?::?\d\d)?|Z|[PMCE]T|.* (?:Standard|Daylight|Summer|European) Time|(?:Pacific|Mountain|Central|Eastern|Atlantic)(?: Time)?)$`)
 	// windowsZoneBiasPattern extracts the zone, in minutes behind UTC, from the header of a Windows
 	// performance log.
-	windowsZoneBiasPattern = regexp.MustCompile(`^\(PDH-.*\((-?\d{1,3})\)$`)
+	windowsZoneBiasPattern = lazy.Regexp(`^\(PDH-.*\((-?\d{1,3})\)$`)
 
 	zoneAbbreviations = strings.Fields(`utc gmt zulu cet cest mez mesz eet eest bst msk ist sgt hkt jst kst aest aedt awst nzst nzdt
 		est edt cst cdt mst mdt pst pdt akst akdt hst brt sast acst acdt wib wat wet ast adt ict pkt pht nst`)
@@ -27,11 +29,11 @@ var (
 // "Time (CET)" and "time [Europe/Berlin]", or "".
 func zoneInName(name string) string {
 	name = strings.ReplaceAll(name, "\u2212", "-")
-	if m := windowsZoneBiasPattern.FindStringSubmatch(name); m != nil {
+	if m := windowsZoneBiasPattern().FindStringSubmatch(name); m != nil {
 		minutes, _ := strconv.Atoi(m[1]) // cannot fail: the pattern matched digits
 		return time.Unix(0, 0).In(time.FixedZone("", -60*minutes)).Format("-07:00")
 	}
-	for _, form := range []*regexp.Regexp{zoneOffsetPattern, zoneRegionPattern} {
+	for _, form := range []*regexp.Regexp{zoneOffsetPattern(), zoneRegionPattern()} {
 		if zone := form.FindString(name); zone != "" {
 			return zone
 		}
@@ -47,8 +49,8 @@ func zoneInName(name string) string {
 			return word
 		}
 	}
-	for _, m := range bracketedTextPattern.FindAllStringSubmatch(name, 4) {
-		if bracketedZonePattern.MatchString(m[1]) {
+	for _, m := range bracketedTextPattern().FindAllStringSubmatch(name, 4) {
+		if bracketedZonePattern().MatchString(m[1]) {
 			return m[1]
 		}
 	}
