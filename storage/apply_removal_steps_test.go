@@ -281,6 +281,36 @@ func TestRemovalSteps_OneCommandForEachName(t *testing.T) {
 	}
 }
 
+// A step rebuilds fleet rows from the node rows that were retained at the command's entry.
+func TestRemovalSteps_KeepRowsThatExpireMeanwhile(t *testing.T) {
+	t.Parallel()
+	tiers := window.Tiers{
+		{Width: window.TenSeconds, KeepNode: secondsPerDay, KeepFleet: secondsPerDay},
+		{Width: window.Day, KeepNode: 2 * secondsPerDay},
+	}
+
+	for _, command := range []*Entry{deletion(0, 0, "m{*}", allTime, "a"), quarantine(0, 0, false, "m{*}", allTime, "a")} {
+		db := &stepsDB{DB: mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manualFlush(t)), t: t, clock: epoch}
+		db.apply(&Entry{Kind: KindInit, Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: tiers, Format: ClusterFormat9}})
+		db.apply(marked(0, 0, Marked{Deltas: []Delta{newDelta("m", "a", epoch.Unix(), 1), newDelta("m", "b", epoch.Unix(), 2, 3)}}))
+		db.begin(command)
+
+		// Retention does not follow a jump of the clock, so let four days pass in short steps.
+		for range 4 {
+			for range 24 * 60 {
+				db.clock = db.clock.Add(time.Minute)
+				db.apply(&Entry{Kind: KindTick})
+			}
+			mustFlush(t, db.DB)
+		}
+		db.finish(func(*removalstep.Step) { mustFlush(t, db.DB) })
+
+		if got, err := db.count(ctx, "m{*}"); got != 2 || err != nil {
+			t.Errorf("after an entry of the kind %v, count = %d, %v, want the 2 values of the other node", command.Kind, got, err)
+		}
+	}
+}
+
 func TestRemovalSteps_NeedFormat9(t *testing.T) {
 	inSteps := deletion(2, 0, "m", allTime)
 	inSteps.InSteps = true

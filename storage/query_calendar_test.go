@@ -57,6 +57,22 @@ func TestCalendar_KeepsBoundariesInOmittedTime(t *testing.T) {
 	}
 }
 
+func TestCalendar_CutsNoStepInsideABucket(t *testing.T) {
+	// These two weeks begin on a Thursday, as do buckets of seven days. The steps begin on Mondays.
+	span := spanOf(7*secondsPerDay, 21*secondsPerDay)
+
+	for width, want := range map[window.Width]int{window.Day: 3, 7 * window.Day: 1} {
+		p := queryPlan{span: span, grid: new(rowGrid)}
+		p.query.CalendarStep = window.Weekly
+		p.grid.tiers = window.Tiers{{Width: width}}
+		p.grid.cutoffs = []int64{window.MinTime}
+
+		if parts, err := p.cutAtSteps(); err != nil || len(parts) != want {
+			t.Errorf("with buckets of %v, cutAtSteps = %v, %v, want %d parts", width, parts, err, want)
+		}
+	}
+}
+
 func TestCalendar_WidensASpanThatWouldVanishInUTC(t *testing.T) {
 	f := newCalendarFixture(t)
 	zone := fixedZone(7200)

@@ -18,6 +18,29 @@ func shiftBy(t *testing.T, kind Kind, factor func(minute int) float64) Shift {
 	return shifts[i]
 }
 
+func TestShift_BeyondReducesOnlyAFallFromARise(t *testing.T) {
+	rise := shiftBy(t, EndedRise, func(m int) float64 { return during(m, 10, 30, 10) })
+	fall := shiftBy(t, LastingFall, func(m int) float64 { return during(m, 10, 30, 10) })
+	if got := fall.Beyond(rise); got.Score > fall.Score/2 {
+		t.Fatalf("the end of a rise keeps %v of its score %v, want less than half", got.Score, fall.Score)
+	}
+
+	earlierFall := rise
+	earlierFall.Kind = LastingFall
+	laterRise := shiftBy(t, LastingRise, func(m int) float64 { return during(m, 30, 60, 10) })
+	distantRise := shiftBy(t, EndedRise, func(m int) float64 { return during(m, 40, 50, 10) })
+
+	for name, pair := range map[string][2]Shift{
+		"a rise after a rise":  {laterRise, rise},
+		"a fall after a fall":  {fall, earlierFall},
+		"a fall before a rise": {fall, distantRise},
+	} {
+		if got := pair[0].Beyond(pair[1]); got.Score != pair[0].Score {
+			t.Errorf("%s: Beyond has the score %v, want %v", name, got.Score, pair[0].Score)
+		}
+	}
+}
+
 func TestShift_Includes(t *testing.T) {
 	shift := func(kind Kind, from, to int, factor float64) Shift {
 		return shiftBy(t, kind, func(m int) float64 { return during(m, from, to, factor) })

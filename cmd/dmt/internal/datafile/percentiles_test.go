@@ -24,6 +24,10 @@ func TestOpen_RejectsHdrHistogram(t *testing.T) {
 	wantError(t, csv, untimed(Options{Where: []string{"Percentile!=1.000000"}}), "has percentiles")
 }
 
+func TestOpen_AcceptsPercentilesAsTheValues(t *testing.T) {
+	wantValues(t, "percentile\n50\n90\n99\n", untimed(Options{ValueColumn: "percentile"}), "50 90 99")
+}
+
 func TestOpen_RejectsSummaries(t *testing.T) {
 	f := func(text string, o Options, cause string) {
 		t.Helper()
