@@ -307,3 +307,19 @@ func TestQuery_PresenceReadsOneRowForEachStep(t *testing.T) {
 		}
 	}
 }
+
+func TestQuery_PresenceJoinsUTCDaysAndLocalOnes(t *testing.T) {
+	f := newCalendarFixture(t)
+	for day := range int64(20) {
+		f.ingest(newDelta("lat", "a", f.at(day+1, 12), 1))
+	}
+	f.settle()
+
+	for _, offset := range []int{3600, -5 * 3600} {
+		q := window.Query{Metric: "lat", ByNode: true, Step: 24 * time.Hour, Zone: fixedZone(offset)}
+		a, err := f.Query(evaluate.WithPresenceOnly(ctx), checkedQuery(t, q))
+		if err != nil || a.UTCUntil == 0 || len(a.Results) != 1 {
+			t.Errorf("Query(%+v) = %+v, %v; want one run that begins with UTC days", q, a, err)
+		}
+	}
+}

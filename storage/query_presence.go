@@ -32,8 +32,8 @@ func newPresenceRun(r *queryRun) *presenceRun {
 	return &presenceRun{queryRun: r, steps: steps, isComplete: make([]bool, len(steps)), nodeSets: newNodeSets(len(steps))}
 }
 
-// listRegularSteps returns the steps that have selected time. It returns nil if there are too many, or if wide buckets
-// have moved or joined any, since a run of steps would hide that from the caller.
+// listRegularSteps returns the steps that have selected time. It returns nil if there are too many, or if the caller
+// could not tell the boundaries inside a run from the query and window.Answer.UTCUntil.
 func (p *queryPlan) listRegularSteps() (list []window.Span) {
 	if p.span.Empty() {
 		return nil
@@ -42,16 +42,19 @@ func (p *queryPlan) listRegularSteps() (list []window.Span) {
 		return []window.Span{p.span}
 	}
 
-	steps := p.query.Steps(nil)
-	if steps.Number(p.span.To-1)-steps.Number(p.span.From) >= window.MaxPoints || p.findUTCUntil() != 0 {
+	steps := p.query.Steps(p.splitsBucket)
+	if steps.Number(p.span.To-1)-steps.Number(p.span.From) >= window.MaxPoints {
 		return nil
 	}
 
+	utcUntil := p.findUTCUntil()
 	for t := p.span.From; t < p.span.To; {
 		step := steps.At(t).Intersect(p.span)
-		if p.splitsBucket(step.To) {
+		isLocalAmongUTCDays := step.To < utcUntil && window.Day.Floor(step.To) != step.To
+		if isLocalAmongUTCDays || p.splitsBucket(step.To) {
 			return nil
 		}
+
 		if !p.query.OmitsTime() || spanset.Overlaps(p.selectedTime, step) {
 			list = append(list, step)
 		}
