@@ -1,7 +1,9 @@
 package window
 
 import (
+	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -119,6 +121,24 @@ type Result struct {
 type QuantileEstimate struct {
 	Q float64
 	sketch.Estimate
+}
+
+// String returns the quantile and its estimate, as in "q0.99: 990 [986, 991]".
+func (e QuantileEstimate) String() string { return fmt.Sprintf("q%v: %v", e.Q, e.Estimate) }
+
+// Format implements fmt.Formatter like [sketch.Estimate.Format]. A numeric verb does not round the quantile.
+func (e QuantileEstimate) Format(f fmt.State, verb rune) {
+	format := fmt.FormatString(f, verb)
+	switch {
+	case verb == 'v' && f.Flag('#'):
+		_, _ = fmt.Fprintf(f, "window.QuantileEstimate{Q:%#v, Estimate:%#v}", e.Q, e.Estimate)
+	case verb == 'v' && f.Flag('+'):
+		_, _ = fmt.Fprintf(f, "{Q:%v Estimate:%+v}", e.Q, e.Estimate)
+	case strings.ContainsRune("deEfFgG", verb):
+		_, _ = fmt.Fprintf(f, "q%v: "+format, e.Q, e.Estimate)
+	default:
+		_, _ = fmt.Fprintf(f, format, e.String())
+	}
 }
 
 // Median returns the median of a response with exactly one result, as for a query without ByNode
