@@ -76,11 +76,11 @@
 //
 // # Labels
 //
-// Labels distinguish metrics of the same name. Use [window.NewMetric] when label
-// values come from outside the program, since it accepts any text:
+// Labels distinguish metrics of the same name. A [Vec] finds their handles by
+// label values, which may be any text:
 //
-//	m, err := window.NewMetric("latency_us", window.Label{Name: "route", Value: route})
-//	rec.AddInt(string(m), 1830)
+//	latency := rec.Vec("latency_us", "route", "status")
+//	latency.With(route, "200").AddInt(1830)
 //
 // A query for "latency_us{*}" covers all label sets. A query for "latency_us"
 // covers only the values that were recorded without labels. Each label set takes

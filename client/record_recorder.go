@@ -104,7 +104,7 @@ func (r *Recorder) Metric(name string) *Handle {
 	}
 	metric, err := window.ParseMetric(name)
 	if err != nil {
-		return &Handle{sender: r.sender, recorder: r, metric: window.Metric(name), rejectErr: newRefusedError(err, ReasonBadMetric)}
+		return r.newInvalidHandle(name, err)
 	}
 
 	// Clone the metric, which may be a substring that keeps a large string alive.
@@ -123,6 +123,11 @@ func (r *Recorder) Metric(name string) *Handle {
 	r.handleByMetric[string(metric)] = h
 	r.handleList = append(r.handleList, h)
 	return h
+}
+
+// newInvalidHandle returns a handle that rejects all values, because its metric has the error err.
+func (r *Recorder) newInvalidHandle(name string, err error) *Handle {
+	return &Handle{sender: r.sender, recorder: r, metric: window.Metric(name), rejectErr: newRefusedError(err, ReasonBadMetric)}
 }
 
 // applyMetricLimit enforces Options.MaxMetrics, and returns the metric to record to. That is

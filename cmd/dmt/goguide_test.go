@@ -55,6 +55,8 @@ func TestDocs_GoGuide(t *testing.T) {
 		case b.language != "go":
 		case strings.Contains(source, "\nfunc Test"):
 			runGo(t, "test", "main_test.go", source)
+		case strings.HasPrefix(source, "package middleware"):
+			runGo(t, "build", "middleware.go", source)
 		case strings.HasPrefix(source, replacedFunc):
 			checkProgram(t, head+source, blocks[i+1].text())
 		default:

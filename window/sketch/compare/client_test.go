@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net/http"
+	"net/http/httptest"
 	"sync"
 	"testing"
 
@@ -18,10 +20,17 @@ import (
 // would.
 type counterFactory func(b *testing.B) func() func(int64)
 
-// newDMTHandle returns a metric handle of a client without a cluster. The client keeps its unsent
+func newDMTHandle(b *testing.B) *client.Handle { return newDMTRecorder(b).Metric("latency_us") }
+
+// newDMTRecorder returns a recorder of a client without a cluster. The client keeps its unsent
 // batches, as in an outage, and its background goroutine runs.
-func newDMTHandle(b *testing.B) *client.Handle {
-	c, err := client.New([]string{"127.0.0.1:1"}, client.Options{Logger: slog.New(slog.DiscardHandler)})
+func newDMTRecorder(b *testing.B) *client.Recorder {
+	unavailable := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusServiceUnavailable)
+	}))
+	b.Cleanup(unavailable.Close)
+
+	c, err := client.New([]string{unavailable.Listener.Addr().String()}, client.Options{Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -32,7 +41,7 @@ func newDMTHandle(b *testing.B) *client.Handle {
 			b.Error("Close succeeded, although there is no cluster to send the values to")
 		}
 	})
-	return c.Recorder("n", client.RecorderOptions{}).Metric("latency_us")
+	return c.Recorder("n", client.RecorderOptions{})
 }
 
 // newOTelHistogram records into an Int64Histogram of the OpenTelemetry SDK with the given
@@ -97,7 +106,34 @@ var counters = map[string]counterFactory{
 }
 
 // BenchmarkCount measures the wall time to record one value, over all goroutines.
-func BenchmarkCount(b *testing.B) {
+func BenchmarkCount(b *testing.B) { benchmarkCounters(b, counters) }
+
+// BenchmarkLabelled is BenchmarkCount for a float, with a lookup among 16 routes and 4 statuses.
+func BenchmarkLabelled(b *testing.B) {
+	statuses := [4]string{"200", "204", "404", "500"}
+	var routes [16]string
+	for i := range routes {
+		routes[i] = fmt.Sprint("GET /api/v1/route-", i)
+	}
+
+	benchmarkCounters(b, map[string]counterFactory{
+		"dmt-Vec": func(b *testing.B) func() func(int64) {
+			vec := newDMTRecorder(b).Vec("latency_ms", "route", "status")
+			return func() func(int64) {
+				return func(v int64) { _ = vec.With(routes[v&15], statuses[v>>4&3]).Add(float64(v) / 1000) }
+			}
+		},
+		"prometheus-native-1.1": func(*testing.B) func() func(int64) {
+			options := prometheus.HistogramOpts{Name: "latency_ms", NativeHistogramBucketFactor: 1.1}
+			vec := prometheus.NewHistogramVec(options, []string{"route", "status"})
+			return func() func(int64) {
+				return func(v int64) { vec.WithLabelValues(routes[v&15], statuses[v>>4&3]).Observe(float64(v) / 1000) }
+			}
+		},
+	})
+}
+
+func benchmarkCounters(b *testing.B, counters map[string]counterFactory) {
 	vs := lognormal(1, inputCount)
 	for _, procs := range []int{1, 2} {
 		for name, of := range counters {
