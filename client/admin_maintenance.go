@@ -4,8 +4,6 @@ import (
 	"context"
 	"time"
 
-	"connectrpc.com/connect"
-
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
@@ -104,8 +102,8 @@ func (c *Client) CompactWithProgress(ctx context.Context, progress func(copiedBy
 		// The member responds every few seconds while it works. The timeout bounds one poll, and
 		// ctx bounds the whole compaction.
 		pollCtx, cancel := context.WithTimeout(ctx, callTimeout)
-		r, err := callUnaryFunc(pollCtx, c, func(ctx context.Context, _ *member) (*connect.Response[dmtv1.CompactResponse], error) {
-			return target.Compact(ctx, connect.NewRequest(&dmtv1.CompactRequest{Run: run}))
+		r, err := callUnaryFunc(pollCtx, c, func(ctx context.Context, _ *member) (*dmtv1.CompactResponse, error) {
+			return target.Compact(ctx, &dmtv1.CompactRequest{Run: run})
 		})
 		cancel()
 		if err != nil {

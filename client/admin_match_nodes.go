@@ -28,8 +28,8 @@ func (c *Client) MatchNodes(ctx context.Context, d Deletion) ([]window.NodeMatch
 	}
 	request := &dmtv1.MatchNodesRequest{Metric: d.Metric}
 	request.Nodes, request.NodeSyntax = api.NodesToProto(d.NodeSyntax, d.Nodes)
-	r, err := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.MatchNodesResponse], error) {
-		res, err := m.MatchNodes(ctx, connect.NewRequest(request))
+	r, err := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*dmtv1.MatchNodesResponse, error) {
+		res, err := m.MatchNodes(ctx, request)
 		if connect.CodeOf(err) == connect.CodeUnimplemented {
 			err = nodeMatchUnsupportedError(d)
 		}

@@ -7,19 +7,17 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // Delete records the nodes of the request. Like an older leader, the fake has no MatchNodes.
-func (f *fakeCluster) Delete(_ context.Context, r *connect.Request[dmtv1.DeleteRequest]) (*connect.Response[dmtv1.DeleteResponse], error) {
+func (f *fakeCluster) Delete(_ context.Context, r *dmtv1.DeleteRequest) (*dmtv1.DeleteResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.deleted = append(f.deleted, r.Msg.GetNodes()...)
-	return connect.NewResponse(&dmtv1.DeleteResponse{}), nil
+	f.deleted = append(f.deleted, r.GetNodes()...)
+	return &dmtv1.DeleteResponse{}, nil
 }
 
 func TestDelete_RejectsAmbiguousNameWithOldMembers(t *testing.T) {

@@ -4,8 +4,6 @@ import (
 	"context"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -156,7 +154,7 @@ type JoinReply struct {
 // of that member.
 func (c *Client) Status(ctx context.Context) (*Status, error) {
 	first := c.conn.members.firstConfigured
-	r, err := callUnaryFunc(ctx, c, func(ctx context.Context, _ *member) (*connect.Response[dmtv1.StatusResponse], error) {
+	r, err := callUnaryFunc(ctx, c, func(ctx context.Context, _ *member) (*dmtv1.StatusResponse, error) {
 		return c.conn.fetchStatusFromAnyMember(ctx, first, first, api.ContactAll)
 	})
 	if err != nil {
@@ -175,10 +173,10 @@ func (c *Client) WriteStatus(ctx context.Context) (*Status, error) {
 
 // fetchStatusWithFailover also asks the member in use, whose address the client may have learned.
 func (c *Client) fetchStatusWithFailover(ctx context.Context, contact string) (*Status, error) {
-	r, err := callUnaryFunc(ctx, c, func(ctx context.Context, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
+	r, err := callUnaryFunc(ctx, c, func(ctx context.Context, inUse *member) (*dmtv1.StatusResponse, error) {
 		res, err := c.conn.fetchStatusFromAnyMember(ctx, c.conn.members.firstConfigured, inUse, contact)
 		if err == nil && contact == api.ContactWrites {
-			err = writeClusterError(res.Msg)
+			err = writeClusterError(res)
 		}
 		return res, err
 	})

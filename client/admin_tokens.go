@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"net/http"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
@@ -48,8 +48,8 @@ type Token struct {
 
 // Tokens lists the cluster's tokens, sorted by name.
 func (c *Client) Tokens(ctx context.Context) ([]Token, error) {
-	r, err := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.TokensResponse], error) {
-		return m.Tokens(ctx, connect.NewRequest(&dmtv1.TokensRequest{}))
+	r, err := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*dmtv1.TokensResponse, error) {
+		return m.Tokens(ctx, &dmtv1.TokensRequest{})
 	})
 	var list []Token
 	for _, t := range r.GetTokens() {
@@ -126,8 +126,8 @@ func (c *Client) setToken(ctx context.Context, r *dmtv1.SetTokenRequest, secret 
 	}
 	hash := tokens.Hash(secret)
 	r.SecretSha256 = hash[:]
-	_, err := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.Token], error) {
-		return m.SetToken(ctx, connect.NewRequest(r))
+	_, err := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*dmtv1.Token, error) {
+		return m.SetToken(ctx, r)
 	})
 	if err == nil || errors.Is(err, errOutcomeUnknown) {
 		return secret, err
@@ -135,10 +135,9 @@ func (c *Client) setToken(ctx context.Context, r *dmtv1.SetTokenRequest, secret 
 	// If this was the cluster's first token and the response was lost, the retry is rejected
 	// because the cluster now requires a token. Check whether the new secret works.
 	if e := (*RefusedError)(nil); errors.As(err, &e) && e.Reason == api.ReasonNeedsCredentials {
-		if _, probeErr := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.TokensResponse], error) {
-			r := connect.NewRequest(&dmtv1.TokensRequest{})
-			r.Header().Set("Authorization", "Bearer "+secret)
-			return m.Tokens(ctx, r)
+		if _, probeErr := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*dmtv1.TokensResponse, error) {
+			ctx = api.WithHeader(ctx, http.Header{"Authorization": {"Bearer " + secret}})
+			return m.Tokens(ctx, &dmtv1.TokensRequest{})
 		}); probeErr == nil {
 			return secret, nil
 		}
@@ -149,8 +148,8 @@ func (c *Client) setToken(ctx context.Context, r *dmtv1.SetTokenRequest, secret 
 // RevokeToken revokes a token at once. A cluster without tokens allows every request, so revoking
 // the only remaining token requires last to be true.
 func (c *Client) RevokeToken(ctx context.Context, name string, last bool) error {
-	_, err := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.RevokeTokenResponse], error) {
-		return m.RevokeToken(ctx, connect.NewRequest(&dmtv1.RevokeTokenRequest{Name: name, Last: last}))
+	_, err := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*dmtv1.RevokeTokenResponse, error) {
+		return m.RevokeToken(ctx, &dmtv1.RevokeTokenRequest{Name: name, Last: last})
 	})
 	return err
 }

@@ -12,7 +12,7 @@ import (
 )
 
 // Usage responds like a member of version 0.4.0.
-func (*fakeCluster) Usage(context.Context, *connect.Request[dmtv1.UsageRequest]) (*connect.Response[dmtv1.UsageResponse], error) {
+func (*fakeCluster) Usage(context.Context, *dmtv1.UsageRequest) (*dmtv1.UsageResponse, error) {
 	return nil, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "", ""), "no such method")
 }
 

@@ -340,7 +340,7 @@ type follower struct {
 	leader string
 }
 
-func (f follower) Ingest(context.Context, *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
+func (f follower) Ingest(context.Context, *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
 	return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader, Leader: f.leader}, "not the leader")
 }
 
@@ -350,6 +350,6 @@ type failingMember struct {
 	code connect.Code
 }
 
-func (b failingMember) Query(context.Context, *connect.Request[dmtv1.QueryRequest]) (*connect.Response[dmtv1.QueryResponse], error) {
+func (b failingMember) Query(context.Context, *dmtv1.QueryRequest) (*dmtv1.QueryResponse, error) {
 	return nil, connect.NewError(b.code, errors.New("broken"))
 }

@@ -153,9 +153,9 @@ type tokenServer struct {
 	set []*dmtv1.SetTokenRequest
 }
 
-func (s *tokenServer) SetToken(_ context.Context, r *connect.Request[dmtv1.SetTokenRequest]) (*connect.Response[dmtv1.Token], error) {
-	s.set = append(s.set, r.Msg)
-	return connect.NewResponse(r.Msg.GetToken()), nil
+func (s *tokenServer) SetToken(_ context.Context, r *dmtv1.SetTokenRequest) (*dmtv1.Token, error) {
+	s.set = append(s.set, r)
+	return r.GetToken(), nil
 }
 
 func TestCreateToken_RetriesWithTheSameSecret(t *testing.T) {

@@ -262,7 +262,7 @@ func (d *discovery) runProbes(ctx context.Context, learned []*member) {
 func (d *discovery) probe(ctx context.Context, m *member) bool {
 	ctx, cancel := context.WithTimeout(ctx, d.probeTimeout)
 	defer cancel()
-	_, err := m.Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{Clusters: new(api.ContactNone)}))
+	_, err := m.Status(ctx, &dmtv1.StatusRequest{Clusters: new(api.ContactNone)})
 	return err == nil || connect.IsWireError(err)
 }
 

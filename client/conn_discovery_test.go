@@ -181,7 +181,7 @@ func TestDiscovery_FailsOverAndReturns(t *testing.T) {
 // failingQueries is a member that fails every query, and names a:1 as the leader.
 type failingQueries struct{ *fakeCluster }
 
-func (failingQueries) Query(context.Context, *connect.Request[dmtv1.QueryRequest]) (*connect.Response[dmtv1.QueryResponse], error) {
+func (failingQueries) Query(context.Context, *dmtv1.QueryRequest) (*dmtv1.QueryResponse, error) {
 	return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader, Leader: "a:1"}, "no leader")
 }
 
@@ -530,7 +530,7 @@ type endlessWatch struct {
 	started chan struct{}
 }
 
-func (w endlessWatch) Watch(ctx context.Context, _ *connect.Request[dmtv1.WatchRequest], _ *connect.ServerStream[dmtv1.WatchResponse]) error {
+func (w endlessWatch) Watch(ctx context.Context, _ *dmtv1.WatchRequest, _ *connect.ServerStream[dmtv1.WatchResponse]) error {
 	w.started <- struct{}{}
 	<-ctx.Done()
 	return ctx.Err()

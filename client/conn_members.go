@@ -271,6 +271,10 @@ func (t *httpTransport) Do(r *http.Request) (*http.Response, error) {
 			t.bytesSent.Add(uint64(r.ContentLength))
 		}
 	}
+	if strings.HasSuffix(r.URL.Path, dmtv1connect.TrackerChangesProcedure) {
+		// With Connect's user agent, a member responds as to the client of 0.6.0.
+		r.Header.Set("User-Agent", "dmt")
+	}
 	if began, ok := r.Context().Value(firstAttemptTimeKey{}).(time.Time); ok {
 		api.SetRepeated(r.Header, time.Since(began))
 	}

@@ -10,8 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
@@ -46,7 +44,7 @@ func (c *Client) Reach(ctx context.Context) error {
 	ctx, giveUp := context.WithCancelCause(ctx)
 	defer giveUp(nil)
 	began := time.Now()
-	_, err := callUnaryFunc(ctx, c, func(ctx context.Context, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
+	_, err := callUnaryFunc(ctx, c, func(ctx context.Context, inUse *member) (*dmtv1.StatusResponse, error) {
 		res, err := c.conn.fetchStatusFromAnyMember(ctx, inUse, inUse, api.ContactNone)
 		if isConnectError(err) && time.Since(began) > reachGracePeriod {
 			cause := errNoListener
@@ -82,10 +80,10 @@ func isTLSError(err error) bool {
 // and contact selects the clusters that it asks.
 func (c *clusterConn) fetchStatusFromAnyMember(
 	ctx context.Context, firstChoice, inUse *member, contact string,
-) (*connect.Response[dmtv1.StatusResponse], error) {
+) (*dmtv1.StatusResponse, error) {
 	type response struct {
 		from *member
-		res  *connect.Response[dmtv1.StatusResponse]
+		res  *dmtv1.StatusResponse
 		err  error
 	}
 	all := c.members.members
@@ -102,7 +100,7 @@ func (c *clusterConn) fetchStatusFromAnyMember(
 	query := func(m *member) {
 		waiting++
 		wg.Go(func() {
-			res, err := m.Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{Clusters: &contact}))
+			res, err := m.Status(ctx, &dmtv1.StatusRequest{Clusters: &contact})
 			responses <- response{m, res, err}
 		})
 	}
@@ -116,7 +114,7 @@ func (c *clusterConn) fetchStatusFromAnyMember(
 	query(firstChoice)
 	timer := time.NewTimer(hedgeDelay)
 	defer timer.Stop()
-	var leaderless *connect.Response[dmtv1.StatusResponse]
+	var leaderless *dmtv1.StatusResponse
 	var failure error
 	for waiting > 0 {
 		select {
@@ -126,7 +124,7 @@ func (c *clusterConn) fetchStatusFromAnyMember(
 			case a.err != nil && (failure == nil || isConnectError(failure)):
 				failure = a.err
 			case a.err != nil:
-			case a.res.Msg.GetLeaderId() != "" || a.res.Msg.GetGateway() != nil:
+			case a.res.GetLeaderId() != "" || a.res.GetGateway() != nil:
 				if a.from != firstChoice {
 					c.members.switchTo(a.from)
 				}

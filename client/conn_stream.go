@@ -25,12 +25,12 @@ type responseStream[M any] struct {
 
 // openStream starts a streaming RPC and waits for its first message. attemptCtx bounds only that
 // wait; the stream itself lasts until ctx ends.
-func openStream[Q, M any](ctx, attemptCtx context.Context, m *member, method func(*member, context.Context, *connect.Request[Q]) (*connect.ServerStreamForClient[M], error), request *Q) (*responseStream[M], error) {
+func openStream[Q, M any](ctx, attemptCtx context.Context, m *member, method func(*member, context.Context, *Q) (*connect.ServerStreamForClient[M], error), request *Q) (*responseStream[M], error) {
 	ctx, cancel := context.WithCancel(ctx)
 	r := &responseStream[M]{member: m, cancel: cancel}
 	inTime := context.AfterFunc(attemptCtx, cancel)
 	var err error
-	if r.stream, err = method(m, ctx, connect.NewRequest(request)); err == nil {
+	if r.stream, err = method(m, ctx, request); err == nil {
 		r.firstMessage, err = r.next()
 	}
 	if !inTime() {

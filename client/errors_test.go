@@ -20,15 +20,15 @@ func unknownMethodError() error {
 }
 
 // Changes responds like a member of version 0.4.0, or for a query with names like one of 0.5.0.
-func (*fakeCluster) Changes(_ context.Context, r *connect.Request[dmtv1.ChangesRequest]) (*connect.Response[dmtv1.ChangesResponse], error) {
-	if len(r.Msg.GetNames()) > 0 {
-		return connect.NewResponse(api.ChangesToProto(window.Changes{Span: window.Span{From: 0, To: 60}, Names: 1})), nil
+func (*fakeCluster) Changes(_ context.Context, r *dmtv1.ChangesRequest) (*dmtv1.ChangesResponse, error) {
+	if len(r.GetNames()) > 0 {
+		return api.ChangesToProto(window.Changes{Span: window.Span{From: 0, To: 60}, Names: 1}), nil
 	}
 	return nil, unknownMethodError()
 }
 
 // Tokens responds like a member of version 0.1.0.
-func (*fakeCluster) Tokens(context.Context, *connect.Request[dmtv1.TokensRequest]) (*connect.Response[dmtv1.TokensResponse], error) {
+func (*fakeCluster) Tokens(context.Context, *dmtv1.TokensRequest) (*dmtv1.TokensResponse, error) {
 	return nil, unknownMethodError()
 }
 

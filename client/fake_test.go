@@ -71,30 +71,30 @@ func newFakeCluster() *fakeCluster {
 	}
 }
 
-func (f *fakeCluster) Status(context.Context, *connect.Request[dmtv1.StatusRequest]) (*connect.Response[dmtv1.StatusResponse], error) {
+func (f *fakeCluster) Status(context.Context, *dmtv1.StatusRequest) (*dmtv1.StatusResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.statusCalls++
-	return connect.NewResponse(&dmtv1.StatusResponse{
+	return &dmtv1.StatusResponse{
 		ClusterId: f.id, Id: "m1", LeaderId: "m1", Precision: uint32(f.precision), Clock: timestamppb.Now(),
 		Tiers:   []*dmtv1.Tier{{Width: "10s", KeepNode: "6h", KeepFleet: "7d"}},
 		Members: []*dmtv1.Member{{Id: "m1", ClockSkewMs: -3}},
-	}), nil
+	}, nil
 }
 
-func (f *fakeCluster) Ingest(_ context.Context, r *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
+func (f *fakeCluster) Ingest(_ context.Context, r *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	res := &dmtv1.IngestResponse{ClockMs: time.Now().Add(-f.clockLag).UnixMilli(), Precision: uint32(f.precision), ClusterId: f.id}
 	res.SendSpreadMs = f.sendSpreadMs
-	for _, b := range r.Msg.GetBatches() {
+	for _, b := range r.GetBatches() {
 		one, err := f.ingest(b)
 		if err != nil {
 			return nil, err
 		}
 		res.Results = append(res.Results, one)
 	}
-	return connect.NewResponse(res), nil
+	return res, nil
 }
 
 func (f *fakeCluster) addViolation(format string, args ...any) {
@@ -177,8 +177,8 @@ func (f *fakeCluster) apply(p [16]byte, b *dmtv1.Batch, hash [32]byte) (*dmtv1.B
 	return res, nil
 }
 
-func (f *fakeCluster) Query(_ context.Context, r *connect.Request[dmtv1.QueryRequest]) (*connect.Response[dmtv1.QueryResponse], error) {
-	q, err := api.QueryFromProto(r.Msg, time.Now())
+func (f *fakeCluster) Query(_ context.Context, r *dmtv1.QueryRequest) (*dmtv1.QueryResponse, error) {
+	q, err := api.QueryFromProto(r, time.Now())
 	if in := (*window.InputError)(nil); errors.As(err, &in) {
 		return nil, api.InputError(in)
 	}
@@ -193,19 +193,19 @@ func (f *fakeCluster) Query(_ context.Context, r *connect.Request[dmtv1.QueryReq
 			Estimates: []window.QuantileEstimate{{Q: 0.5, Estimate: sum.Median()}},
 		}}
 	}
-	return connect.NewResponse(api.AnswerToProto(ans)), nil
+	return api.AnswerToProto(ans), nil
 }
 
-func (f *fakeCluster) AddValues(_ context.Context, r *connect.Request[dmtv1.AddValuesRequest]) (*connect.Response[dmtv1.AddValuesResponse], error) {
-	n := uint64(len(r.Msg.GetValues()) + len(r.Msg.GetFloats()))
+func (f *fakeCluster) AddValues(_ context.Context, r *dmtv1.AddValuesRequest) (*dmtv1.AddValuesResponse, error) {
+	n := uint64(len(r.GetValues()) + len(r.GetFloats()))
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	p := [16]byte(sha256.New().Sum([]byte(r.Msg.GetRequestId()))[:16])
+	p := [16]byte(sha256.New().Sum([]byte(r.GetRequestId()))[:16])
 	if f.batches[p] == nil {
 		f.batches[p] = make(map[uint64]settledBatch)
 		f.applied++
 	}
-	return connect.NewResponse(&dmtv1.AddValuesResponse{Count: n}), nil
+	return &dmtv1.AddValuesResponse{Count: n}, nil
 }
 
 // mergeMetric returns the merge of all rows of a metric and its number of nodes. The sketch is nil

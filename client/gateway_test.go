@@ -29,9 +29,9 @@ type fakeGateway struct {
 var errClusterDown = api.Error(connect.CodeUnavailable, api.Detail(api.ReasonClusterUnavailable, "", "us"), "cluster us is silent")
 
 // respond returns the response that build makes for a partial request. Any other request fails after 4 s.
-func respond[R any](ctx context.Context, partial bool, build func(missing *structpb.ListValue) *R) (*connect.Response[R], error) {
+func respond[R any](ctx context.Context, partial bool, build func(missing *structpb.ListValue) *R) (*R, error) {
 	if partial {
-		return connect.NewResponse(build(api.StringsToProto([]string{"us"}))), nil
+		return build(api.StringsToProto([]string{"us"})), nil
 	}
 	select {
 	case <-time.After(4 * time.Second):
@@ -41,34 +41,32 @@ func respond[R any](ctx context.Context, partial bool, build func(missing *struc
 	}
 }
 
-func (*fakeGateway) Query(ctx context.Context, r *connect.Request[dmtv1.QueryRequest]) (*connect.Response[dmtv1.QueryResponse], error) {
-	return respond(ctx, r.Msg.GetPartial(), func(missing *structpb.ListValue) *dmtv1.QueryResponse {
+func (*fakeGateway) Query(ctx context.Context, r *dmtv1.QueryRequest) (*dmtv1.QueryResponse, error) {
+	return respond(ctx, r.GetPartial(), func(missing *structpb.ListValue) *dmtv1.QueryResponse {
 		return api.AnswerToProto(window.Answer{Metric: "m", Span: window.Span{To: 10}, MissingClusters: api.StringsFromProto(missing)})
 	})
 }
 
-func (*fakeGateway) Metrics(
-	ctx context.Context, r *connect.Request[dmtv1.MetricsRequest],
-) (*connect.Response[dmtv1.MetricsResponse], error) {
-	return respond(ctx, r.Msg.GetPartial(), func(missing *structpb.ListValue) *dmtv1.MetricsResponse {
+func (*fakeGateway) Metrics(ctx context.Context, r *dmtv1.MetricsRequest) (*dmtv1.MetricsResponse, error) {
+	return respond(ctx, r.GetPartial(), func(missing *structpb.ListValue) *dmtv1.MetricsResponse {
 		return &dmtv1.MetricsResponse{MissingClusters: missing}
 	})
 }
 
 func (*fakeGateway) NodesStream(
-	ctx context.Context, r *connect.Request[dmtv1.NodesRequest], s *connect.ServerStream[dmtv1.NodesResponse],
+	ctx context.Context, r *dmtv1.NodesRequest, s *connect.ServerStream[dmtv1.NodesResponse],
 ) error {
-	res, err := respond(ctx, r.Msg.GetPartial(), func(missing *structpb.ListValue) *dmtv1.NodesResponse {
+	res, err := respond(ctx, r.GetPartial(), func(missing *structpb.ListValue) *dmtv1.NodesResponse {
 		return &dmtv1.NodesResponse{AppliedIndex: 1, MissingClusters: missing}
 	})
 	if err != nil {
 		return err
 	}
-	return s.Send(res.Msg)
+	return s.Send(res)
 }
 
 // Watch fails three times, and then sends a result.
-func (g *fakeGateway) Watch(_ context.Context, _ *connect.Request[dmtv1.WatchRequest], s *connect.ServerStream[dmtv1.WatchResponse]) error {
+func (g *fakeGateway) Watch(_ context.Context, _ *dmtv1.WatchRequest, s *connect.ServerStream[dmtv1.WatchResponse]) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.watches++; g.watches <= 3 {
@@ -77,14 +75,12 @@ func (g *fakeGateway) Watch(_ context.Context, _ *connect.Request[dmtv1.WatchReq
 	return s.Send(&dmtv1.WatchResponse{Answer: api.AnswerToProto(window.Answer{Metric: "m", Span: window.Span{To: 10}})})
 }
 
-func (g *fakeGateway) Status(
-	ctx context.Context, r *connect.Request[dmtv1.StatusRequest],
-) (*connect.Response[dmtv1.StatusResponse], error) {
+func (g *fakeGateway) Status(ctx context.Context, r *dmtv1.StatusRequest) (*dmtv1.StatusResponse, error) {
 	res, err := g.fakeCluster.Status(ctx, r)
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.contacted = append(g.contacted, r.Msg.GetClusters())
-	res.Msg.Gateway = &dmtv1.GatewayStatus{Clusters: []*dmtv1.ClusterStatus{
+	g.contacted = append(g.contacted, r.GetClusters())
+	res.Gateway = &dmtv1.GatewayStatus{Clusters: []*dmtv1.ClusterStatus{
 		{Name: "eu", Writes: true, State: api.ClusterOK, Status: &dmtv1.StatusResponse{ClusterId: "c1"}},
 		{Name: "us", Addresses: []string{"us:1"}, State: api.ClusterUnavailable, Error: "silent"},
 	}}

@@ -61,10 +61,10 @@ func (c *Client) Query(ctx context.Context, q window.Query) (window.Answer, erro
 		request.PresenceOnly = new(true)
 	}
 
-	res, err := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.QueryResponse], error) {
-		res, err := m.Query(ctx, connect.NewRequest(request))
+	res, err := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*dmtv1.QueryResponse, error) {
+		res, err := m.Query(ctx, request)
 		if err == nil {
-			err = checkQueryFullySupported(request, res.Msg)
+			err = checkQueryFullySupported(request, res)
 		}
 		return res, explainRejectedStep(request, err)
 	})
@@ -211,17 +211,17 @@ func (c *Client) AddValues(ctx context.Context, metric, node string, ints []int6
 
 // callUnaryFunc runs the unary RPC f with retries and returns its response message. f must be
 // idempotent.
-func callUnaryFunc[R any](ctx context.Context, c *Client, f func(context.Context, *member) (*connect.Response[R], error)) (*R, error) {
+func callUnaryFunc[R any](ctx context.Context, c *Client, f func(context.Context, *member) (*R, error)) (*R, error) {
 	res, err := callQueryOrCommand(ctx, c, f)
 	if err != nil {
 		return nil, err
 	}
-	api.KeepRawResponse(ctx, res.Msg)
-	if m, ok := any(res.Msg).(interface{ GetHint() *dmtv1.Hint }); ok {
+	api.KeepRawResponse(ctx, res)
+	if m, ok := any(res).(interface{ GetHint() *dmtv1.Hint }); ok {
 		api.KeepHint(ctx, m.GetHint())
 	}
-	c.reportPartial(res.Msg)
-	return res.Msg, nil
+	c.reportPartial(res)
+	return res, nil
 }
 
 const missingMethodMessage = "the member is too old for this request: upgrade all members"
@@ -237,9 +237,9 @@ func reportOldMember(err error) error {
 
 // callUnary calls a unary RPC method with retries and returns its response message. The method must
 // be idempotent.
-func callUnary[Q, R any](ctx context.Context, c *Client, method func(*member, context.Context, *connect.Request[Q]) (*connect.Response[R], error), request *Q) (*R, error) {
-	return callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[R], error) {
-		return method(m, ctx, connect.NewRequest(request))
+func callUnary[Q, R any](ctx context.Context, c *Client, method func(*member, context.Context, *Q) (*R, error), request *Q) (*R, error) {
+	return callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*R, error) {
+		return method(m, ctx, request)
 	})
 }
 
@@ -359,12 +359,7 @@ func (c *Client) Changes(ctx context.Context, q window.ChangesQuery) (window.Cha
 	request := api.ChangesQueryToProto(q)
 	request.Partial = c.allowPartial()
 	ctx = context.WithValue(ctx, longAttemptsKey{}, true)
-	res, err := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.ChangesResponse], error) {
-		// With Connect's user agent, a member responds as to the client of 0.6.0.
-		req := connect.NewRequest(request)
-		req.Header().Set("User-Agent", "dmt")
-		return m.Changes(ctx, req)
-	})
+	res, err := callUnary(ctx, c, (*member).Changes, request)
 	if err != nil {
 		return window.Changes{}, reportOldMember(err)
 	}

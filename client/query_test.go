@@ -198,7 +198,7 @@ func TestQuery_RetriesMemberSpecificErrorsElsewhere(t *testing.T) {
 // outdatedMember is a fake member whose leader is too old for the forwarded query.
 type outdatedMember struct{ *fakeCluster }
 
-func (outdatedMember) Query(context.Context, *connect.Request[dmtv1.QueryRequest]) (*connect.Response[dmtv1.QueryResponse], error) {
+func (outdatedMember) Query(context.Context, *dmtv1.QueryRequest) (*dmtv1.QueryResponse, error) {
 	return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonMemberTooOld}, "too old")
 }
 
@@ -221,7 +221,7 @@ type stallingCluster struct {
 	dmtv1connect.UnimplementedTrackerHandler
 }
 
-func (stallingCluster) QueryStream(_ context.Context, _ *connect.Request[dmtv1.QueryRequest], s *connect.ServerStream[dmtv1.QueryStreamResponse]) error {
+func (stallingCluster) QueryStream(_ context.Context, _ *dmtv1.QueryRequest, s *connect.ServerStream[dmtv1.QueryStreamResponse]) error {
 	return s.Send(&dmtv1.QueryStreamResponse{Head: api.AnswerToProto(window.Answer{Metric: "m"})})
 }
 

@@ -9,8 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -144,7 +142,7 @@ func (c *clusterConn) watchMember(ctx, turn context.Context, m *member, w *watch
 	defer context.AfterFunc(turn, cancel)()
 	idle := time.AfterFunc(watchIdleTimeout, cancel)
 	defer idle.Stop()
-	stream, err := m.Watch(ctx, connect.NewRequest(w.request))
+	stream, err := m.Watch(ctx, w.request)
 	if err != nil {
 		return false, err
 	}

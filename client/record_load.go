@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/client/internal/record"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -411,7 +409,7 @@ func (l *Load) deliverBatch(ctx context.Context, b *loadBatch) (*dmtv1.BatchResu
 // ingest sends a batch until it is acknowledged or rejected, or ctx ends.
 func (l *Load) ingest(ctx context.Context, b *loadBatch) (*dmtv1.BatchResult, error) {
 	try := newIngestAttempt(&dmtv1.IngestRequest{Batches: []*dmtv1.Batch{b.message}})
-	res, err := callWithRetries(ctx, l.client.conn, retryPolicy{isForeground: true}, func(ctx context.Context, m *member) (*connect.Response[dmtv1.IngestResponse], error) {
+	res, err := callWithRetries(ctx, l.client.conn, retryPolicy{isForeground: true}, func(ctx context.Context, m *member) (*dmtv1.IngestResponse, error) {
 		res, err := try(ctx, m)
 		if err != nil {
 			l.watchdog.recordFailedAttempt(err)
@@ -419,7 +417,7 @@ func (l *Load) ingest(ctx context.Context, b *loadBatch) (*dmtv1.BatchResult, er
 		return res, err
 	})
 	if err == nil {
-		return res.Msg.GetResults()[0], nil
+		return res.GetResults()[0], nil
 	}
 	err = rpcErrorToClientError(err)
 	rejection, isRejection := errors.AsType[*RefusedError](err)

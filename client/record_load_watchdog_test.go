@@ -14,8 +14,8 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
-func (f *fakeCluster) Settled(context.Context, *connect.Request[dmtv1.SettledRequest]) (*connect.Response[dmtv1.SettledResponse], error) {
-	return connect.NewResponse(&dmtv1.SettledResponse{}), nil
+func (f *fakeCluster) Settled(context.Context, *dmtv1.SettledRequest) (*dmtv1.SettledResponse, error) {
+	return &dmtv1.SettledResponse{}, nil
 }
 
 func overloaded(retryAfter time.Duration) error {

@@ -181,12 +181,12 @@ func boolToInt(b bool) int {
 // fetchClusterInfo requests the cluster's settings until it succeeds or the client is closed, and
 // then resumes sending.
 func (s *sender) fetchClusterInfo() {
-	status, err := callWithRetries(s.ctx, s.conn, retryPolicy{retryPermanentRejections: true}, func(ctx context.Context, m *member) (*connect.Response[dmtv1.StatusResponse], error) {
-		res, err := m.Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{Clusters: new(api.ContactWrites)}))
+	status, err := callWithRetries(s.ctx, s.conn, retryPolicy{retryPermanentRejections: true}, func(ctx context.Context, m *member) (*dmtv1.StatusResponse, error) {
+		res, err := m.Status(ctx, &dmtv1.StatusRequest{Clusters: new(api.ContactWrites)})
 		if err == nil {
-			err = writeClusterError(res.Msg)
+			err = writeClusterError(res)
 		}
-		if err == nil && (res.Msg.GetClusterId() == "" || !validPrecision(res.Msg.GetPrecision())) {
+		if err == nil && (res.GetClusterId() == "" || !validPrecision(res.GetPrecision())) {
 			return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader}, "the cluster has not formed yet")
 		}
 		return res, err
@@ -205,10 +205,10 @@ func (s *sender) fetchClusterInfo() {
 		s.producer.mayHaveExpired = true
 	}
 	s.clusterInfo = clusterInfo{
-		id:          status.Msg.GetClusterId(),
-		precision:   int(status.Msg.GetPrecision()),
-		baseWidth:   finestTierWidth(status.Msg.GetTiers()),
-		clockMs:     status.Msg.GetClock().AsTime().UnixMilli(),
+		id:          status.GetClusterId(),
+		precision:   int(status.GetPrecision()),
+		baseWidth:   finestTierWidth(status.GetTiers()),
+		clockMs:     status.GetClock().AsTime().UnixMilli(),
 		confirmedAt: time.Now(),
 	}
 	s.startQueuedBatches()
@@ -297,15 +297,15 @@ func (s *sender) sendWithRetries(b *batch, message *dmtv1.Batch) (*dmtv1.BatchRe
 	if err != nil {
 		return nil, err
 	}
-	s.updateClusterInfo(res.Msg)
-	return res.Msg.GetResults()[0], nil
+	s.updateClusterInfo(res)
+	return res.GetResults()[0], nil
 }
 
 // newIngestAttempt returns a function that makes one attempt at a request with a single batch.
-func newIngestAttempt(request *dmtv1.IngestRequest) func(context.Context, *member) (*connect.Response[dmtv1.IngestResponse], error) {
-	return func(ctx context.Context, m *member) (*connect.Response[dmtv1.IngestResponse], error) {
-		res, err := m.Ingest(ctx, connect.NewRequest(request))
-		if err == nil && len(res.Msg.GetResults()) != 1 {
+func newIngestAttempt(request *dmtv1.IngestRequest) func(context.Context, *member) (*dmtv1.IngestResponse, error) {
+	return func(ctx context.Context, m *member) (*dmtv1.IngestResponse, error) {
+		res, err := m.Ingest(ctx, request)
+		if err == nil && len(res.GetResults()) != 1 {
 			return nil, connect.NewError(connect.CodeUnknown, errors.New("ingest response does not have exactly one result"))
 		}
 		return res, err

@@ -59,12 +59,12 @@ func TestDelete_PromptsForConfirmation(t *testing.T) {
 
 // startMemberWithListing starts a member behind a proxy that replaces its RPC Metrics.
 func startMemberWithListing(
-	t *testing.T, list func(context.Context, *connect.Request[dmtv1.MetricsRequest]) (*connect.Response[dmtv1.MetricsResponse], error),
+	t *testing.T, list func(context.Context, *dmtv1.MetricsRequest) (*dmtv1.MetricsResponse, error),
 ) string {
 	addr, _ := startSkewedServer(t)
 	routes := http.NewServeMux()
 	routes.Handle("/", httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: addr}))
-	routes.Handle(dmtv1connect.TrackerMetricsProcedure, connect.NewUnaryHandler(dmtv1connect.TrackerMetricsProcedure, list,
+	routes.Handle(dmtv1connect.TrackerMetricsProcedure, connect.NewUnaryHandlerSimple(dmtv1connect.TrackerMetricsProcedure, list,
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects)))
 
 	proxy := httptest.NewUnstartedServer(routes)
@@ -78,7 +78,7 @@ func startMemberWithListing(
 
 func TestDelete_WarnsAndContinuesIfLabelSetsCannotBeCounted(t *testing.T) {
 	t.Parallel()
-	addr := startMemberWithListing(t, func(context.Context, *connect.Request[dmtv1.MetricsRequest]) (*connect.Response[dmtv1.MetricsResponse], error) {
+	addr := startMemberWithListing(t, func(context.Context, *dmtv1.MetricsRequest) (*dmtv1.MetricsResponse, error) {
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("too many"))
 	})
 
@@ -91,9 +91,9 @@ func TestDelete_WarnsAndContinuesIfLabelSetsCannotBeCounted(t *testing.T) {
 func TestQuery_SuggestsNamesWithoutWaitingForDeletes(t *testing.T) {
 	t.Parallel()
 	var omits atomic.Bool
-	list := func(_ context.Context, r *connect.Request[dmtv1.MetricsRequest]) (*connect.Response[dmtv1.MetricsResponse], error) {
-		omits.Store(r.Msg.GetOmitRemoving())
-		return connect.NewResponse(new(dmtv1.MetricsResponse)), nil
+	list := func(_ context.Context, r *dmtv1.MetricsRequest) (*dmtv1.MetricsResponse, error) {
+		omits.Store(r.GetOmitRemoving())
+		return new(dmtv1.MetricsResponse), nil
 	}
 	addr := startMemberWithListing(t, list)
 
@@ -160,8 +160,8 @@ func TestPrintAffectedCounts_ShowsNoUnknownCountAsZeroInATable(t *testing.T) {
 
 func TestDelete_PreviewsFromTheListOfAnOlderMember(t *testing.T) {
 	t.Parallel()
-	addr := startMemberWithListing(t, func(context.Context, *connect.Request[dmtv1.MetricsRequest]) (*connect.Response[dmtv1.MetricsResponse], error) {
-		return connect.NewResponse(&dmtv1.MetricsResponse{Metrics: []*dmtv1.MetricInfo{{Metric: `m{environment="prod"}`}}}), nil
+	addr := startMemberWithListing(t, func(context.Context, *dmtv1.MetricsRequest) (*dmtv1.MetricsResponse, error) {
+		return &dmtv1.MetricsResponse{Metrics: []*dmtv1.MetricInfo{{Metric: `m{environment="prod"}`}}}, nil
 	})
 
 	_, _, stderr := runAt(t, addr, cli.Streams{}, "delete", `m{env!="prod"}`, "--dry-run")

@@ -11,8 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -148,9 +146,9 @@ func (d readData) send(t testing.TB, addr string) {
 		batch.Seq++
 		batch.SeenMs = time.Now().UnixMilli()
 		awaitSuccess(t, "ingest", func() error {
-			res, err := tracker.Ingest(t.Context(), connect.NewRequest(&dmtv1.IngestRequest{Batches: []*dmtv1.Batch{batch}}))
-			if err == nil && res.Msg.GetResults()[0].GetRefusedCount() > 0 {
-				t.Fatalf("Ingest rejects %v", res.Msg.GetResults()[0].GetRefused()[0])
+			res, err := tracker.Ingest(t.Context(), &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{batch}})
+			if err == nil && res.GetResults()[0].GetRefusedCount() > 0 {
+				t.Fatalf("Ingest rejects %v", res.GetResults()[0].GetRefused()[0])
 			}
 			return err
 		})

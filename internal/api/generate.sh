@@ -25,7 +25,8 @@ trap 'rm -rf "$bin"' EXIT
 	google.golang.org/protobuf/cmd/protoc-gen-go \
 	connectrpc.com/connect/cmd/protoc-gen-connect-go)
 
+# Without "simple", the signatures have generic wrappers, which every importing package compiles again.
 PATH="$bin:$PATH" protoc -I "$api" \
 	--go_out="$out" --go_opt=paths=source_relative \
-	--connect-go_out="$out" --connect-go_opt=paths=source_relative \
+	--connect-go_out="$out" --connect-go_opt=paths=source_relative,simple \
 	dmt/v1/tracker.proto dmt/v1/federation.proto

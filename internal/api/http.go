@@ -1,6 +1,8 @@
 package api
 
 import (
+	"context"
+	"maps"
 	"net/http"
 
 	"connectrpc.com/connect"
@@ -28,6 +30,23 @@ const (
 
 // IsForwarded reports whether a request carries ForwardedHeader.
 func IsForwarded(h http.Header) bool { return h.Get(ForwardedHeader) != "" }
+
+// RequestHeader returns the header of the RPC that is handled under ctx, or nil outside a handler.
+func RequestHeader(ctx context.Context) http.Header {
+	call, ok := connect.CallInfoForHandlerContext(ctx)
+	if !ok {
+		return nil
+	}
+	return call.RequestHeader()
+}
+
+// WithHeader returns a context for a single outgoing RPC, which adds h to the request. It cannot replace a field
+// that Connect sets, such as User-Agent.
+func WithHeader(ctx context.Context, h http.Header) context.Context {
+	ctx, call := connect.NewClientContext(ctx)
+	maps.Copy(call.RequestHeader(), h)
+	return ctx
+}
 
 // HTTPStatus returns the HTTP status for a Connect error code, for endpoints that do not use an RPC
 // protocol.

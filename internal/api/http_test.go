@@ -18,8 +18,8 @@ type echoHandler struct {
 	dmtv1connect.UnimplementedTrackerHandler
 }
 
-func (echoHandler) Query(_ context.Context, r *connect.Request[dmtv1.QueryRequest]) (*connect.Response[dmtv1.QueryResponse], error) {
-	return connect.NewResponse(&dmtv1.QueryResponse{Metric: r.Msg.Metric}), nil
+func (echoHandler) Query(_ context.Context, r *dmtv1.QueryRequest) (*dmtv1.QueryResponse, error) {
+	return &dmtv1.QueryResponse{Metric: r.Metric}, nil
 }
 
 func serveEcho(t *testing.T) *httptest.Server {
@@ -66,14 +66,14 @@ func TestCodecs_ValidationErrorsKeepTheirDetail(t *testing.T) {
 		"gRPC-Web":  {JSON(), connect.WithGRPCWeb()},
 	} {
 		c := dmtv1connect.NewTrackerClient(s.Client(), s.URL, options...)
-		r, err := c.Query(t.Context(), connect.NewRequest(&dmtv1.QueryRequest{Metric: "m"}))
-		if err != nil || r.Msg.Metric != "m" {
+		r, err := c.Query(t.Context(), &dmtv1.QueryRequest{Metric: "m"})
+		if err != nil || r.Metric != "m" {
 			t.Errorf("%s: %v, %v", name, r, err)
 		}
 		if strings.HasPrefix(name, "JSON") || name == "gRPC-Web" {
 			options = append(options, connect.WithCodec(unknownFieldCodec{jsonCodec{"json"}}))
 			c = dmtv1connect.NewTrackerClient(s.Client(), s.URL, options...)
-			_, err := c.Query(t.Context(), connect.NewRequest(&dmtv1.QueryRequest{}))
+			_, err := c.Query(t.Context(), &dmtv1.QueryRequest{})
 			d, ok := FromError(err)
 			if connect.CodeOf(err) != connect.CodeInvalidArgument || !ok || d.Field != "lats" || d.Reason != ReasonUnknownField {
 				t.Errorf("%s: error %v with %v", name, err, d)

@@ -64,7 +64,7 @@ func (a authClient) createToken(t testing.TB, token *dmtv1.Token) string {
 	t.Helper()
 	secret := tokens.New()
 	hash := tokens.Hash(secret)
-	if _, err := a.tracker().SetToken(t.Context(), connect.NewRequest(&dmtv1.SetTokenRequest{Token: token, SecretSha256: hash[:]})); err != nil {
+	if _, err := a.tracker().SetToken(t.Context(), &dmtv1.SetTokenRequest{Token: token, SecretSha256: hash[:]}); err != nil {
 		t.Fatalf("token %s: %v", token.GetName(), err)
 	}
 	return secret
@@ -126,7 +126,7 @@ func TestRoutes_EnforcePermissions(t *testing.T) {
 		expires := time.Now().Add(3 * time.Second)
 		caller["expired"] = none.withToken(caller["admin"].createToken(t, &dmtv1.Token{Name: "expired", Role: "admin", Expires: timestamppb.New(expires)}))
 		caller["revoked"] = none.withToken(caller["admin"].createToken(t, &dmtv1.Token{Name: "revoked", Role: "admin"}))
-		if _, err := caller["admin"].tracker().RevokeToken(t.Context(), connect.NewRequest(&dmtv1.RevokeTokenRequest{Name: "revoked"})); err != nil {
+		if _, err := caller["admin"].tracker().RevokeToken(t.Context(), &dmtv1.RevokeTokenRequest{Name: "revoked"}); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Until(expires))
@@ -143,7 +143,7 @@ func TestRoutes_EnforcePermissions(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 				want := slices.Contains(allowed, name) || name == "client" && slices.Contains(allowed, "none")
 				if path == dmtv1connect.TrackerBackupProcedure { // a backup cannot be streamed as JSON
-					stream, err := a.tracker().Backup(ctx, connect.NewRequest(&dmtv1.BackupRequest{}))
+					stream, err := a.tracker().Backup(ctx, &dmtv1.BackupRequest{})
 					if err != nil {
 						t.Fatal(err)
 					}
@@ -285,7 +285,7 @@ func TestToken_RevocationReachesEveryMember(t *testing.T) {
 		for i := range 3 {
 			reader := newAuthClient(t, c.Addr(i), nil).withToken(secret)
 			watching.Go(func() {
-				stream, err := reader.tracker().Watch(t.Context(), connect.NewRequest(&dmtv1.WatchRequest{Query: &dmtv1.QueryRequest{Metric: "m"}}))
+				stream, err := reader.tracker().Watch(t.Context(), &dmtv1.WatchRequest{Query: &dmtv1.QueryRequest{Metric: "m"}})
 				if err != nil {
 					t.Error(err)
 					return
@@ -300,7 +300,7 @@ func TestToken_RevocationReachesEveryMember(t *testing.T) {
 		}
 		// wait until the watches are open; a watch that opens later is rejected too
 		time.Sleep(100 * time.Millisecond)
-		if _, err := admin.tracker().RevokeToken(t.Context(), connect.NewRequest(&dmtv1.RevokeTokenRequest{Name: "reader"})); err != nil {
+		if _, err := admin.tracker().RevokeToken(t.Context(), &dmtv1.RevokeTokenRequest{Name: "reader"}); err != nil {
 			t.Fatal(err)
 		}
 		revoked := time.Now()
@@ -309,7 +309,7 @@ func TestToken_RevocationReachesEveryMember(t *testing.T) {
 			if d := ended[i].Sub(revoked); d > time.Second {
 				t.Errorf("member %d ended its watch %v after the token was revoked", i, d)
 			}
-			_, err := newAuthClient(t, c.Addr(i), nil).withToken(secret).tracker().Status(t.Context(), connect.NewRequest(&dmtv1.StatusRequest{}))
+			_, err := newAuthClient(t, c.Addr(i), nil).withToken(secret).tracker().Status(t.Context(), &dmtv1.StatusRequest{})
 			if connect.CodeOf(err) != connect.CodeUnauthenticated {
 				t.Errorf("member %d after the token was revoked: %v", i, err)
 			}
@@ -339,7 +339,7 @@ func TestToken_ResetAndLogin(t *testing.T) {
 			}
 		}
 		a := newAuthClient(t, c.Addr(c.Leader()), nil)
-		if _, err := a.withToken(secret).tracker().Tokens(t.Context(), connect.NewRequest(&dmtv1.TokensRequest{})); err != nil {
+		if _, err := a.withToken(secret).tracker().Tokens(t.Context(), &dmtv1.TokensRequest{}); err != nil {
 			t.Fatal(err)
 		}
 		get := func(path string, cookies ...*http.Cookie) *http.Response {

@@ -61,12 +61,12 @@ func TestAudit_LogsActionsWithoutSecrets(t *testing.T) {
 		secrets := []string{all.createToken(t, &dmtv1.Token{Name: "boss", Role: "admin"})}
 		admin := all.withToken(secrets[0])
 		secrets = append(secrets, admin.createToken(t, &dmtv1.Token{Name: "reader", Role: "read"}), tokens.New())
-		if _, err := admin.tracker().Remove(t.Context(), connect.NewRequest(&dmtv1.RemoveRequest{Id: "nobody"})); connect.CodeOf(err) != connect.CodeNotFound {
+		if _, err := admin.tracker().Remove(t.Context(), &dmtv1.RemoveRequest{Id: "nobody"}); connect.CodeOf(err) != connect.CodeNotFound {
 			t.Errorf("remove: %v", err)
 		}
 		errorTexts := ""
 		for _, secret := range secrets[1:] {
-			_, err := all.withToken(secret).tracker().Backup(t.Context(), connect.NewRequest(&dmtv1.BackupRequest{}))
+			_, err := all.withToken(secret).tracker().Backup(t.Context(), &dmtv1.BackupRequest{})
 			errorTexts += fmt.Sprint(err)
 			if res, err := all.httpClient.PostForm(all.baseURL+"/login", url.Values{"token": {secret}}); err != nil {
 				t.Error(err)

@@ -22,8 +22,8 @@ const (
 )
 
 // Backup streams the state file of this member. The request is never forwarded to the leader.
-func (s *Server) Backup(ctx context.Context, req *connect.Request[dmtv1.BackupRequest], stream *connect.ServerStream[dmtv1.BackupResponse]) error {
-	read, _, err := api.ReadFromProto(req.Msg.GetRead(), "")
+func (s *Server) Backup(ctx context.Context, req *dmtv1.BackupRequest, stream *connect.ServerStream[dmtv1.BackupResponse]) error {
+	read, _, err := api.ReadFromProto(req.GetRead(), "")
 	if err != nil {
 		return s.errMapper.Map(err)
 	}

@@ -10,8 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/internal/api"
@@ -65,7 +63,7 @@ func benchIngest(b *testing.B, address string, secure *tls.Config, size int) {
 		}
 		for seq := uint64(1); pb.Next(); seq++ {
 			req := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{Producer: producer, Seq: seq, SeenMs: time.Now().UnixMilli(), Entries: entries}}}
-			if _, err := tracker.Ingest(context.Background(), connect.NewRequest(req)); err != nil {
+			if _, err := tracker.Ingest(context.Background(), req); err != nil {
 				b.Errorf("ingest: %v", err)
 				return
 			}
@@ -148,7 +146,7 @@ func BenchmarkQuery(b *testing.B) {
 			tracker := dial(b, cluster.Addr(q.member)).tracker()
 			q.req.Metric = "m"
 			for b.Loop() {
-				if _, err := tracker.Query(context.Background(), connect.NewRequest(q.req)); err != nil {
+				if _, err := tracker.Query(context.Background(), q.req); err != nil {
 					b.Fatal(err)
 				}
 			}

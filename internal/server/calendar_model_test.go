@@ -91,7 +91,7 @@ func startCalendarModel(t *testing.T, seed uint64) *calendarModel {
 	}
 	for i, c := range clusters {
 		res, err := dial(t, c.Addr(0)).tracker().Ingest(t.Context(), ingestRequest(batchOf(1, 1, entries[i]...)))
-		if err != nil || res.Msg.GetResults()[0].GetRefusedCount() > 0 {
+		if err != nil || res.GetResults()[0].GetRefusedCount() > 0 {
 			t.Fatalf("ingest: %v, %v", res, err)
 		}
 	}

@@ -11,7 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/distributed-median-tracker/dmt/client"
@@ -139,7 +138,7 @@ func TestCalendar_GatewayNamesTheLatestUsableTime(t *testing.T) {
 
 		gateway := dial(t, startGateway(t, nil, clusters...).Addr())
 		q := &dmtv1.QueryRequest{Metric: "lat", Period: "this-week", Hours: []string{"09:30-17:00"}}
-		_, err := gateway.tracker().Query(t.Context(), connect.NewRequest(q))
+		_, err := gateway.tracker().Query(t.Context(), q)
 		wantReason(t, err, window.ReasonNotAligned, "from 2026-03-04T10:00:00Z on")
 	})
 }
@@ -275,11 +274,11 @@ func TestCalendar_IsNotIgnoredByAnOlderCluster(t *testing.T) {
 		halfUpgraded := dial(t, startGateway(t, withCluster("far", old, far.Addr(0)), home).Addr())
 
 		for field, q := range calendarQueries {
-			_, err := outdated.tracker().Query(t.Context(), connect.NewRequest(api.QueryToProto(q)))
+			_, err := outdated.tracker().Query(t.Context(), api.QueryToProto(q))
 			wantReason(t, err, api.ReasonClusterOutdated, "does not support calendar windows ("+field+")")
 
-			res, err := halfUpgraded.tracker().Query(t.Context(), connect.NewRequest(api.QueryToProto(q)))
-			if err != nil || res.Msg.GetResults()[0].GetNodes() != 2 {
+			res, err := halfUpgraded.tracker().Query(t.Context(), api.QueryToProto(q))
+			if err != nil || res.GetResults()[0].GetNodes() != 2 {
 				t.Errorf("%s with one new member gives %v, %v; want the values of both clusters", field, res, err)
 			}
 		}

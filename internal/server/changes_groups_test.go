@@ -127,8 +127,8 @@ func TestChanges_EachReleasedClientGetsTheLabelsThatItExpects(t *testing.T) {
 				req.Header().Set(key, value)
 			}
 
-			tracker := dmtv1connect.NewTrackerClient(httpClient, "http://"+cluster.Addr(0)+prefix)
-			res, err := tracker.Changes(t.Context(), req)
+			url := "http://" + cluster.Addr(0) + prefix + dmtv1connect.TrackerChangesProcedure
+			res, err := connect.NewClient[dmtv1.ChangesRequest, dmtv1.ChangesResponse](httpClient, url).CallUnary(t.Context(), req)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -24,11 +23,11 @@ import (
 // Status returns the state of this member, and the leader's view of the cluster, because only the
 // leader is in contact with every member. If no leader responds, Status returns this member's own
 // view instead. It never waits for an election, because operators need it during elections.
-func (s *Server) Status(ctx context.Context, req *connect.Request[dmtv1.StatusRequest]) (*connect.Response[dmtv1.StatusResponse], error) {
-	if api.IsForwarded(req.Header()) {
-		return connect.NewResponse(s.localStatus()), nil
+func (s *Server) Status(ctx context.Context, _ *dmtv1.StatusRequest) (*dmtv1.StatusResponse, error) {
+	if api.IsForwarded(api.RequestHeader(ctx)) {
+		return s.localStatus(), nil
 	}
-	return connect.NewResponse(s.statusForCaller(ctx)), nil
+	return s.statusForCaller(ctx), nil
 }
 
 // statusForCaller returns the cluster status. If the caller's token is limited to some metrics or
@@ -57,18 +56,18 @@ func (s *Server) clusterStatus(ctx context.Context) *dmtv1.StatusResponse {
 			"the leader %s at %s did not respond to the status request of %s: try again", view.ID, view.Address, res.GetId())})
 		return res
 	}
-	res.Members = leaderStatus.Msg.GetMembers()
-	res.Alarms, res.AlarmDetails = leaderStatus.Msg.GetAlarms(), leaderStatus.Msg.GetAlarmDetails()
+	res.Members = leaderStatus.GetMembers()
+	res.Alarms, res.AlarmDetails = leaderStatus.GetAlarms(), leaderStatus.GetAlarmDetails()
 	// The leader learns of this member's damage only with its next health check.
 	for _, a := range alarmsToProto(s.raftNode.HandleHeartbeat().Alarms) {
 		if !slices.Contains(res.Alarms, a.GetAlarm()) {
 			res.Alarms, res.AlarmDetails = append(res.Alarms, a.GetAlarm()), append(res.AlarmDetails, a)
 		}
 	}
-	res.FailuresTolerated = leaderStatus.Msg.FailuresTolerated
-	res.HeldBack = leaderStatus.Msg.GetHeldBack()
-	res.LogHolds = leaderStatus.Msg.GetLogHolds()
-	res.Limits = leaderStatus.Msg.GetLimits()
+	res.FailuresTolerated = leaderStatus.FailuresTolerated
+	res.HeldBack = leaderStatus.GetHeldBack()
+	res.LogHolds = leaderStatus.GetLogHolds()
+	res.Limits = leaderStatus.GetLimits()
 	return res
 }
 
@@ -154,7 +153,7 @@ func heldBackKindsToProto(list []raftfsm.HeldBack) []*dmtv1.HeldBack {
 
 // Join adds a server to the cluster, or confirms that it is already a member. It rejects a member
 // ID that is registered with another data directory.
-func (s *Server) Join(ctx context.Context, req *connect.Request[dmtv1.JoinRequest]) (*connect.Response[dmtv1.JoinResponse], error) {
+func (s *Server) Join(ctx context.Context, req *dmtv1.JoinRequest) (*dmtv1.JoinResponse, error) {
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, j *dmtv1.JoinRequest) (*dmtv1.JoinResponse, error) {
 		reply, err := s.raftNode.HandleJoin(ctx, raftfsm.Join{
 			ID: j.GetId(), UUID: j.GetUuid(), Address: j.GetAddress(), ClusterID: j.GetClusterId(), Precision: int(j.GetPrecision()), Life: j.GetLife(),
@@ -168,7 +167,7 @@ func (s *Server) Join(ctx context.Context, req *connect.Request[dmtv1.JoinReques
 }
 
 // Remove removes a member from the cluster.
-func (s *Server) Remove(ctx context.Context, req *connect.Request[dmtv1.RemoveRequest]) (*connect.Response[dmtv1.RemoveResponse], error) {
+func (s *Server) Remove(ctx context.Context, req *dmtv1.RemoveRequest) (*dmtv1.RemoveResponse, error) {
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.RemoveRequest) (*dmtv1.RemoveResponse, error) {
 		if err := checkMemberID(r.GetId()); err != nil {
 			return nil, err
@@ -182,8 +181,8 @@ func (s *Server) Remove(ctx context.Context, req *connect.Request[dmtv1.RemoveRe
 
 // Transfer transfers leadership to the named member, or to any other voter if the request names no
 // member.
-func (s *Server) Transfer(ctx context.Context, req *connect.Request[dmtv1.TransferRequest]) (*connect.Response[dmtv1.TransferResponse], error) {
-	since, _ := api.RetryAge(req.Header())
+func (s *Server) Transfer(ctx context.Context, req *dmtv1.TransferRequest) (*dmtv1.TransferResponse, error) {
+	since, _ := api.RetryAge(api.RequestHeader(ctx))
 	firstSentAt := time.Now().Add(-since)
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.TransferRequest) (*dmtv1.TransferResponse, error) {
 		if id := r.GetId(); id != "" {

@@ -5,8 +5,6 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"connectrpc.com/connect"
-
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
@@ -31,7 +29,7 @@ func TestScrape_RaisesTheLimitAlarmWithoutSearchingForCulprits(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		req := connect.NewRequest(&dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}})
+		req := &dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}}
 		if _, err := srv.ingester.AddValues(t.Context(), req); err != nil {
 			t.Fatal(err)
 		}

@@ -4,13 +4,13 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
@@ -23,27 +23,26 @@ func TestForward_AnyMemberServesWritesAndQueries(t *testing.T) {
 		ctx := context.Background()
 		for i := range cluster.Len() {
 			tracker := dial(t, cluster.Addr(i)).tracker()
-			res, err := tracker.Ingest(ctx, ingestRequest(batchOf(byte(i+1), 1, entry(t, "m", "a", int64(i)))))
+			r, err := tracker.Ingest(ctx, ingestRequest(batchOf(byte(i+1), 1, entry(t, "m", "a", int64(i)))))
 			if err != nil {
 				t.Fatalf("Ingest at member %d: %v", i, err)
 			}
-			r := res.Msg
 			if r.Results[0].Status != dmtv1.BatchResult_APPLIED || r.Results[0].Accepted != 1 || r.Results[0].AppliedIndex == 0 {
 				t.Errorf("Ingest at member %d: %v, want one entry applied", i, r.Results[0])
 			}
 			if r.Precision != 7 || r.ClusterId != cluster.Server(0).Node().ClusterID() || r.ClockMs == 0 {
 				t.Errorf("Ingest at member %d: precision %d, cluster %q, clock %d", i, r.Precision, r.ClusterId, r.ClockMs)
 			}
-			if _, err := tracker.AddValues(ctx, connect.NewRequest(&dmtv1.AddValuesRequest{Metric: "m", Node: "b", Values: []int64{7}})); err != nil {
+			if _, err := tracker.AddValues(ctx, &dmtv1.AddValuesRequest{Metric: "m", Node: "b", Values: []int64{7}}); err != nil {
 				t.Errorf("AddValues at member %d: %v", i, err)
 			}
 			// Every linearizable query includes the writes that were just acknowledged.
 			for j := range cluster.Len() {
-				q, err := dial(t, cluster.Addr(j)).tracker().Query(ctx, connect.NewRequest(&dmtv1.QueryRequest{Metric: "m"}))
+				q, err := dial(t, cluster.Addr(j)).tracker().Query(ctx, &dmtv1.QueryRequest{Metric: "m"})
 				if err != nil {
 					t.Fatalf("Query at member %d: %v", j, err)
 				}
-				if got, want := q.Msg.Results[0].Count, uint64(2*(i+1)); got != want {
+				if got, want := q.Results[0].Count, uint64(2*(i+1)); got != want {
 					t.Errorf("Query at member %d after writes at %d: count %d, want %d", j, i, got, want)
 				}
 			}
@@ -59,12 +58,12 @@ func TestForward_OnlyOnce(t *testing.T) {
 		cluster := startCluster(t, 3)
 		leader, follower := cluster.Leader(), cluster.Follower()
 		req := ingestRequest(batchOf(1, 1, entry(t, "m", "a", 1)))
-		req.Header().Set("Dmt-Forwarded", "somebody")
-		_, err := newAuthClient(t, cluster.Addr(follower)+"/dmt.v1.Peer", nil).tracker().Ingest(context.Background(), req)
+		forwarded := http.Header{"Dmt-Forwarded": {"somebody"}}
+		_, err := newAuthClient(t, cluster.Addr(follower)+"/dmt.v1.Peer", nil).tracker().Ingest(api.WithHeader(t.Context(), forwarded), req)
 		if got, want := rejectionOf(err).String(), "unavailable no_leader "; got != want {
 			t.Errorf("forwarded request at a follower: %s, want %s", got, want)
 		}
-		if _, err := newAuthClient(t, cluster.Addr(leader)+"/dmt.v1.Peer", nil).tracker().Ingest(context.Background(), req); err != nil {
+		if _, err := newAuthClient(t, cluster.Addr(leader)+"/dmt.v1.Peer", nil).tracker().Ingest(api.WithHeader(t.Context(), forwarded), req); err != nil {
 			t.Errorf("forwarded request at the leader: %v", err)
 		}
 	})
@@ -117,11 +116,11 @@ func TestStatus_IsConsistentAfterARestart(t *testing.T) {
 		cluster.Stop(down)
 		status := func(tracker dmtv1connect.TrackerClient) *dmtv1.StatusResponse {
 			t.Helper()
-			res, err := tracker.Status(t.Context(), connect.NewRequest(&dmtv1.StatusRequest{}))
+			res, err := tracker.Status(t.Context(), &dmtv1.StatusRequest{})
 			if err != nil {
 				t.Fatal(err)
 			}
-			return res.Msg
+			return res
 		}
 		waitFor(t.Context(), t, "the alarm", func() bool { return slices.Contains(status(leader).Alarms, "unreachable") })
 		cluster.Restart(down)
@@ -150,22 +149,22 @@ func TestMembership_JoinTransferRemove(t *testing.T) {
 		cluster.WaitEqual()
 		id := cluster.Server(added).Node().ID()
 		tracker := dial(t, cluster.Addr(cluster.Follower())).tracker()
-		res, err := tracker.Transfer(ctx, connect.NewRequest(&dmtv1.TransferRequest{Id: id}))
+		res, err := tracker.Transfer(ctx, &dmtv1.TransferRequest{Id: id})
 		if err != nil {
 			t.Fatalf("Transfer to %s: %v", id, err)
 		}
 		if leader := cluster.Leader(); leader != added {
-			t.Errorf("member %d leads after Transfer to %d (response %v)", leader, added, res.Msg)
+			t.Errorf("member %d leads after Transfer to %d (response %v)", leader, added, res)
 		}
 		remaining := dial(t, cluster.Addr(0)).tracker()
-		if _, err := remaining.Remove(ctx, connect.NewRequest(&dmtv1.RemoveRequest{Id: id})); err != nil {
+		if _, err := remaining.Remove(ctx, &dmtv1.RemoveRequest{Id: id}); err != nil {
 			t.Fatalf("Remove %s: %v", id, err)
 		}
-		status, err := remaining.Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{}))
+		status, err := remaining.Status(ctx, &dmtv1.StatusRequest{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, m := range status.Msg.Members {
+		for _, m := range status.Members {
 			if m.Id == id {
 				t.Errorf("%s is still a member after Remove", id)
 			}
@@ -216,21 +215,21 @@ func TestPeer_RejectsOtherClusters(t *testing.T) {
 		}
 		ours := cluster.Server(0).Node().ClusterID()
 		for _, id := range []string{"", "other"} {
-			_, err := peer.Heartbeat(ctx, connect.NewRequest(&dmtv1.HeartbeatRequest{ClusterId: id}))
+			_, err := peer.Heartbeat(ctx, &dmtv1.HeartbeatRequest{ClusterId: id})
 			f("Heartbeat of cluster "+id, err, "failed_precondition cluster_id cluster_id")
-			_, err = peer.ReadIndex(ctx, connect.NewRequest(&dmtv1.ReadIndexRequest{ClusterId: id}))
+			_, err = peer.ReadIndex(ctx, &dmtv1.ReadIndexRequest{ClusterId: id})
 			f("ReadIndex of cluster "+id, err, "failed_precondition cluster_id cluster_id")
 		}
-		_, err := peer.Heartbeat(ctx, connect.NewRequest(&dmtv1.HeartbeatRequest{ClusterId: ours}))
+		_, err := peer.Heartbeat(ctx, &dmtv1.HeartbeatRequest{ClusterId: ours})
 		f("Heartbeat", err, "ok  ")
-		_, err = peer.ReadIndex(ctx, connect.NewRequest(&dmtv1.ReadIndexRequest{ClusterId: ours}))
+		_, err = peer.ReadIndex(ctx, &dmtv1.ReadIndexRequest{ClusterId: ours})
 		f("ReadIndex", err, "ok  ")
-		_, err = peer.Hello(ctx, connect.NewRequest(&dmtv1.HelloRequest{JoinList: make([]string, 65)}))
+		_, err = peer.Hello(ctx, &dmtv1.HelloRequest{JoinList: make([]string, 65)})
 		f("Hello with 65 addresses", err, "invalid_argument too_many_entries join_list")
-		hello, err := peer.Hello(ctx, connect.NewRequest(&dmtv1.HelloRequest{ClusterId: "other"}))
+		hello, err := peer.Hello(ctx, &dmtv1.HelloRequest{ClusterId: "other"})
 		f("Hello", err, "ok  ")
-		if err == nil && (hello.Msg.ClusterId != ours || hello.Msg.Empty) {
-			t.Errorf("Hello returns %v", hello.Msg)
+		if err == nil && (hello.ClusterId != ours || hello.Empty) {
+			t.Errorf("Hello returns %v", hello)
 		}
 	})
 }
@@ -243,12 +242,12 @@ func TestStatus_FollowerReportsAnUnreachableLeader(t *testing.T) {
 		cluster := startCluster(t, 3)
 		follower := dial(t, cluster.Addr(cluster.Follower())).tracker()
 		cluster.Partition(cluster.Leader())
-		res, err := follower.Status(t.Context(), connect.NewRequest(&dmtv1.StatusRequest{}))
+		res, err := follower.Status(t.Context(), &dmtv1.StatusRequest{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if a := res.Msg.GetAlarms(); !slices.Contains(a, "unreachable") && !slices.Contains(a, "no_leader") {
-			t.Errorf("leader %q, alarms %v; want unreachable or no_leader", res.Msg.GetLeaderId(), a)
+		if a := res.GetAlarms(); !slices.Contains(a, "unreachable") && !slices.Contains(a, "no_leader") {
+			t.Errorf("leader %q, alarms %v; want unreachable or no_leader", res.GetLeaderId(), a)
 		}
 	})
 }

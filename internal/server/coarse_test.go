@@ -4,8 +4,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -30,17 +28,17 @@ func TestIngest_CoarseValuesWidenWindows(t *testing.T) {
 		cluster.WaitEqual()
 		query := func(i int, metric string, from, to time.Duration) (window.Span, uint64) {
 			t.Helper()
-			res, err := dial(t, cluster.Addr(i)).tracker().Query(t.Context(), connect.NewRequest(&dmtv1.QueryRequest{
+			res, err := dial(t, cluster.Addr(i)).tracker().Query(t.Context(), &dmtv1.QueryRequest{
 				Metric: metric, From: window.FormatTime(hour.Add(from).Unix()), To: window.FormatTime(hour.Add(to).Unix()),
-			}))
+			})
 			if err != nil {
 				t.Fatal(err)
 			}
 			var n uint64
-			for _, r := range res.Msg.Results {
+			for _, r := range res.Results {
 				n += r.Count
 			}
-			return window.Between(res.Msg.From.AsTime(), res.Msg.To.AsTime()), n
+			return window.Between(res.From.AsTime(), res.To.AsTime()), n
 		}
 		f := func(i int) {
 			t.Helper()

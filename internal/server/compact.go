@@ -35,8 +35,8 @@ type compaction struct {
 // Compact compacts the state file of this member. The request is never forwarded to the leader. A
 // compaction can outlast a request, so it runs in the background, and the caller polls with the run
 // number from the response.
-func (s *Server) Compact(ctx context.Context, req *connect.Request[dmtv1.CompactRequest]) (*connect.Response[dmtv1.CompactResponse], error) {
-	c, err := s.findOrStartCompaction(req.Msg.GetRun())
+func (s *Server) Compact(ctx context.Context, req *dmtv1.CompactRequest) (*dmtv1.CompactResponse, error) {
+	c, err := s.findOrStartCompaction(req.GetRun())
 	if err != nil {
 		return nil, err
 	}
@@ -54,7 +54,7 @@ func (s *Server) Compact(ctx context.Context, req *connect.Request[dmtv1.Compact
 	case <-ctx.Done():
 		return nil, s.errMapper.Map(ctx.Err())
 	}
-	return connect.NewResponse(res), nil
+	return res, nil
 }
 
 // findOrStartCompaction returns the compaction that a Compact request refers to. A client that

@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
@@ -18,9 +17,9 @@ import (
 //
 // The member may retry the delete, for example during an election. Each attempt deletes the values
 // ingested so far, and the response reports the total of all attempts.
-func (s *Server) Delete(ctx context.Context, req *connect.Request[dmtv1.DeleteRequest]) (*connect.Response[dmtv1.DeleteResponse], error) {
-	req.Msg.Nodes, req.Msg.NodeSyntax = escapeLiteralNodes(req.Msg.GetNodes(), req.Msg.NodeSyntax)
-	ctx = forward.WithCommandID(ctx, req.Header())
+func (s *Server) Delete(ctx context.Context, req *dmtv1.DeleteRequest) (*dmtv1.DeleteResponse, error) {
+	req.Nodes, req.NodeSyntax = escapeLiteralNodes(req.GetNodes(), req.NodeSyntax)
+	ctx = forward.WithCommandID(ctx, api.RequestHeader(ctx))
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.DeleteRequest) (*dmtv1.DeleteResponse, error) {
 		d, err := api.DeletionFromProto(r, s.raftNode.Now())
 		if err != nil {
@@ -38,16 +37,16 @@ func (s *Server) Delete(ctx context.Context, req *connect.Request[dmtv1.DeleteRe
 }
 
 // MatchNodes returns the nodes that a Delete or Quarantine would select.
-func (s *Server) MatchNodes(ctx context.Context, req *connect.Request[dmtv1.MatchNodesRequest]) (*connect.Response[dmtv1.MatchNodesResponse], error) {
-	sel, err := window.ParseSelector(req.Msg.GetMetric())
+func (s *Server) MatchNodes(ctx context.Context, req *dmtv1.MatchNodesRequest) (*dmtv1.MatchNodesResponse, error) {
+	sel, err := window.ParseSelector(req.GetMetric())
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
-	syntax, err := window.ParseNodeSyntax(req.Msg.GetNodeSyntax())
+	syntax, err := window.ParseNodeSyntax(req.GetNodeSyntax())
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
-	texts := req.Msg.GetNodes()
+	texts := req.GetNodes()
 	if len(texts) == 0 {
 		texts, syntax = []string{window.AllNodes}, window.PatternNodes
 	}
@@ -55,7 +54,7 @@ func (s *Server) MatchNodes(ctx context.Context, req *connect.Request[dmtv1.Matc
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
-	return connect.NewResponse(&dmtv1.MatchNodesResponse{Matches: api.NodeMatchesToProto(matches)}), nil
+	return &dmtv1.MatchNodesResponse{Matches: api.NodeMatchesToProto(matches)}, nil
 }
 
 // escapeLiteralNodes converts literal node names to equivalent patterns before a request is

@@ -6,8 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/server"
@@ -96,13 +94,13 @@ func (m *importer) wantCount(name string, want uint64) {
 // wantAlarm compares the text of the alarms with a regular expression.
 func (m *importer) wantAlarm(pattern string) {
 	m.t.Helper()
-	res, err := dial(m.t, m.server.Addr()).tracker().Status(m.t.Context(), connect.NewRequest(new(dmtv1.StatusRequest)))
+	res, err := dial(m.t, m.server.Addr()).tracker().Status(m.t.Context(), new(dmtv1.StatusRequest))
 	if err != nil {
 		m.t.Fatal(err)
 	}
 
 	var got string
-	for _, a := range res.Msg.GetAlarmDetails() {
+	for _, a := range res.GetAlarmDetails() {
 		got += a.GetText()
 	}
 	if !regexp.MustCompile(pattern).MatchString(got) {
@@ -196,11 +194,11 @@ func TestIgnoreRules_DropPointsUntilTheyAreRemoved(t *testing.T) {
 			t.Errorf("%d streams, %d series and %d values, want 2 of each", streams, open, values)
 		}
 		for _, name := range []string{"debug_old", "debug_new"} {
-			res, err := dial(t, m.server.Addr()).tracker().Senders(t.Context(), connect.NewRequest(&dmtv1.SendersRequest{Name: name}))
+			res, err := dial(t, m.server.Addr()).tracker().Senders(t.Context(), &dmtv1.SendersRequest{Name: name})
 			if err != nil {
 				t.Fatal(err)
 			}
-			rows := res.Msg.GetOutcomes()
+			rows := res.GetOutcomes()
 			if len(rows) != 1 || rows[0].GetReason() != "ignored_metric" || rows[0].GetEffect() != "expected" || rows[0].GetPoints() != 2 {
 				t.Errorf("Senders(%s) = %v, want 2 expected points of ignored_metric", name, rows)
 			}

@@ -143,7 +143,7 @@ func TestForward_WaitsForAnElection(t *testing.T) {
 			t.Errorf("Ingest right after the death of the leader: %v", err)
 		}
 		t.Logf("the write waited for %v", time.Since(start))
-		if _, err := tracker.Query(context.Background(), connect.NewRequest(&dmtv1.QueryRequest{Metric: "m"})); err != nil {
+		if _, err := tracker.Query(context.Background(), &dmtv1.QueryRequest{Metric: "m"}); err != nil {
 			t.Errorf("Query: %v", err)
 		}
 	})
@@ -176,9 +176,9 @@ func TestUnavailable_WithoutAQuorum(t *testing.T) {
 		}
 		query := func(read string) func(context.Context) error {
 			return func(ctx context.Context) error {
-				res, err := tracker.Query(ctx, connect.NewRequest(&dmtv1.QueryRequest{Metric: "m", Read: read}))
-				if err == nil && (res.Msg.Results[0].Count != 1 || res.Msg.Read != read) {
-					t.Errorf("%s query returns %v", read, res.Msg)
+				res, err := tracker.Query(ctx, &dmtv1.QueryRequest{Metric: "m", Read: read})
+				if err == nil && (res.Results[0].Count != 1 || res.Read != read) {
+					t.Errorf("%s query returns %v", read, res)
 				}
 				return err
 			}
@@ -191,9 +191,9 @@ func TestUnavailable_WithoutAQuorum(t *testing.T) {
 		f("leader read", query("leader"), "unavailable no_leader ")
 		f("stale read", query("stale"), "ok  ")
 		f("status", func(ctx context.Context) error {
-			res, err := tracker.Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{}))
-			if err == nil && (res.Msg.LeaderId != "" || !slices.Contains(res.Msg.Alarms, "no_leader")) {
-				t.Errorf("status names leader %q, alarms %v; want none, no_leader", res.Msg.LeaderId, res.Msg.Alarms)
+			res, err := tracker.Status(ctx, &dmtv1.StatusRequest{})
+			if err == nil && (res.LeaderId != "" || !slices.Contains(res.Alarms, "no_leader")) {
+				t.Errorf("status names leader %q, alarms %v; want none, no_leader", res.LeaderId, res.Alarms)
 			}
 			return err
 		}, "ok  ")
@@ -222,8 +222,8 @@ func TestPartition_OldLeaderServesNoLinearizableRead(t *testing.T) {
 		}
 		cluster.Heal()
 		cluster.WaitEqual()
-		q, err := dial(t, cluster.Addr(old)).tracker().Query(ctx, connect.NewRequest(&dmtv1.QueryRequest{Metric: "m"}))
-		if err != nil || q.Msg.Results[0].Count != 1 {
+		q, err := dial(t, cluster.Addr(old)).tracker().Query(ctx, &dmtv1.QueryRequest{Metric: "m"})
+		if err != nil || q.Results[0].Count != 1 {
 			t.Errorf("Query at the old leader after healing: %v, %v; want count 1", q, err)
 		}
 	})
@@ -244,7 +244,7 @@ func TestAddValues_ForwardingRetriesAreDeduplicated(t *testing.T) {
 			tracker := dial(t, cluster.Addr(follower)).tracker()
 			running.Go(func() {
 				for range 60 {
-					_, err := tracker.AddValues(ctx, connect.NewRequest(&dmtv1.AddValuesRequest{Metric: "m", Node: fmt.Sprint(i), Values: []int64{1}}))
+					_, err := tracker.AddValues(ctx, &dmtv1.AddValuesRequest{Metric: "m", Node: fmt.Sprint(i), Values: []int64{1}})
 					if err != nil {
 						t.Errorf("AddValues: %v", err)
 						return
@@ -284,11 +284,11 @@ func checkThroughFailover(t *testing.T, c *clustertest.Cluster, sending *sync.Wa
 	tracker := dial(t, c.Addr(0)).tracker()
 	for i, n := range want {
 		node := fmt.Sprint("n", i)
-		res, err := tracker.Query(t.Context(), connect.NewRequest(&dmtv1.QueryRequest{Metric: "lat{*}", Nodes: []string{node}}))
+		res, err := tracker.Query(t.Context(), &dmtv1.QueryRequest{Metric: "lat{*}", Nodes: []string{node}})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := res.Msg.GetResults()[0].GetCount(); got != n {
+		if got := res.GetResults()[0].GetCount(); got != n {
 			t.Errorf("%s: %d values are ingested, want %d", node, got, n)
 		}
 	}

@@ -35,10 +35,8 @@ func (s *Server) federationRoutes(options connect.HandlerOption) []route.Route {
 }
 
 // Identify checks a permission of the caller, and names the cluster.
-func (f *federationService) Identify(
-	ctx context.Context, req *connect.Request[dmtv1.IdentifyRequest],
-) (*connect.Response[dmtv1.IdentifyResponse], error) {
-	if p := req.Msg.GetPermission(); p != dmtv1.IdentifyRequest_ANY_ROLE {
+func (f *federationService) Identify(ctx context.Context, req *dmtv1.IdentifyRequest) (*dmtv1.IdentifyResponse, error) {
+	if p := req.GetPermission(); p != dmtv1.IdentifyRequest_ANY_ROLE {
 		required := route.Admin
 		if p == dmtv1.IdentifyRequest_MONITOR {
 			required = route.Monitor
@@ -48,26 +46,24 @@ func (f *federationService) Identify(
 		}
 	}
 	res := &dmtv1.IdentifyResponse{ClusterId: f.server.raftNode.ClusterID()}
-	if req.Msg.GetWithStatus() {
+	if req.GetWithStatus() {
 		res.Status = f.server.statusForCaller(ctx)
 	}
-	return connect.NewResponse(res), nil
+	return res, nil
 }
 
 // Begin waits for a read consistency level, and describes the cluster.
-func (f *federationService) Begin(
-	ctx context.Context, req *connect.Request[dmtv1.BeginRequest],
-) (*connect.Response[dmtv1.BeginResponse], error) {
-	res, err := f.parts.Begin(ctx, req.Msg)
+func (f *federationService) Begin(ctx context.Context, req *dmtv1.BeginRequest) (*dmtv1.BeginResponse, error) {
+	res, err := f.parts.Begin(ctx, req)
 	if err != nil {
 		return nil, f.server.errMapper.Map(err)
 	}
-	return connect.NewResponse(res), nil
+	return res, nil
 }
 
 // Read streams this cluster's part of a read.
 func (f *federationService) Read(
-	ctx context.Context, req *connect.Request[dmtv1.ReadRequest], stream *connect.ServerStream[dmtv1.ReadResponse],
+	ctx context.Context, req *dmtv1.ReadRequest, stream *connect.ServerStream[dmtv1.ReadResponse],
 ) error {
 	sending := make(chan struct{}, 1)
 	send := func(m *dmtv1.ReadResponse) error {
@@ -86,6 +82,6 @@ func (f *federationService) Read(
 	})
 	defer stop()
 	return streamResult(readCtx, f.server.readService, send, func(ctx context.Context, send func(*dmtv1.ReadResponse) error) error {
-		return f.parts.Read(ctx, req.Msg, send)
+		return f.parts.Read(ctx, req, send)
 	})
 }

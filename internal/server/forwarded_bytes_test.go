@@ -15,7 +15,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
 	"github.com/klauspost/compress/snappy"
 	metrics "go.opentelemetry.io/proto/otlp/metrics/v1"
 	"google.golang.org/protobuf/encoding/protojson"
@@ -106,7 +105,7 @@ func compressedWrites(t *testing.T) map[string]compressedWrite {
 
 	const protobuf, v2 = "application/x-protobuf", "application/x-protobuf;proto=io.prometheus.write.v2.Request"
 	const exportPath, addPath = "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export", dmtv1connect.TrackerAddValuesProcedure
-	batches := gzipOf(must(proto.Marshal(ingestRequest(batch).Msg)))
+	batches := gzipOf(must(proto.Marshal(ingestRequest(batch))))
 	return map[string]compressedWrite{
 		"remote write 1":  {"/api/v1/write", protobuf, "snappy", writetest.Compressed(series...), 0},
 		"remote write 2":  {"/api/v1/write", v2, "snappy", snappy.Encode(nil, writetest.RequestV2(series...)), 0},
@@ -209,7 +208,7 @@ func TestForward_LeaderLimitsDecompression(t *testing.T) {
 			{"snappy", []byte("not compressed"), "invalid_argument  body"},
 			{"zstd", nil, "unimplemented member_too_old"},
 		} {
-			_, err := peer.Export(t.Context(), connect.NewRequest(&dmtv1.PeerExportRequest{Encoding: tc.encoding, Body: tc.body}))
+			_, err := peer.Export(t.Context(), &dmtv1.PeerExportRequest{Encoding: tc.encoding, Body: tc.body})
 			if got := rejectionOf(err).String(); !strings.HasPrefix(got, tc.want) {
 				t.Errorf("Export of %d bytes of %s = %s (%v), want %s", len(tc.body), tc.encoding, got, err, tc.want)
 			}

@@ -10,7 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
@@ -238,15 +237,12 @@ func (g *Gateway) routes(o Options) []route.Route {
 }
 
 // Status describes the gateway and its clusters.
-func (g *Gateway) Status(
-	ctx context.Context,
-	req *connect.Request[dmtv1.StatusRequest],
-) (*connect.Response[dmtv1.StatusResponse], error) {
-	res, err := g.status(ctx, req.Msg.GetClusters())
+func (g *Gateway) Status(ctx context.Context, req *dmtv1.StatusRequest) (*dmtv1.StatusResponse, error) {
+	res, err := g.status(ctx, req.GetClusters())
 	if err != nil {
 		return nil, g.errMapper.Map(err)
 	}
-	return connect.NewResponse(res), nil
+	return res, nil
 }
 
 func (g *Gateway) status(ctx context.Context, contact string) (*dmtv1.StatusResponse, error) {

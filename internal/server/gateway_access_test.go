@@ -22,7 +22,7 @@ import (
 // setToken gives a cluster a token with a known secret.
 func (a authClient) setToken(t *testing.T, secret string, token *dmtv1.Token) error {
 	hash := tokens.Hash(secret)
-	_, err := a.tracker().SetToken(t.Context(), connect.NewRequest(&dmtv1.SetTokenRequest{Token: token, SecretSha256: hash[:]}))
+	_, err := a.tracker().SetToken(t.Context(), &dmtv1.SetTokenRequest{Token: token, SecretSha256: hash[:]})
 	return err
 }
 
@@ -72,7 +72,7 @@ func TestGateway_EachClusterEnforcesItsTokens(t *testing.T) {
 
 		f := func(secret, metric, reason, text string) {
 			t.Helper()
-			_, err := g.withToken(secret).tracker().Query(t.Context(), connect.NewRequest(&dmtv1.QueryRequest{Metric: metric, Partial: new(true)}))
+			_, err := g.withToken(secret).tracker().Query(t.Context(), &dmtv1.QueryRequest{Metric: metric, Partial: new(true)})
 			wantReason(t, err, reason, text)
 		}
 		f(limited, "lat", "", "")
@@ -98,7 +98,7 @@ func TestGateway_EachClusterEnforcesItsTokens(t *testing.T) {
 				t.Errorf("%s is denied to the admin: %s", path, denial)
 			}
 		}
-		contactNone := connect.NewRequest(&dmtv1.StatusRequest{Clusters: new(api.ContactNone)})
+		contactNone := &dmtv1.StatusRequest{Clusters: new(api.ContactNone)}
 		if status := messageOf(g.tracker().Status(t.Context(), contactNone)).GetGateway(); status == nil || len(status.GetClusters()) > 0 {
 			t.Errorf("status without a token = %v, want a gateway without clusters", status)
 		}
@@ -112,7 +112,7 @@ func TestGateway_EachClusterEnforcesItsTokens(t *testing.T) {
 		if got := prometheus.takeLastRequest(); got != "" {
 			t.Errorf("the limited token reached the upstream with %s", got)
 		}
-		_, err := g.withToken(limited).tracker().AddValues(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: "lat", Values: []int64{1}}))
+		_, err := g.withToken(limited).tracker().AddValues(t.Context(), &dmtv1.AddValuesRequest{Metric: "lat", Values: []int64{1}})
 		if connect.CodeOf(err) != connect.CodePermissionDenied {
 			t.Errorf("write with a read token: %v, want a denial", err)
 		}
@@ -185,7 +185,7 @@ func TestGateway_TLSNeedsAToken(t *testing.T) {
 		})
 		f := func(c authClient, reason string) {
 			t.Helper()
-			_, err := c.tracker().Metrics(t.Context(), connect.NewRequest(new(dmtv1.MetricsRequest)))
+			_, err := c.tracker().Metrics(t.Context(), new(dmtv1.MetricsRequest))
 			wantReason(t, err, reason, "")
 		}
 		withCertificate := loadKeyPair(t, dir, "client").Client()

@@ -124,7 +124,7 @@ func (m *partitionModel) addValues() {
 	}
 	for c, list := range entries {
 		res, err := c.Server(0).Ingest(m.t.Context(), ingestRequest(batchOf(1, 1, list...)))
-		if err != nil || res.Msg.GetResults()[0].GetRefusedCount() > 0 {
+		if err != nil || res.GetResults()[0].GetRefusedCount() > 0 {
 			m.t.Fatalf("ingest: %v, %v", res, err)
 		}
 	}
@@ -171,9 +171,9 @@ func (m *partitionModel) correct() {
 		ctx, tracker := m.t.Context(), dial(m.t, c.Addr(0)).tracker()
 		switch kind {
 		case 0:
-			_, err = tracker.Delete(ctx, connect.NewRequest(&dmtv1.DeleteRequest{Metric: "lat{*}", Nodes: []string{"n0"}, From: from, Align: "outward"}))
+			_, err = tracker.Delete(ctx, &dmtv1.DeleteRequest{Metric: "lat{*}", Nodes: []string{"n0"}, From: from, Align: "outward"})
 		case 1:
-			_, err = tracker.Quarantine(ctx, connect.NewRequest(&dmtv1.QuarantineRequest{Metric: "lat{*}", Nodes: []string{"n0"}, From: from}))
+			_, err = tracker.Quarantine(ctx, &dmtv1.QuarantineRequest{Metric: "lat{*}", Nodes: []string{"n0"}, From: from})
 		}
 		if err != nil {
 			m.t.Fatal(err)
@@ -258,12 +258,12 @@ func acceptBound(isBound **bool, pairs ...*int32) {
 
 func (m *partitionModel) checkQuery(q *dmtv1.QueryRequest) {
 	ctx := m.t.Context()
-	got, gotErr := m.gateway.tracker().Query(ctx, connect.NewRequest(q))
-	want, wantErr := m.one.tracker().Query(ctx, connect.NewRequest(q))
+	got, gotErr := m.gateway.tracker().Query(ctx, q)
+	want, wantErr := m.one.tracker().Query(ctx, q)
 	if !m.sameOutcome(q, gotErr, wantErr) {
 		return
 	}
-	streamed, err := m.gateway.tracker().QueryStream(ctx, connect.NewRequest(q))
+	streamed, err := m.gateway.tracker().QueryStream(ctx, q)
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -274,33 +274,32 @@ func (m *partitionModel) checkQuery(q *dmtv1.QueryRequest) {
 		joined.Results = append(joined.Results, streamed.Msg().GetResults()...)
 	}
 	if m.sameOutcome(q, streamed.Err(), nil) {
-		joined.AppliedIndex = got.Msg.AppliedIndex
-		m.wantEqual(q, joined, got.Msg)
+		joined.AppliedIndex = got.AppliedIndex
+		m.wantEqual(q, joined, got)
 	}
-	g, w := got.Msg, want.Msg
-	for i := range min(len(g.Results), len(w.Results)) {
-		acceptBound(&g.Results[i].NodesUpperBound, &g.Results[i].Nodes, &w.Results[i].Nodes)
+	for i := range min(len(got.Results), len(want.Results)) {
+		acceptBound(&got.Results[i].NodesUpperBound, &got.Results[i].Nodes, &want.Results[i].Nodes)
 	}
-	if a, b := g.Completeness, w.Completeness; a != nil && b != nil {
+	if a, b := got.Completeness, want.Completeness; a != nil && b != nil {
 		acceptBound(&a.NodesUpperBound, &a.Reported, &b.Reported, &a.Expected, &b.Expected)
 	}
-	if notes := prototext.Format(g.GetWarnings()); m.isUnequal != (strings.Contains(notes, "precision 5 of c0") && strings.Contains(notes, "retention of c0")) {
+	if notes := prototext.Format(got.GetWarnings()); m.isUnequal != (strings.Contains(notes, "precision 5 of c0") && strings.Contains(notes, "retention of c0")) {
 		m.t.Errorf("%v: warnings %s, want notes on the settings: %v", q, notes, m.isUnequal)
 	}
-	if _, err := m.parts[0].Server(0).Query(ctx, connect.NewRequest(q)); connect.CodeOf(err) == connect.CodeNotFound {
-		g.Quarantines = w.Quarantines // the rule is in a cluster without the metric
+	if _, err := m.parts[0].Server(0).Query(ctx, q); connect.CodeOf(err) == connect.CodeNotFound {
+		got.Quarantines = want.Quarantines // the rule is in a cluster without the metric
 	}
-	g.AppliedIndex, g.BucketsMerged, g.Warnings = w.AppliedIndex, w.BucketsMerged, w.Warnings
-	m.wantEqual(q, g, w)
+	got.AppliedIndex, got.BucketsMerged, got.Warnings = want.AppliedIndex, want.BucketsMerged, want.Warnings
+	m.wantEqual(q, got, want)
 }
 
 func (m *partitionModel) checkOutliers(q *dmtv1.QueryRequest) {
 	req := &dmtv1.OutliersRequest{Metric: q.Metric, From: q.From, To: q.To, Nodes: q.Nodes, Exclude: q.Exclude, Align: q.Align}
-	got, gotErr := m.gateway.tracker().Outliers(m.t.Context(), connect.NewRequest(req))
-	want, wantErr := m.one.tracker().Outliers(m.t.Context(), connect.NewRequest(req))
+	got, gotErr := m.gateway.tracker().Outliers(m.t.Context(), req)
+	want, wantErr := m.one.tracker().Outliers(m.t.Context(), req)
 	if m.sameOutcome(req, gotErr, wantErr) {
-		got.Msg.AppliedIndex, got.Msg.BucketsMerged, got.Msg.Warnings = want.Msg.AppliedIndex, want.Msg.BucketsMerged, want.Msg.Warnings
-		m.wantEqual(req, got.Msg, want.Msg)
+		got.AppliedIndex, got.BucketsMerged, got.Warnings = want.AppliedIndex, want.BucketsMerged, want.Warnings
+		m.wantEqual(req, got, want)
 	}
 }
 
@@ -309,13 +308,13 @@ func (m *partitionModel) checkExplain(q *dmtv1.QueryRequest) {
 	req := &dmtv1.ExplainRequest{
 		Metric: q.Metric, From: q.From, To: q.To, Quantile: &q.Quantiles[1], Nodes: q.Nodes, Exclude: q.Exclude, Vote: q.Vote, MaxShare: q.MaxShare,
 	}
-	got, gotErr := m.gateway.tracker().Explain(m.t.Context(), connect.NewRequest(req))
-	want, wantErr := m.one.tracker().Explain(m.t.Context(), connect.NewRequest(req))
+	got, gotErr := m.gateway.tracker().Explain(m.t.Context(), req)
+	want, wantErr := m.one.tracker().Explain(m.t.Context(), req)
 	if m.sameOutcome(req, gotErr, wantErr) {
 		certified := func(r *dmtv1.ExplainResponse) proto.Message {
 			return &dmtv1.ExplainResponse{Base: r.Base, Current: r.Current, All: r.All, Units: r.Units}
 		}
-		m.wantEqual(req, certified(got.Msg), certified(want.Msg))
+		m.wantEqual(req, certified(got), certified(want))
 	}
 }
 
@@ -324,7 +323,7 @@ func (m *partitionModel) checkExplain(q *dmtv1.QueryRequest) {
 func (m *partitionModel) checkExport(metric string) {
 	req := &dmtv1.SketchesRequest{Metric: metric, MaxEncoding: 2}
 	export := func(tracker dmtv1connect.TrackerClient) (all []*dmtv1.BucketSketch, _ error) {
-		stream, err := tracker.Sketches(m.t.Context(), connect.NewRequest(req))
+		stream, err := tracker.Sketches(m.t.Context(), req)
 		if err != nil {
 			return nil, err
 		}
@@ -347,19 +346,19 @@ func (m *partitionModel) checkExport(metric string) {
 // checkLists ignores the numbers of buckets, which depend on whether a value arrived after its bucket had expired.
 func (m *partitionModel) checkLists(metric string) {
 	ctx, req := m.t.Context(), &dmtv1.NodesRequest{Metric: metric}
-	got, gotErr := m.gateway.tracker().Nodes(ctx, connect.NewRequest(req))
-	want, wantErr := m.one.tracker().Nodes(ctx, connect.NewRequest(req))
+	got, gotErr := m.gateway.tracker().Nodes(ctx, req)
+	want, wantErr := m.one.tracker().Nodes(ctx, req)
 	if m.sameOutcome(req, gotErr, wantErr) {
-		for _, n := range slices.Concat(got.Msg.Nodes, want.Msg.Nodes) {
+		for _, n := range slices.Concat(got.Nodes, want.Nodes) {
 			n.Buckets = 0
 		}
-		m.wantEqual(req, &dmtv1.NodesResponse{Nodes: got.Msg.Nodes}, &dmtv1.NodesResponse{Nodes: want.Msg.Nodes})
+		m.wantEqual(req, &dmtv1.NodesResponse{Nodes: got.Nodes}, &dmtv1.NodesResponse{Nodes: want.Nodes})
 	}
 	list := &dmtv1.MetricsRequest{Selector: metric}
-	gotList, gotErr := m.gateway.tracker().Metrics(ctx, connect.NewRequest(list))
-	wantList, wantErr := m.one.tracker().Metrics(ctx, connect.NewRequest(list))
+	gotList, gotErr := m.gateway.tracker().Metrics(ctx, list)
+	wantList, wantErr := m.one.tracker().Metrics(ctx, list)
 	if m.sameOutcome(list, gotErr, wantErr) {
-		a, b := gotList.Msg.Metrics, wantList.Msg.Metrics
+		a, b := gotList.Metrics, wantList.Metrics
 		for i := range min(len(a), len(b)) {
 			acceptBound(&a[i].NodesUpperBound, &a[i].Nodes, &b[i].Nodes)
 			a[i].Buckets = b[i].Buckets

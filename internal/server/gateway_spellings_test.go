@@ -6,8 +6,6 @@ import (
 	"slices"
 	"testing"
 
-	"connectrpc.com/connect"
-
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
@@ -21,7 +19,7 @@ func TestBegin_ShowsOnlyTheSpellingsInTheScopeOfTheToken(t *testing.T) {
 		reader := admin.withToken(admin.createToken(t, &dmtv1.Token{Name: "reader", Role: tokens.RoleRead, Metrics: []string{"own*"}}))
 		for _, metric := range []string{"own_ue9_x", "other_ue9_x"} {
 			req := &dmtv1.AddValuesRequest{Metric: metric, Node: "n", Values: []int64{1}}
-			if _, err := admin.tracker().AddValues(t.Context(), connect.NewRequest(req)); err != nil {
+			if _, err := admin.tracker().AddValues(t.Context(), req); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -29,11 +27,11 @@ func TestBegin_ShowsOnlyTheSpellingsInTheScopeOfTheToken(t *testing.T) {
 		f := func(desc string, caller authClient, want ...string) {
 			t.Helper()
 			client := dmtv1connect.NewFederationClient(&http.Client{Transport: caller}, caller.baseURL)
-			res, err := client.Begin(t.Context(), connect.NewRequest(new(dmtv1.BeginRequest)))
+			res, err := client.Begin(t.Context(), new(dmtv1.BeginRequest))
 			if err != nil {
 				t.Fatal(err)
 			}
-			if got := slices.Sorted(maps.Keys(res.Msg.GetSpellings())); !slices.Equal(got, want) {
+			if got := slices.Sorted(maps.Keys(res.GetSpellings())); !slices.Equal(got, want) {
 				t.Errorf("Begin as %s has the spellings %v, want %v", desc, got, want)
 			}
 		}

@@ -15,7 +15,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
 	"github.com/prometheus/prometheus/model/value"
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
@@ -94,11 +93,11 @@ func proxyTo(t *testing.T, address string) http.HandlerFunc {
 }
 
 func countOf(t *testing.T, address string, q *dmtv1.QueryRequest) (uint64, error) {
-	res, err := newAuthClient(t, address, nil).tracker().Query(t.Context(), connect.NewRequest(q))
+	res, err := newAuthClient(t, address, nil).tracker().Query(t.Context(), q)
 	if err != nil {
 		return 0, err
 	}
-	return res.Msg.GetResults()[0].GetCount(), nil
+	return res.GetResults()[0].GetCount(), nil
 }
 
 func wantCount(t *testing.T, address, metric string, want uint64) {
@@ -152,27 +151,27 @@ func TestGateway_NamesAMissingCluster(t *testing.T) {
 						t.Errorf("%T names the missing clusters %q, want far", res, got)
 					}
 				}
-				res, err := c.tracker().Query(ctx, connect.NewRequest(&dmtv1.QueryRequest{Metric: "lat", Partial: partial}))
-				if err != nil || res.Msg.GetResults()[0].GetCount() != 3 {
+				res, err := c.tracker().Query(ctx, &dmtv1.QueryRequest{Metric: "lat", Partial: partial})
+				if err != nil || res.GetResults()[0].GetCount() != 3 {
 					t.Fatalf("partial query = %v, %v, want 3 values", res, err)
 				}
-				wantMissing(res.Msg)
-				wantMissing(messageOf(c.tracker().Query(ctx, connect.NewRequest(&dmtv1.QueryRequest{Metric: "only_far", Partial: partial}))))
-				wantMissing(messageOf(c.tracker().Outliers(ctx, connect.NewRequest(&dmtv1.OutliersRequest{Metric: "lat", Partial: partial}))))
+				wantMissing(res)
+				wantMissing(messageOf(c.tracker().Query(ctx, &dmtv1.QueryRequest{Metric: "only_far", Partial: partial})))
+				wantMissing(messageOf(c.tracker().Outliers(ctx, &dmtv1.OutliersRequest{Metric: "lat", Partial: partial})))
 				for _, metric := range []string{"lat", "only_far"} {
 					explain := &dmtv1.ExplainRequest{Metric: metric, Last: "1h", Partial: partial}
-					wantMissing(messageOf(c.tracker().Explain(ctx, connect.NewRequest(explain))))
+					wantMissing(messageOf(c.tracker().Explain(ctx, explain)))
 				}
-				wantMissing(messageOf(c.tracker().Metrics(ctx, connect.NewRequest(&dmtv1.MetricsRequest{Partial: partial}))))
-				wantMissing(messageOf(c.tracker().Nodes(ctx, connect.NewRequest(&dmtv1.NodesRequest{Metric: "lat", Partial: partial}))))
-				nodes, err := c.tracker().NodesStream(ctx, connect.NewRequest(&dmtv1.NodesRequest{Metric: "only_far", Partial: partial}))
+				wantMissing(messageOf(c.tracker().Metrics(ctx, &dmtv1.MetricsRequest{Partial: partial})))
+				wantMissing(messageOf(c.tracker().Nodes(ctx, &dmtv1.NodesRequest{Metric: "lat", Partial: partial})))
+				nodes, err := c.tracker().NodesStream(ctx, &dmtv1.NodesRequest{Metric: "only_far", Partial: partial})
 				if err != nil || !nodes.Receive() || nodes.Msg().GetAppliedIndex() == 0 {
 					t.Fatalf("the list of no nodes has no final message: %v", err)
 				}
 				wantMissing(nodes.Msg())
 				nodes.Close()
 
-				export, err := c.tracker().Sketches(ctx, connect.NewRequest(&dmtv1.SketchesRequest{Metric: "lat"}))
+				export, err := c.tracker().Sketches(ctx, &dmtv1.SketchesRequest{Metric: "lat"})
 				if err != nil || export.Receive() {
 					t.Fatalf("the export has begun, or failed with %v", err)
 				}
@@ -219,11 +218,11 @@ func TestGateway_NamesAMissingCluster(t *testing.T) {
 }
 
 // messageOf returns nil after an error.
-func messageOf[T any](res *connect.Response[T], err error) *T {
+func messageOf[T any](res *T, err error) *T {
 	if err != nil {
 		return nil
 	}
-	return res.Msg
+	return res
 }
 
 func TestGateway_RejectsClustersThatCannotBeMerged(t *testing.T) {
@@ -235,7 +234,7 @@ func TestGateway_RejectsClustersThatCannotBeMerged(t *testing.T) {
 			g := startGateway(t, withCluster("other", addresses...), a)
 			_, err := countOf(t, g.Addr(), &dmtv1.QueryRequest{Metric: "lat", Partial: new(true)})
 			wantReason(t, err, reason, text)
-			status := messageOf(dial(t, g.Addr()).tracker().Status(t.Context(), connect.NewRequest(new(dmtv1.StatusRequest))))
+			status := messageOf(dial(t, g.Addr()).tracker().Status(t.Context(), new(dmtv1.StatusRequest)))
 			if !slices.Equal(status.GetAlarms(), []string{reason}) {
 				t.Errorf("alarms = %q, want %s", status.GetAlarms(), reason)
 			}
@@ -263,7 +262,7 @@ func TestGateway_ReadsWhatWasAcknowledgedWhileMembersFail(t *testing.T) {
 			}
 			time.Sleep(5 * time.Second)
 			req := &dmtv1.AddValuesRequest{Metric: "lat", Node: "web-1", Values: []int64{1}}
-			if _, err := c.Server((victim+1)%3).AddValues(t.Context(), connect.NewRequest(req)); err != nil {
+			if _, err := c.Server((victim+1)%3).AddValues(t.Context(), req); err != nil {
 				t.Fatal(err)
 			}
 			total++
@@ -305,7 +304,7 @@ func TestGateway_ClusterLabel(t *testing.T) {
 		wantCount(t, c.address, `lat{dmt_cluster="c1"}`, 2)
 		q := &dmtv1.QueryRequest{Metric: `lat{dmt_cluster=~"c.*"}`, GroupBy: []string{api.ClusterLabel}}
 		var got []string
-		for _, r := range messageOf(c.tracker().Query(t.Context(), connect.NewRequest(q))).GetResults() {
+		for _, r := range messageOf(c.tracker().Query(t.Context(), q)).GetResults() {
 			got = append(got, fmt.Sprint(r.GetLabels().AsMap()[api.ClusterLabel], "=", r.GetCount()))
 		}
 		if !slices.Equal(got, []string{"c0=1", "c1=2"}) {
@@ -333,7 +332,7 @@ func TestGateway_WatchSeesEveryCluster(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		tracker := newAuthClient(t, startGateway(t, nil, a, b).Addr(), nil).tracker()
-		watch, err := tracker.Watch(ctx, connect.NewRequest(&dmtv1.WatchRequest{Query: &dmtv1.QueryRequest{Metric: "lat"}}))
+		watch, err := tracker.Watch(ctx, &dmtv1.WatchRequest{Query: &dmtv1.QueryRequest{Metric: "lat"}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -470,7 +469,7 @@ func TestGateway_MovedNodeIsMissingUnlessItEndedLast(t *testing.T) {
 		scrape(a, "moved", now-1100, false)
 		scrape(b, "moved", now-200, false)
 		q := &dmtv1.QueryRequest{Metric: "http{*}", From: fmt.Sprint(now - 600), To: fmt.Sprint(now)}
-		c := messageOf(dial(t, startGateway(t, nil, a, b).Addr()).tracker().Query(t.Context(), connect.NewRequest(q))).GetCompleteness()
+		c := messageOf(dial(t, startGateway(t, nil, a, b).Addr()).tracker().Query(t.Context(), q)).GetCompleteness()
 		if list := c.GetMissingNodes(); len(list) != 1 || list[0].GetNode() != "died" {
 			t.Errorf("completeness = %v, want only the node died to be missing", c)
 		}
@@ -486,11 +485,11 @@ func TestGateway_NamesSeriesThatAreLiveInTwoClusters(t *testing.T) {
 		addAt(t, b, "other", "web-1", now-50, 1)
 		addAt(t, a, "lat", "web-2", now-3600, 1) // it has moved
 		tracker := dial(t, startGateway(t, nil, a, b).Addr()).tracker()
-		res, err := tracker.SharedSeries(t.Context(), connect.NewRequest(new(dmtv1.SharedSeriesRequest)))
+		res, err := tracker.SharedSeries(t.Context(), new(dmtv1.SharedSeriesRequest))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if list := res.Msg.GetSeries(); len(list) != 1 || fmt.Sprintln(list[0].Metric, list[0].Node, list[0].Clusters) != "lat web-1 [c0 c1]\n" {
+		if list := res.GetSeries(); len(list) != 1 || fmt.Sprintln(list[0].Metric, list[0].Node, list[0].Clusters) != "lat web-1 [c0 c1]\n" {
 			t.Errorf("shared series = %v, want lat of web-1 in c0 and c1", list)
 		}
 	})

@@ -52,7 +52,7 @@ func TestGateway_WritesGoToOneCluster(t *testing.T) {
 		write := func(address string, rpcReason string, httpStatus int, grpcStatus string) {
 			t.Helper()
 			req := &dmtv1.AddValuesRequest{Metric: "lat", Node: "rpc", Values: []int64{1}}
-			_, err := newAuthClient(t, address, nil).tracker().AddValues(t.Context(), connect.NewRequest(req))
+			_, err := newAuthClient(t, address, nil).tracker().AddValues(t.Context(), req)
 			wantReason(t, err, rpcReason, "")
 			export := func(node string) []byte {
 				const delta = metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_DELTA
@@ -91,8 +91,8 @@ func TestGateway_WritesGoToOneCluster(t *testing.T) {
 			home.Kill(i)
 		}
 		write(g.Addr(), api.ReasonClusterUnavailable, http.StatusServiceUnavailable, "14")
-		res, err := dial(t, other.Addr(0)).tracker().Metrics(t.Context(), connect.NewRequest(new(dmtv1.MetricsRequest)))
-		if err != nil || len(res.Msg.GetMetrics()) > 0 {
+		res, err := dial(t, other.Addr(0)).tracker().Metrics(t.Context(), new(dmtv1.MetricsRequest))
+		if err != nil || len(res.GetMetrics()) > 0 {
 			t.Errorf("the other cluster lists %v, %v, want no metrics", res, err)
 		}
 	})
@@ -157,7 +157,7 @@ func TestGateway_RefusesAdministration(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		a, b := startTwoClusters(t)
 		c := dial(t, startGateway(t, nil, a, b).Addr())
-		_, err := c.tracker().Delete(t.Context(), connect.NewRequest(&dmtv1.DeleteRequest{Metric: "lat"}))
+		_, err := c.tracker().Delete(t.Context(), &dmtv1.DeleteRequest{Metric: "lat"})
 		wantReason(t, err, api.ReasonGateway, "dmt delete ... --addr "+b.Addr(0))
 		wantCount(t, c.address, "lat", 3)
 		methods := dmtv1.File_dmt_v1_tracker_proto.Services().ByName("Tracker").Methods()

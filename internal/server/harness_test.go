@@ -214,6 +214,6 @@ func batchOf(producer byte, seq uint64, entries ...*dmtv1.Entry) *dmtv1.Batch {
 	}
 }
 
-func ingestRequest(batches ...*dmtv1.Batch) *connect.Request[dmtv1.IngestRequest] {
-	return connect.NewRequest(&dmtv1.IngestRequest{Batches: batches})
+func ingestRequest(batches ...*dmtv1.Batch) *dmtv1.IngestRequest {
+	return &dmtv1.IngestRequest{Batches: batches}
 }

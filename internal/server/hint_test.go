@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
@@ -59,7 +58,7 @@ func TestHints_AreTheSameOnMemberAndGateway(t *testing.T) {
 				f(method, `{"metric":"old","last":"10m"}`, http.StatusOK, `"further_labels"`)
 			}
 
-			request := connect.NewRequest(&dmtv1.QueryRequest{Metric: "x{*}", By: "node", GroupBy: []string{"jb"}})
+			request := &dmtv1.QueryRequest{Metric: "x{*}", By: "node", GroupBy: []string{"jb"}}
 			stream, err := newAuthClient(t, address, nil).tracker().QueryStream(t.Context(), request)
 			if err != nil || !stream.Receive() {
 				t.Fatalf("QueryStream at %s has no header: %v", address, err)
@@ -72,7 +71,7 @@ func TestHints_AreTheSameOnMemberAndGateway(t *testing.T) {
 
 		// A hint keeps the selected clusters.
 		tracker := newAuthClient(t, gateway, nil).tracker()
-		_, err := tracker.Query(t.Context(), connect.NewRequest(&dmtv1.QueryRequest{Metric: `x{dmt_cluster="c0",job="b"}`}))
+		_, err := tracker.Query(t.Context(), &dmtv1.QueryRequest{Metric: `x{dmt_cluster="c0",job="b"}`})
 		wantReason(t, err, api.ReasonUnknownMetric, `query 'x{dmt_cluster="c0",*}'`)
 	})
 }
@@ -91,7 +90,7 @@ func TestHints_StayInTheScopeOfTheToken(t *testing.T) {
 		for _, server := range []authClient{member, newAuthClient(t, startGateway(t, nil, c).Addr(), nil)} {
 			for _, metric := range []string{"secret", "secret_bucket", `secret{a="b"}`, `secret_sum{a="b"}`} {
 				for secret, wantsHint := range map[string]bool{admin: true, limited: false} {
-					request := connect.NewRequest(&dmtv1.QueryRequest{Metric: metric})
+					request := &dmtv1.QueryRequest{Metric: metric}
 					_, err := server.withToken(secret).tracker().Query(t.Context(), request)
 					if hasHint := strings.Contains(fmt.Sprint(err), "secret{*}"); err == nil || hasHint != wantsHint {
 						t.Errorf("Query(%s) = %v, want a hint: %t", metric, err, wantsHint)
@@ -100,8 +99,8 @@ func TestHints_StayInTheScopeOfTheToken(t *testing.T) {
 						t.Errorf("Query(%s) has the detail %v, want a hint: %t", metric, detail, wantsHint)
 					}
 
-					list, err := server.withToken(secret).tracker().Metrics(t.Context(), connect.NewRequest(&dmtv1.MetricsRequest{Selector: metric}))
-					if err != nil || (list.Msg.GetHint() != nil) != wantsHint {
+					list, err := server.withToken(secret).tracker().Metrics(t.Context(), &dmtv1.MetricsRequest{Selector: metric})
+					if err != nil || (list.GetHint() != nil) != wantsHint {
 						t.Errorf("Metrics(%s) = %v, %v; want a hint: %t", metric, list, err, wantsHint)
 					}
 				}
@@ -120,7 +119,7 @@ func TestHints_GatewayTellsThatOneClusterHasQuarantinedAll(t *testing.T) {
 		}
 
 		for _, gateway := range []string{startGateway(t, nil, a, b).Addr(), startGateway(t, nil, b, a).Addr()} {
-			_, err := newAuthClient(t, gateway, nil).tracker().Query(t.Context(), connect.NewRequest(&dmtv1.QueryRequest{Metric: "hidden"}))
+			_, err := newAuthClient(t, gateway, nil).tracker().Query(t.Context(), &dmtv1.QueryRequest{Metric: "hidden"})
 			wantReason(t, err, api.ReasonUnknownMetric, "all of its values are quarantined")
 		}
 	})
@@ -173,7 +172,7 @@ func readEveryWay(t *testing.T, a authClient, q *dmtv1.QueryRequest) map[string]
 	}
 	texts := map[string]string{"Query": a.call(t, "Query", string(body)), "Explain": a.call(t, "Explain", string(body))}
 
-	stream, err := a.tracker().QueryStream(t.Context(), connect.NewRequest(q))
+	stream, err := a.tracker().QueryStream(t.Context(), q)
 	if err != nil || !stream.Receive() {
 		t.Fatalf("QueryStream(%v) has no header: %v", q, err)
 	}
@@ -186,7 +185,7 @@ func readEveryWay(t *testing.T, a authClient, q *dmtv1.QueryRequest) map[string]
 	texts["Outliers"] = a.call(t, "Outliers", string(body))
 
 	request := &dmtv1.SketchesRequest{Metric: q.GetMetric(), Nodes: q.GetNodes(), NodeSyntax: q.NodeSyntax}
-	sketches, err := a.tracker().Sketches(t.Context(), connect.NewRequest(request))
+	sketches, err := a.tracker().Sketches(t.Context(), request)
 	if err != nil {
 		t.Fatal(err)
 	}

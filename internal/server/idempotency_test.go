@@ -10,8 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
@@ -124,10 +122,10 @@ func addWithIDs(t testing.TB, srv *server.Server, callers, calls, times int) {
 		wg.Go(func() {
 			for k := range calls {
 				for n := range times {
-					res, err := tracker.AddValues(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{
+					res, err := tracker.AddValues(t.Context(), &dmtv1.AddValuesRequest{
 						Metric: "m", Node: fmt.Sprint("node-", i), Values: []int64{int64(k)}, RequestId: fmt.Sprint(i, "/", k),
-					}))
-					if err != nil || res.Msg.GetCount() != 1 || res.Msg.GetDuplicate() != (n > 0) {
+					})
+					if err != nil || res.GetCount() != 1 || res.GetDuplicate() != (n > 0) {
 						if failed.Add(1) < 5 {
 							t.Errorf("call %d of caller %d, sent %d times before = %v, %v", k, i, n, res, err)
 						}

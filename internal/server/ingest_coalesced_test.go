@@ -40,7 +40,7 @@ func TestIngest_CoalescedRequestsAreIndependent(t *testing.T) {
 						t.Errorf("client %d, batch %d: %v", i, seq, err)
 						return
 					}
-					r := res.Msg.GetResults()[0]
+					r := res.GetResults()[0]
 					// A member resends a batch when the leader changes. The response then has only
 					// the number of rejected entries.
 					repeated := r.GetStatus() == dmtv1.BatchResult_DUPLICATE && r.GetRefusedCount() == 1
@@ -80,16 +80,16 @@ func TestPeerIngest_ValidatesForwardedRequests(t *testing.T) {
 		f := func(member int, want string, reqs ...*dmtv1.IngestRequest) []*dmtv1.PeerIngestAnswer {
 			t.Helper()
 			peer := dmtv1connect.NewPeerClient(httpClient(t), "http://"+cluster.Addr(member))
-			res, err := peer.Ingest(t.Context(), connect.NewRequest(&dmtv1.PeerIngestRequest{Requests: reqs}))
+			res, err := peer.Ingest(t.Context(), &dmtv1.PeerIngestRequest{Requests: reqs})
 			if got := rejectionOf(err).String(); got != want {
 				t.Errorf("%d requests: %s, want %s", len(reqs), got, want)
 			}
 			if err != nil {
 				return nil
 			}
-			return res.Msg.GetAnswers()
+			return res.GetAnswers()
 		}
-		good := ingestRequest(batchOf(1, 1, entry(t, "m", "a", 1))).Msg
+		good := ingestRequest(batchOf(1, 1, entry(t, "m", "a", 1)))
 		leader := cluster.Leader()
 		f(leader, "ok  ")
 		f(leader, "invalid_argument empty batches", good, &dmtv1.IngestRequest{})
@@ -97,7 +97,7 @@ func TestPeerIngest_ValidatesForwardedRequests(t *testing.T) {
 		f(cluster.Follower(), "unavailable no_leader ", good)
 		corrupt := entry(t, "m", "a", 1)
 		corrupt.Sketch = corrupt.Sketch[1:]
-		results := f(leader, "ok  ", good, ingestRequest(batchOf(2, 1, corrupt)).Msg)
+		results := f(leader, "ok  ", good, ingestRequest(batchOf(2, 1, corrupt)))
 		if len(results) != 2 || len(results[0].GetResponse().GetResults()) != 1 {
 			t.Fatalf("results %v, want two, the first with one result", results)
 		}
@@ -130,7 +130,7 @@ func TestIngest_EveryMemberRequestsTheSendSpread(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				got = res.Msg.GetSendSpreadMs()
+				got = res.GetSendSpreadMs()
 			}
 			if got != wantMs {
 				t.Errorf("step %d, %d producers: spread of %d ms, want %d", seq, producers, got, wantMs)

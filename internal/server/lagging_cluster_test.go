@@ -11,8 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
@@ -137,7 +135,7 @@ func (c *laggingCluster) createToken(name, secret string) {
 	hash := tokens.Hash(secret)
 	req := &dmtv1.SetTokenRequest{Token: &dmtv1.Token{Name: name, Role: "admin"}, SecretSha256: hash[:]}
 
-	_, err := c.leader.SetToken(c.t.Context(), connect.NewRequest(req))
+	_, err := c.leader.SetToken(c.t.Context(), req)
 	c.must(err)
 }
 
@@ -158,10 +156,10 @@ func (c *laggingCluster) lagAndWrite() {
 	c.must(err)
 
 	quarantine := &dmtv1.QuarantineRequest{Metric: `lat{route="old"}`, Nodes: []string{"absent-*"}, Reason: "fresh-reason"}
-	_, err = c.leader.Quarantine(ctx, connect.NewRequest(quarantine))
+	_, err = c.leader.Quarantine(ctx, quarantine)
 	c.must(err)
 
-	_, err = c.leader.SetRetention(ctx, connect.NewRequest(&dmtv1.SetRetentionRequest{Retention: "standard"}))
+	_, err = c.leader.SetRetention(ctx, &dmtv1.SetRetentionRequest{Retention: "standard"})
 	c.must(err)
 
 	c.lastIndex, _ = node.Store().Applied()
@@ -187,7 +185,7 @@ func (c *laggingCluster) beginAtLeader() *dmtv1.BeginResponse {
 	c.t.Helper()
 	client := dmtv1connect.NewFederationClient(c.client, "http://"+c.leader.Addr())
 
-	res, err := client.Begin(c.t.Context(), connect.NewRequest(new(dmtv1.BeginRequest)))
+	res, err := client.Begin(c.t.Context(), new(dmtv1.BeginRequest))
 	c.must(err)
-	return res.Msg
+	return res
 }

@@ -148,7 +148,7 @@ func TestHealth_BeforeBootstrap(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), 4*time.Second)
 		defer cancel()
-		_, err = c.tracker().AddValues(ctx, connect.NewRequest(&dmtv1.AddValuesRequest{Metric: "m", Node: "a", Values: []int64{1}}))
+		_, err = c.tracker().AddValues(ctx, &dmtv1.AddValuesRequest{Metric: "m", Node: "a", Values: []int64{1}})
 		if got, want := rejectionOf(err).String(), "unavailable no_leader "; got != want {
 			t.Errorf("AddValues = %s, want %s", got, want)
 		}

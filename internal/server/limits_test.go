@@ -7,8 +7,6 @@ import (
 	"sync"
 	"testing"
 
-	"connectrpc.com/connect"
-
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
@@ -136,7 +134,7 @@ func TestLimits_OneNameCannotBlockOthers(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			return res.Msg.Results[0].Accepted
+			return res.Results[0].Accepted
 		}
 		if n := add(150, `paths_us{path="/%d"}`); n != 100 {
 			t.Errorf("%d metrics of one name are accepted, want 100", n)
@@ -146,17 +144,17 @@ func TestLimits_OneNameCannotBlockOthers(t *testing.T) {
 		}
 		status := func() string {
 			t.Helper()
-			res, err := tracker.Status(t.Context(), connect.NewRequest(&dmtv1.StatusRequest{}))
+			res, err := tracker.Status(t.Context(), &dmtv1.StatusRequest{})
 			if err != nil {
 				t.Fatal(err)
 			}
-			return fmt.Sprint(res.Msg.AlarmDetails)
+			return fmt.Sprint(res.AlarmDetails)
 		}
 		if got := status(); !strings.Contains(got, "100 of them are label sets of paths_us") {
 			t.Errorf("alarms are %s, want one that names paths_us", got)
 		}
 		for i := range 100 {
-			if _, err := tracker.Delete(t.Context(), connect.NewRequest(&dmtv1.DeleteRequest{Metric: fmt.Sprintf(`paths_us{path="/%d"}`, i), WholeMetric: true})); err != nil {
+			if _, err := tracker.Delete(t.Context(), &dmtv1.DeleteRequest{Metric: fmt.Sprintf(`paths_us{path="/%d"}`, i), WholeMetric: true}); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -5,8 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"connectrpc.com/connect"
-
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 )
@@ -27,29 +25,29 @@ func TestMaintenance_RejectsUnknownIDs(t *testing.T) {
 		}
 		unknownID := strings.Repeat("ab", 16)
 		for _, id := range []string{"", "x", strings.Repeat("g", 32), unknownID + "00"} {
-			_, err := tracker.Verification(ctx, connect.NewRequest(&dmtv1.VerificationRequest{Id: id}))
+			_, err := tracker.Verification(ctx, &dmtv1.VerificationRequest{Id: id})
 			f("Verification "+id, err, "invalid_argument bad_id id")
-			_, err = peer.Verification(ctx, connect.NewRequest(&dmtv1.PeerVerificationRequest{ClusterId: cluster.Server(0).Node().ClusterID(), Id: id}))
+			_, err = peer.Verification(ctx, &dmtv1.PeerVerificationRequest{ClusterId: cluster.Server(0).Node().ClusterID(), Id: id})
 			f("a member's Verification "+id, err, "invalid_argument bad_id id")
 		}
-		_, err := tracker.Verification(ctx, connect.NewRequest(&dmtv1.VerificationRequest{Id: unknownID}))
+		_, err := tracker.Verification(ctx, &dmtv1.VerificationRequest{Id: unknownID})
 		f("Verification of an unknown ID", err, "not_found unknown_verification id")
-		_, err = peer.Verification(ctx, connect.NewRequest(&dmtv1.PeerVerificationRequest{ClusterId: "other", Id: unknownID}))
+		_, err = peer.Verification(ctx, &dmtv1.PeerVerificationRequest{ClusterId: "other", Id: unknownID})
 		f("Verification of another cluster", err, "failed_precondition cluster_id cluster_id")
-		_, err = tracker.Compact(ctx, connect.NewRequest(&dmtv1.CompactRequest{Run: 7}))
+		_, err = tracker.Compact(ctx, &dmtv1.CompactRequest{Run: 7})
 		f("Compact run 7", err, "not_found unknown_run run")
 
-		begun, err := tracker.Verify(ctx, connect.NewRequest(&dmtv1.VerifyRequest{}))
+		begun, err := tracker.Verify(ctx, &dmtv1.VerifyRequest{})
 		f("Verify", err, "ok  ")
 		if err == nil {
-			_, err = tracker.Verification(ctx, connect.NewRequest(&dmtv1.VerificationRequest{Id: begun.Msg.GetId()}))
+			_, err = tracker.Verification(ctx, &dmtv1.VerificationRequest{Id: begun.GetId()})
 			f("Verification", err, "ok  ")
 		}
 		for run := uint64(1); run <= 2; run++ { // the second request starts a new compaction
-			res, err := tracker.Compact(ctx, connect.NewRequest(&dmtv1.CompactRequest{}))
+			res, err := tracker.Compact(ctx, &dmtv1.CompactRequest{})
 			f("Compact", err, "ok  ")
-			if err == nil && (res.Msg.GetRun() != run || res.Msg.GetDone() && res.Msg.GetBytesBefore() == 0) {
-				t.Errorf("Compact returns %v, want run %d", res.Msg, run)
+			if err == nil && (res.GetRun() != run || res.GetDone() && res.GetBytesBefore() == 0) {
+				t.Errorf("Compact returns %v, want run %d", res, run)
 			}
 		}
 	})

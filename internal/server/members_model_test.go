@@ -90,7 +90,7 @@ func (m *membersModel) addHistory() {
 	}
 
 	res, err := m.readers[0].tracker().Ingest(m.t.Context(), ingestRequest(batchOf(1, 1, m.added...)))
-	if err != nil || res.Msg.GetResults()[0].GetRefusedCount() > 0 {
+	if err != nil || res.GetResults()[0].GetRefusedCount() > 0 {
 		m.t.Fatalf("ingest: %v, %v", res, err)
 	}
 }
@@ -129,7 +129,7 @@ func (m *membersModel) addScrapes(halfway func()) {
 func (m *membersModel) deleteOldValues() {
 	to := window.Hour.Floor(m.now) - 3600
 	req := &dmtv1.DeleteRequest{Metric: "lat{*}", Nodes: []string{"n0"}, To: fmt.Sprint(to)}
-	if _, err := m.readers[0].tracker().Delete(m.t.Context(), connect.NewRequest(req)); err != nil {
+	if _, err := m.readers[0].tracker().Delete(m.t.Context(), req); err != nil {
 		m.t.Fatal(err)
 	}
 	m.added = slices.DeleteFunc(m.added, func(e *dmtv1.Entry) bool { return e.Node == "n0" && e.Start < to })
@@ -143,7 +143,7 @@ func (m *membersModel) expire(byRule bool) {
 	if byRule {
 		m.nodeCutoff = m.fleetCutoff
 		rule := &dmtv1.RetentionRule{Pattern: "lat", MaxAge: "3h"}
-		_, err = tracker.SetRetentionRule(ctx, connect.NewRequest(&dmtv1.SetRetentionRuleRequest{Rule: rule}))
+		_, err = tracker.SetRetentionRule(ctx, &dmtv1.SetRetentionRuleRequest{Rule: rule})
 	} else {
 		m.nodeCutoff = m.fleetCutoff + 3600
 		var tiers window.Tiers
@@ -200,15 +200,15 @@ func joinStream[T any, M interface {
 	return all, stream.Err()
 }
 
-func bodyOf[T any](res *connect.Response[T], err error) (*T, error) { return messageOf(res, err), err }
+func bodyOf[T any](res *T, err error) (*T, error) { return messageOf(res, err), err }
 
 func (m *membersModel) checkQuery(q *dmtv1.QueryRequest) {
 	ctx := m.t.Context()
 	res := wantSame(m, q, func(c *testClient) (*dmtv1.QueryResponse, error) {
-		return bodyOf(c.tracker().Query(ctx, connect.NewRequest(q)))
+		return bodyOf(c.tracker().Query(ctx, q))
 	})
 	streamed := wantSame(m, q, func(c *testClient) (*dmtv1.QueryResponse, error) {
-		all, err := joinStream(c.tracker().QueryStream(ctx, connect.NewRequest(q)))
+		all, err := joinStream(c.tracker().QueryStream(ctx, q))
 		if err != nil {
 			return nil, err
 		}
@@ -287,7 +287,7 @@ func (m *membersModel) checkOtherReads(q *dmtv1.QueryRequest) {
 	ctx := m.t.Context()
 	outliers := &dmtv1.OutliersRequest{Metric: q.Metric, From: q.From, To: q.To, Nodes: q.Nodes, Exclude: q.Exclude}
 	ranked := wantSame(m, outliers, func(c *testClient) (*dmtv1.OutliersResponse, error) {
-		return bodyOf(c.tracker().Outliers(ctx, connect.NewRequest(outliers)))
+		return bodyOf(c.tracker().Outliers(ctx, outliers))
 	})
 	hasExpired := ranked.GetExpiredBefore() != nil
 	m.wantWarning(outliers, hasExpired, ranked.GetWarnings())
@@ -295,13 +295,13 @@ func (m *membersModel) checkOtherReads(q *dmtv1.QueryRequest) {
 	// The next two read the same rows as Outliers.
 	export := &dmtv1.SketchesRequest{Metric: q.Metric, From: q.From, To: q.To, Nodes: q.Nodes, Exclude: q.Exclude, MaxEncoding: 2}
 	exported := wantSame(m, export, func(c *testClient) (*dmtv1.SketchesResponse, error) {
-		return joinStream(c.tracker().Sketches(ctx, connect.NewRequest(export)))
+		return joinStream(c.tracker().Sketches(ctx, export))
 	})
 	m.wantWarning(export, hasExpired, exported.GetWarnings())
 
 	explain := &dmtv1.ExplainRequest{Metric: q.Metric, From: q.From, To: q.To, Nodes: q.Nodes, Exclude: q.Exclude}
 	explained := wantSame(m, explain, func(c *testClient) (*dmtv1.ExplainResponse, error) {
-		return bodyOf(c.tracker().Explain(ctx, connect.NewRequest(explain)))
+		return bodyOf(c.tracker().Explain(ctx, explain))
 	})
 	if explained != nil {
 		if got := explained.GetCurrent().GetExpiredBefore(); !proto.Equal(got, ranked.GetExpiredBefore()) {
@@ -312,7 +312,7 @@ func (m *membersModel) checkOtherReads(q *dmtv1.QueryRequest) {
 
 	nodes := &dmtv1.NodesRequest{Metric: q.Metric}
 	wantSame(m, nodes, func(c *testClient) (*dmtv1.NodesResponse, error) {
-		return bodyOf(c.tracker().Nodes(ctx, connect.NewRequest(nodes)))
+		return bodyOf(c.tracker().Nodes(ctx, nodes))
 	})
 
 	if q.From == "" {
@@ -320,7 +320,7 @@ func (m *membersModel) checkOtherReads(q *dmtv1.QueryRequest) {
 	}
 	changes := &dmtv1.ChangesRequest{From: q.From, To: q.To}
 	wantSame(m, changes, func(c *testClient) (*dmtv1.ChangesResponse, error) {
-		return bodyOf(c.tracker().Changes(ctx, connect.NewRequest(changes)))
+		return bodyOf(c.tracker().Changes(ctx, changes))
 	})
 	m.checkPage(url.Values{"metric": {q.Metric}, "from": {q.From}, "to": {q.To}})
 }
@@ -330,7 +330,7 @@ var pageProblem = regexp.MustCompile(`<p class="bad">[^<]*`)
 // checkPage compares the warnings of the metric page.
 func (m *membersModel) checkPage(form url.Values) {
 	q := &dmtv1.QueryRequest{Metric: form.Get("metric"), From: form.Get("from"), To: form.Get("to")}
-	res := messageOf(m.readers[0].tracker().Query(m.t.Context(), connect.NewRequest(q)))
+	res := messageOf(m.readers[0].tracker().Query(m.t.Context(), q))
 
 	var want []string
 	for i, reader := range m.readers {

@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	dto "github.com/prometheus/client_model/go"
@@ -44,10 +43,10 @@ func startExercisedCluster(t *testing.T) (*clustertest.Cluster, *server.Server) 
 	if _, err := c.Ingest(context.Background(), ingestRequest(batchOf(1, 2, entry(t, "m", "d", 6)))); err == nil {
 		t.Fatal("different content under a used sequence number was accepted")
 	}
-	if _, err := c.Query(context.Background(), connect.NewRequest(&dmtv1.QueryRequest{Metric: "m", Read: "stale"})); err != nil {
+	if _, err := c.Query(context.Background(), &dmtv1.QueryRequest{Metric: "m", Read: "stale"}); err != nil {
 		t.Fatalf("Query: %v", err)
 	}
-	if _, err := c.Query(context.Background(), connect.NewRequest(&dmtv1.QueryRequest{Metric: "none"})); err == nil {
+	if _, err := c.Query(context.Background(), &dmtv1.QueryRequest{Metric: "none"}); err == nil {
 		t.Fatal("a query of an unknown metric succeeded")
 	}
 	if err := leader.Node().Store().Flush(context.Background()); err != nil {
@@ -157,7 +156,7 @@ func TestMetrics_HaveNoClientChosenLabels(t *testing.T) {
 				t.Fatal(err)
 			}
 			// the query is recorded in the metrics even if it fails
-			_, _ = c.Query(context.Background(), connect.NewRequest(&dmtv1.QueryRequest{Metric: name, Read: "stale"}))
+			_, _ = c.Query(context.Background(), &dmtv1.QueryRequest{Metric: name, Read: "stale"})
 		}
 		// Allow a few new series, because members may call an RPC on each other for the first time
 		// meanwhile.

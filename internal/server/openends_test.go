@@ -10,8 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/internal/api"
@@ -112,29 +110,29 @@ func TestOpenEnds_OlderClients(t *testing.T) {
 		cluster, _ := startClassicCluster(t)
 		base, q := "http://"+cluster.Addr(0), &dmtv1.QueryRequest{Metric: "lat", Last: "1h", Quantiles: []float64{0, 1}}
 		binary := dmtv1connect.NewTrackerClient(httpClient(t), base)
-		res, err := binary.Query(t.Context(), connect.NewRequest(q))
+		res, err := binary.Query(t.Context(), q)
 		if err != nil {
 			t.Fatal(err)
 		}
-		r := res.Msg.GetResults()[0]
+		r := res.GetResults()[0]
 		for i, v := range []float64{
-			-r.GetMin().GetNumberValue(), r.GetMax().GetNumberValue(), res.Msg.GetCompleteness().GetMedianUpper().GetNumberValue(),
+			-r.GetMin().GetNumberValue(), r.GetMax().GetNumberValue(), res.GetCompleteness().GetMedianUpper().GetNumberValue(),
 			-r.GetEstimates()[0].GetLower().GetNumberValue(), r.GetEstimates()[1].GetUpper().GetNumberValue(),
 		} {
 			if v != math.MaxFloat64 {
 				t.Errorf("open end %d has the magnitude %v in protobuf, want the largest float64", i, v)
 			}
 		}
-		text, err := dmtv1connect.NewTrackerClient(httpClient(t), base, api.JSON()).Query(t.Context(), connect.NewRequest(q))
+		text, err := dmtv1connect.NewTrackerClient(httpClient(t), base, api.JSON()).Query(t.Context(), q)
 		if err != nil {
 			t.Fatal(err)
 		}
-		fromBinary, _ := api.AnswerFromProto(res.Msg)
-		if fromText, err := api.AnswerFromProto(text.Msg); err != nil || !reflect.DeepEqual(fromText, fromBinary) {
+		fromBinary, _ := api.AnswerFromProto(res)
+		if fromText, err := api.AnswerFromProto(text); err != nil || !reflect.DeepEqual(fromText, fromBinary) {
 			t.Errorf("response in JSON = %+v, %v; want %+v", fromText, err, fromBinary)
 		}
 
-		stream, err := binary.Sketches(t.Context(), connect.NewRequest(&dmtv1.SketchesRequest{Metric: "closed"}))
+		stream, err := binary.Sketches(t.Context(), &dmtv1.SketchesRequest{Metric: "closed"})
 		if err != nil || !stream.Receive() {
 			t.Fatal(err, stream.Err())
 		}

@@ -7,8 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
@@ -44,14 +42,14 @@ func sendCurrentBatches(t *testing.T, cluster *clustertest.Cluster, clock *adjus
 		b := batchOf(p, seq, entry(t, "m", "a", 1))
 		b.SeenMs, b.Entries[0].Start = clock.now().UnixMilli(), clock.now().Unix()/10*10
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-		res, err := callers[try%3].tracker().Ingest(ctx, connect.NewRequest(&dmtv1.IngestRequest{Batches: []*dmtv1.Batch{b}}))
+		res, err := callers[try%3].tracker().Ingest(ctx, &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{b}})
 		cancel()
 		// send most often at the start, around the election
 		time.Sleep(rand.N(time.Millisecond + time.Since(began)/4))
 		if err != nil {
 			continue
 		}
-		if r := res.Msg.Results[0]; r.RefusedCount > 0 {
+		if r := res.Results[0]; r.RefusedCount > 0 {
 			t.Errorf("%v after the restart: %v", time.Since(began), r.Refused)
 			return
 		}

@@ -13,8 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/server"
@@ -165,7 +163,7 @@ func (p *portFixture) startBystander(t *testing.T) *bystander {
 			began := time.Now()
 			b.roundCount++
 			if _, b.err = tracker.Ingest(context.Background(), ingestRequest(batchOf(1, uint64(b.roundCount), good))); b.err == nil {
-				_, b.err = tracker.Query(context.Background(), connect.NewRequest(&dmtv1.QueryRequest{Metric: "beside"}))
+				_, b.err = tracker.Query(context.Background(), &dmtv1.QueryRequest{Metric: "beside"})
 			}
 			b.slowestRound = max(b.slowestRound, time.Since(began))
 			b.peakHeapBytes = max(b.peakHeapBytes, heapBytes())

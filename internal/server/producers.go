@@ -18,8 +18,8 @@ const maxSettledProducers = 4096
 // Settled reports which batches of the given producers the cluster has already processed. It
 // returns their sequence numbers from the deduplication table. The read is linearizable, so it
 // includes every batch that was acknowledged before the request.
-func (s *Server) Settled(ctx context.Context, req *connect.Request[dmtv1.SettledRequest]) (*connect.Response[dmtv1.SettledResponse], error) {
-	requested := req.Msg.GetProducers()
+func (s *Server) Settled(ctx context.Context, req *dmtv1.SettledRequest) (*dmtv1.SettledResponse, error) {
+	requested := req.GetProducers()
 	if n := len(requested); n > maxSettledProducers {
 		return nil, api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "producers", fmt.Sprint(maxSettledProducers)),
 			"%d in one request, at most %d are accepted", n, maxSettledProducers)
@@ -46,5 +46,5 @@ func (s *Server) Settled(ctx context.Context, req *connect.Request[dmtv1.Settled
 			res.Producers = append(res.Producers, settled)
 		}
 	}
-	return connect.NewResponse(res), nil
+	return res, nil
 }

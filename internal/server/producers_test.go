@@ -5,8 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -26,18 +24,18 @@ func TestSettled_ReturnsResolvedSequenceNumbers(t *testing.T) {
 			}
 		}
 		known, unknown := batchOf(1, 1).Producer, batchOf(2, 1).Producer
-		res, err := tracker.Settled(t.Context(), connect.NewRequest(&dmtv1.SettledRequest{Producers: [][]byte{unknown, known}}))
+		res, err := tracker.Settled(t.Context(), &dmtv1.SettledRequest{Producers: [][]byte{unknown, known}})
 		if err != nil {
 			t.Fatal(err)
 		}
 		got := ""
-		for _, p := range res.Msg.Producers {
+		for _, p := range res.Producers {
 			got += fmt.Sprint(p.Producer[0], p.Low, p.Ahead)
 		}
-		if want := fmt.Sprint(known[0], 2, []int{5}); got != want || res.Msg.AppliedIndex == 0 || res.Msg.ClusterId == "" {
-			t.Errorf("Settled = %q at %d of %q, want %q", got, res.Msg.AppliedIndex, res.Msg.ClusterId, want)
+		if want := fmt.Sprint(known[0], 2, []int{5}); got != want || res.AppliedIndex == 0 || res.ClusterId == "" {
+			t.Errorf("Settled = %q at %d of %q, want %q", got, res.AppliedIndex, res.ClusterId, want)
 		}
-		_, err = tracker.Settled(t.Context(), connect.NewRequest(&dmtv1.SettledRequest{Producers: [][]byte{known, {1}}}))
+		_, err = tracker.Settled(t.Context(), &dmtv1.SettledRequest{Producers: [][]byte{known, {1}}})
 		if got := rejectionOf(err).String(); got != "invalid_argument range producers[1]" {
 			t.Errorf("Settled of a short producer: %v", got)
 		}
@@ -56,7 +54,7 @@ func TestIngest_SalvagedBatchKeepsItsHash(t *testing.T) {
 			if err != nil {
 				return rejectionOf(err).String()
 			}
-			r := res.Msg.Results[0]
+			r := res.Results[0]
 			return fmt.Sprint(r.Status, " accepted ", r.Accepted, " refused ", r.RefusedCount, " listed ", len(r.Refused))
 		}
 		old := entry(t, "m", "a", 1)

@@ -14,8 +14,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
@@ -57,7 +55,7 @@ func (g grafanaClient) call(method, path, form string) (status int, response str
 func addAt(t testing.TB, c *clustertest.Cluster, metric, node string, at int64, values ...int64) {
 	t.Helper()
 	req := &dmtv1.AddValuesRequest{Metric: metric, Node: node, Values: values, At: strconv.FormatInt(at, 10)}
-	if _, err := c.Server(0).AddValues(t.Context(), connect.NewRequest(req)); err != nil {
+	if _, err := c.Server(0).AddValues(t.Context(), req); err != nil {
 		t.Fatalf("%s: %v", metric, err)
 	}
 }
@@ -220,7 +218,7 @@ func TestPrometheus_OldData(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 1)
-		if _, err := c.Server(0).SetRetention(t.Context(), connect.NewRequest(&dmtv1.SetRetentionRequest{Retention: "10s node=1h fleet=1h\n1m node=1d fleet=1d\n10m node=forever fleet=forever\n1h node=forever fleet=forever\n1d node=forever fleet=forever"})); err != nil {
+		if _, err := c.Server(0).SetRetention(t.Context(), &dmtv1.SetRetentionRequest{Retention: "10s node=1h fleet=1h\n1m node=1d fleet=1d\n10m node=forever fleet=forever\n1h node=forever fleet=forever\n1d node=forever fleet=forever"}); err != nil {
 			t.Fatal(err)
 		}
 		g := grafanaClient{t, "http://" + c.Addr(0), httpClient(t)}

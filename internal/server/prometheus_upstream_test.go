@@ -11,8 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
@@ -105,7 +103,7 @@ func TestPrometheus_Upstream(t *testing.T) {
 		prometheus := startFakePrometheus(t)
 		srv := startWithUpstream(t, prometheus.Listener.Addr().String())
 		req := &dmtv1.AddValuesRequest{Metric: `lat{job="shop"}`, Node: "web-1", Values: []int64{1, 2}, At: fmt.Sprint(time.Now().Unix() - 30)}
-		if _, err := srv.AddValues(t.Context(), connect.NewRequest(req)); err != nil {
+		if _, err := srv.AddValues(t.Context(), req); err != nil {
 			t.Fatal(err)
 		}
 		all := newAuthClient(t, srv.Addr(), nil)
@@ -178,7 +176,7 @@ func TestPrometheus_HangingUpstreamDelaysOneQuery(t *testing.T) {
 
 		for _, metric := range []string{"lat", "size"} {
 			req := &dmtv1.AddValuesRequest{Metric: metric, Node: "a", Values: []int64{1}}
-			if _, err := srv.AddValues(t.Context(), connect.NewRequest(req)); err != nil {
+			if _, err := srv.AddValues(t.Context(), req); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -217,7 +215,7 @@ func TestPrometheus_UpstreamNeedsNoQuorum(t *testing.T) {
 		srv := startWithUpstream(t, address)
 		other := startWithUpstream(t, address, srv.Addr())
 		req := &dmtv1.AddValuesRequest{Metric: "lat", Node: "a", Values: []int64{1}}
-		if _, err := srv.AddValues(t.Context(), connect.NewRequest(req)); err != nil {
+		if _, err := srv.AddValues(t.Context(), req); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Minute) // the other member becomes a voter

@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
@@ -18,9 +17,9 @@ import (
 // Quarantine hides values from queries, or makes hidden values visible again. The member may retry
 // the change, for example during an election. The response then describes the attempt that took
 // effect.
-func (s *Server) Quarantine(ctx context.Context, req *connect.Request[dmtv1.QuarantineRequest]) (*connect.Response[dmtv1.QuarantineResponse], error) {
-	req.Msg.Nodes, req.Msg.NodeSyntax = escapeLiteralNodes(req.Msg.GetNodes(), req.Msg.NodeSyntax)
-	ctx = forward.WithCommandID(ctx, req.Header())
+func (s *Server) Quarantine(ctx context.Context, req *dmtv1.QuarantineRequest) (*dmtv1.QuarantineResponse, error) {
+	req.Nodes, req.NodeSyntax = escapeLiteralNodes(req.GetNodes(), req.NodeSyntax)
+	ctx = forward.WithCommandID(ctx, api.RequestHeader(ctx))
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.QuarantineRequest) (*dmtv1.QuarantineResponse, error) {
 		d, err := api.QuarantineFromProto(r, s.raftNode.Now())
 		if err != nil {
@@ -45,8 +44,8 @@ func (s *Server) Quarantine(ctx context.Context, req *connect.Request[dmtv1.Quar
 }
 
 // Quarantines lists the active and recently ended quarantine rules.
-func (s *Server) Quarantines(ctx context.Context, req *connect.Request[dmtv1.QuarantinesRequest]) (*connect.Response[dmtv1.QuarantinesResponse], error) {
-	fresh, err := parseFreshness(req.Msg)
+func (s *Server) Quarantines(ctx context.Context, req *dmtv1.QuarantinesRequest) (*dmtv1.QuarantinesResponse, error) {
+	fresh, err := parseFreshness(req)
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
@@ -58,7 +57,7 @@ func (s *Server) Quarantines(ctx context.Context, req *connect.Request[dmtv1.Qua
 	for i := range rules {
 		res.Quarantines = append(res.Quarantines, quarantineRuleToProto(&rules[i]))
 	}
-	return connect.NewResponse(res), nil
+	return res, nil
 }
 
 func quarantineRuleToProto(r *storage.Ruling) *dmtv1.QuarantineInfo {

@@ -55,30 +55,30 @@ func requestOf(m interface{ GetPartial() bool }) query.Request {
 // runRead runs one attempt after another of a read with a source of its own; see querymem.Run.
 func runRead[R any](
 	ctx context.Context, s *readService, r query.Request, read func(context.Context, query.Source) (*R, error),
-) (*connect.Response[R], error) {
+) (*R, error) {
 	res, err := querymem.Run(ctx, func(ctx context.Context) (*R, error) {
 		return read(ctx, s.sources.Open(ctx, r))
 	})
 	if err != nil {
 		return nil, s.errors.Map(err)
 	}
-	return connect.NewResponse(res), nil
+	return res, nil
 }
 
 // Query evaluates a query.
-func (s *readService) Query(ctx context.Context, req *connect.Request[dmtv1.QueryRequest]) (*connect.Response[dmtv1.QueryResponse], error) {
+func (s *readService) Query(ctx context.Context, req *dmtv1.QueryRequest) (*dmtv1.QueryResponse, error) {
 	now := s.sources.Now()
-	q, err := api.QueryFromProto(req.Msg, now)
+	q, err := api.QueryFromProto(req, now)
 	if err != nil {
 		return nil, s.errors.Map(err)
 	}
 
-	r := requestOf(req.Msg)
-	r.MissingClusters = req.Msg.GetMissingClusters()
-	if req.Msg.GetPresenceOnly() {
+	r := requestOf(req)
+	r.MissingClusters = req.GetMissingClusters()
+	if req.GetPresenceOnly() {
 		ctx = evaluate.WithPresenceOnly(ctx)
 	}
-	return respondWithList(ctx, s, r, resultList, queryReader(q, now, api.RequestWarnings(req.Msg, now)))
+	return respondWithList(ctx, s, r, resultList, queryReader(q, now, api.RequestWarnings(req, now)))
 }
 
 // queryReader returns the read of a query. The response repeats the warnings about its request.
@@ -113,13 +113,13 @@ func retentionWarnings(source query.Source, metric window.Metric, expiredBefore 
 }
 
 // Outliers ranks the nodes that move the fleet's median the most.
-func (s *readService) Outliers(ctx context.Context, req *connect.Request[dmtv1.OutliersRequest]) (*connect.Response[dmtv1.OutliersResponse], error) {
+func (s *readService) Outliers(ctx context.Context, req *dmtv1.OutliersRequest) (*dmtv1.OutliersResponse, error) {
 	now := s.sources.Now()
-	q, err := api.OutliersFromProto(req.Msg, now)
+	q, err := api.OutliersFromProto(req, now)
 	if err != nil {
 		return nil, s.errors.Map(err)
 	}
-	return runRead(ctx, s, requestOf(req.Msg), func(ctx context.Context, source query.Source) (*dmtv1.OutliersResponse, error) {
+	return runRead(ctx, s, requestOf(req), func(ctx context.Context, source query.Source) (*dmtv1.OutliersResponse, error) {
 		hints := hint.CatalogueOf(source)
 		res, err := source.Outliers(ctx, q, now)
 		if err != nil {
@@ -145,15 +145,13 @@ func (s *readService) Outliers(ctx context.Context, req *connect.Request[dmtv1.O
 }
 
 // Explain names the labels that account for the change of a quantile.
-func (s *readService) Explain(
-	ctx context.Context, req *connect.Request[dmtv1.ExplainRequest],
-) (*connect.Response[dmtv1.ExplainResponse], error) {
+func (s *readService) Explain(ctx context.Context, req *dmtv1.ExplainRequest) (*dmtv1.ExplainResponse, error) {
 	now := s.sources.Now()
-	q, err := api.ExplainFromProto(req.Msg, now)
+	q, err := api.ExplainFromProto(req, now)
 	if err != nil {
 		return nil, s.errors.Map(err)
 	}
-	r := requestOf(req.Msg)
+	r := requestOf(req)
 	if base, err := window.ParseSelector(string(q.BaseMetric)); err == nil { // it may select other clusters
 		r.Selectors = append(r.Selectors, lists.Map(base.Conditions(), func(c window.Condition) storage.LabelCondition { return c }))
 	}
@@ -183,23 +181,21 @@ func failedQueryOf(q window.ExplainQuery, err error) window.Query {
 }
 
 // Changes ranks the metric names whose distribution has changed.
-func (s *readService) Changes(
-	ctx context.Context, req *connect.Request[dmtv1.ChangesRequest],
-) (*connect.Response[dmtv1.ChangesResponse], error) {
+func (s *readService) Changes(ctx context.Context, req *dmtv1.ChangesRequest) (*dmtv1.ChangesResponse, error) {
 	now := s.sources.Now()
-	q, err := api.ChangesQueryFromProto(req.Msg, now)
+	q, err := api.ChangesQueryFromProto(req, now)
 	if err != nil {
 		return nil, s.errors.Map(err)
 	}
 
 	// The command of 0.6.0 takes a service's labels from the selector, and would print them twice. Its client
 	// is the only one that uses discovery and has Connect's user agent.
-	header := req.Header()
+	header := api.RequestHeader(ctx)
 	if discovery.IsUsed(ctx, header) && strings.HasPrefix(header.Get("User-Agent"), "connect-go/") {
 		ctx = query.WithoutGroupLabels(ctx)
 	}
 
-	return runRead(ctx, s, requestOf(req.Msg), func(ctx context.Context, source query.Source) (*dmtv1.ChangesResponse, error) {
+	return runRead(ctx, s, requestOf(req), func(ctx context.Context, source query.Source) (*dmtv1.ChangesResponse, error) {
 		res, err := query.Changes(ctx, source, q, now)
 		if err != nil {
 			return nil, err
@@ -210,14 +206,14 @@ func (s *readService) Changes(
 
 // QueryStream evaluates a query, and streams the result while it is computed. A final message marks
 // success, so the client can detect an incomplete result.
-func (s *readService) QueryStream(ctx context.Context, req *connect.Request[dmtv1.QueryRequest], stream *connect.ServerStream[dmtv1.QueryStreamResponse]) error {
+func (s *readService) QueryStream(ctx context.Context, req *dmtv1.QueryRequest, stream *connect.ServerStream[dmtv1.QueryStreamResponse]) error {
 	now := s.sources.Now()
-	q, err := api.QueryFromProto(req.Msg, now)
+	q, err := api.QueryFromProto(req, now)
 	if err != nil {
 		return s.errors.Map(err)
 	}
 	return streamResult(ctx, s, senderOf(ctx, stream), func(ctx context.Context, send func(*dmtv1.QueryStreamResponse) error) error {
-		return streamQuery(ctx, s.sources.Open(ctx, requestOf(req.Msg)), q, now, api.RequestWarnings(req.Msg, now), send)
+		return streamQuery(ctx, s.sources.Open(ctx, requestOf(req)), q, now, api.RequestWarnings(req, now), send)
 	})
 }
 
@@ -325,9 +321,9 @@ func streamResult[M any](ctx context.Context, s *readService, sendNow func(*M) e
 }
 
 // Sketches streams stored sketches. A final message marks success.
-func (s *readService) Sketches(ctx context.Context, req *connect.Request[dmtv1.SketchesRequest], stream *connect.ServerStream[dmtv1.SketchesResponse]) error {
+func (s *readService) Sketches(ctx context.Context, req *dmtv1.SketchesRequest, stream *connect.ServerStream[dmtv1.SketchesResponse]) error {
 	now := s.sources.Now()
-	q, err := api.SketchesFromProto(req.Msg, now)
+	q, err := api.SketchesFromProto(req, now)
 	if err != nil {
 		return s.errors.Map(err)
 	}
@@ -338,7 +334,7 @@ func (s *readService) Sketches(ctx context.Context, req *connect.Request[dmtv1.S
 		end, err := source.Sketches(ctx, q, now, func(rows []storage.Row) error {
 			hasData = hasData || len(rows) > 0
 			sketches := sketchesToProto(rows)
-			if req.Msg.GetMaxEncoding() < api.LayeredEncoding {
+			if req.GetMaxEncoding() < api.LayeredEncoding {
 				if err := flattenSketches(sketches); err != nil {
 					return err
 				}
@@ -411,17 +407,17 @@ func parseFreshness(req listRequest) (f query.Freshness, err error) {
 }
 
 // Metrics lists the stored metrics.
-func (s *readService) Metrics(ctx context.Context, req *connect.Request[dmtv1.MetricsRequest]) (*connect.Response[dmtv1.MetricsResponse], error) {
-	fresh, err := parseFreshness(req.Msg)
+func (s *readService) Metrics(ctx context.Context, req *dmtv1.MetricsRequest) (*dmtv1.MetricsResponse, error) {
+	fresh, err := parseFreshness(req)
 	if err != nil {
 		return nil, s.errors.Map(err)
 	}
-	if req.Msg.GetNamesOnly() {
-		return s.listMetricNames(ctx, req.Msg)
+	if req.GetNamesOnly() {
+		return s.listMetricNames(ctx, req)
 	}
 
 	var selector *window.Selector
-	if text := req.Msg.GetSelector(); text != "" {
+	if text := req.GetSelector(); text != "" {
 		sel, err := api.SelectorFromProto(text)
 		if err != nil {
 			return nil, s.errors.Map(err)
@@ -430,8 +426,8 @@ func (s *readService) Metrics(ctx context.Context, req *connect.Request[dmtv1.Me
 	}
 
 	read := func(ctx context.Context, source query.Source) (*dmtv1.MetricsResponse, [][]query.MetricInfo, error) {
-		if member, isMember := source.(*query.Reader); isMember && req.Msg.GetCountMatchesOf() != "" {
-			res, err := countMatches(ctx, member, fresh, req.Msg.GetCountMatchesOf())
+		if member, isMember := source.(*query.Reader); isMember && req.GetCountMatchesOf() != "" {
+			res, err := countMatches(ctx, member, fresh, req.GetCountMatchesOf())
 			return res, nil, err
 		}
 
@@ -442,7 +438,7 @@ func (s *readService) Metrics(ctx context.Context, req *connect.Request[dmtv1.Me
 		}
 		return res, [][]query.MetricInfo{infos}, err
 	}
-	return respondWithList(ctx, s, requestOf(req.Msg), metricList, read)
+	return respondWithList(ctx, s, requestOf(req), metricList, read)
 }
 
 func countMatches(ctx context.Context, member *query.Reader, fresh query.Freshness, selector string) (*dmtv1.MetricsResponse, error) {
@@ -458,7 +454,7 @@ func countMatches(ctx context.Context, member *query.Reader, fresh query.Freshne
 	return &dmtv1.MetricsResponse{Match: api.LabelSetMatchToProto(match)}, nil
 }
 
-func (s *readService) listMetricNames(ctx context.Context, req *dmtv1.MetricsRequest) (*connect.Response[dmtv1.MetricsResponse], error) {
+func (s *readService) listMetricNames(ctx context.Context, req *dmtv1.MetricsRequest) (*dmtv1.MetricsResponse, error) {
 	if req.GetSelector() != "" {
 		return nil, s.errors.Map(&window.InputError{Field: "selector", Reason: window.ReasonConflict, Message: "names_only lists all names, and takes no selector"})
 	}
@@ -481,8 +477,8 @@ func missingClusters(source query.Source) *structpb.ListValue {
 }
 
 // Nodes lists the nodes that have values of a metric.
-func (s *readService) Nodes(ctx context.Context, req *connect.Request[dmtv1.NodesRequest]) (*connect.Response[dmtv1.NodesResponse], error) {
-	metric, fresh, err := parseNodesRequest(req.Msg)
+func (s *readService) Nodes(ctx context.Context, req *dmtv1.NodesRequest) (*dmtv1.NodesResponse, error) {
+	metric, fresh, err := parseNodesRequest(req)
 	if err != nil {
 		return nil, s.errors.Map(err)
 	}
@@ -494,18 +490,18 @@ func (s *readService) Nodes(ctx context.Context, req *connect.Request[dmtv1.Node
 		}
 		return lastNodesResponse(ctx, source, metric, index), [][]storage.NodeInfo{nodes}, nil
 	}
-	return respondWithList(ctx, s, requestOf(req.Msg), nodeList, read)
+	return respondWithList(ctx, s, requestOf(req), nodeList, read)
 }
 
 // NodesStream lists the nodes of a metric in several messages. The list is read first, so a slow
 // client does not hold a read transaction open.
-func (s *readService) NodesStream(ctx context.Context, req *connect.Request[dmtv1.NodesRequest], stream *connect.ServerStream[dmtv1.NodesResponse]) error {
-	metric, fresh, err := parseNodesRequest(req.Msg)
+func (s *readService) NodesStream(ctx context.Context, req *dmtv1.NodesRequest, stream *connect.ServerStream[dmtv1.NodesResponse]) error {
+	metric, fresh, err := parseNodesRequest(req)
 	if err != nil {
 		return s.errors.Map(err)
 	}
 	return streamResult(ctx, s, senderOf(ctx, stream), func(ctx context.Context, send func(*dmtv1.NodesResponse) error) error {
-		source := s.sources.Open(ctx, requestOf(req.Msg))
+		source := s.sources.Open(ctx, requestOf(req))
 		nodes, index, err := source.Nodes(ctx, fresh, metric)
 		if err != nil {
 			return hint.CatalogueOf(source).ExtendError(ctx, window.Query{Metric: metric}, err)

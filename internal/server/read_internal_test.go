@@ -9,8 +9,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"connectrpc.com/connect"
-
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -38,7 +36,7 @@ func TestStreamQuery_OpensOneReadTransactionAtATime(t *testing.T) {
 		srv, _ := startSingleMember(t)
 		for i := range 200 { // several parts
 			add := &dmtv1.AddValuesRequest{Metric: `m{route="/"}`, Node: fmt.Sprint("n", i), Values: []int64{1}}
-			if _, err := srv.AddValues(t.Context(), connect.NewRequest(add)); err != nil {
+			if _, err := srv.AddValues(t.Context(), add); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
@@ -66,7 +65,7 @@ func readList[M proto.Message, E any](
 	if err != nil {
 		return nil, err
 	}
-	return res.Msg, nil
+	return res, nil
 }
 
 // respondWithList is readList for a unary RPC.
@@ -75,7 +74,7 @@ func respondWithList[R, E any, M interface {
 	proto.Message
 }](
 	ctx context.Context, s *readService, r query.Request, field longlist.Field[M, E], read func(context.Context, query.Source) (M, [][]E, error),
-) (*connect.Response[R], error) {
+) (*R, error) {
 	res, err := readList(ctx, s, r, field, read)
 	if err != nil {
 		return nil, err
@@ -85,7 +84,7 @@ func respondWithList[R, E any, M interface {
 	if err != nil {
 		return nil, s.errors.Map(err)
 	}
-	return connect.NewResponse((*R)(m)), nil
+	return (*R)(m), nil
 }
 
 func metricToProto(m query.MetricInfo) *dmtv1.MetricInfo {

@@ -111,7 +111,7 @@ func TestReject_SameSequenceDifferentContent(t *testing.T) {
 			res, err := tracker.Ingest(context.Background(), ingestRequest(b))
 			got := rejectionOf(err).String()
 			if err == nil {
-				r := res.Msg.Results[0]
+				r := res.Results[0]
 				got = fmt.Sprint(r.Status, " ", r.Accepted)
 			}
 			if got != want {
@@ -161,7 +161,7 @@ func TestReject_OutOfRangeTimesIndividually(t *testing.T) {
 			if err != nil {
 				t.Fatalf("Ingest: %v", err)
 			}
-			return res.Msg.Results[0]
+			return res.Results[0]
 		}
 		r := send()
 		var got []string

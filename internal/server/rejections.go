@@ -70,14 +70,8 @@ func rejectReportedBodies(next http.Handler) http.Handler {
 const maxSendersListings = 8
 
 // Senders lists the outcomes of histogram points and the rejected writes. It needs no leader.
-func (s *Server) Senders(
-	ctx context.Context, req *connect.Request[dmtv1.SendersRequest],
-) (*connect.Response[dmtv1.SendersResponse], error) {
-	res, err := s.listSenders(ctx, req.Msg)
-	if err != nil {
-		return nil, err
-	}
-	return connect.NewResponse(res), nil
+func (s *Server) Senders(ctx context.Context, req *dmtv1.SendersRequest) (*dmtv1.SendersResponse, error) {
+	return s.listSenders(ctx, req)
 }
 
 func (s *Server) listSenders(ctx context.Context, req *dmtv1.SendersRequest) (*dmtv1.SendersResponse, error) {
@@ -89,11 +83,9 @@ func (s *Server) listSenders(ctx context.Context, req *dmtv1.SendersRequest) (*d
 }
 
 // Senders returns this member's own outcomes to another member.
-func (p peerService) Senders(
-	_ context.Context, req *connect.Request[dmtv1.PeerSendersRequest],
-) (*connect.Response[dmtv1.PeerSendersResponse], error) {
-	if err := p.checkClusterID(req.Msg.GetClusterId()); err != nil {
+func (p peerService) Senders(_ context.Context, req *dmtv1.PeerSendersRequest) (*dmtv1.PeerSendersResponse, error) {
+	if err := p.checkClusterID(req.GetClusterId()); err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(p.senders.Local(req.Msg)), nil
+	return p.senders.Local(req), nil
 }

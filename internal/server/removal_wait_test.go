@@ -11,8 +11,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
@@ -211,8 +209,8 @@ func TestLimitedToken_NeitherWaitsForNorLearnsOfOtherDeletes(t *testing.T) {
 
 		// A gateway begins every read with this call, whichever names it concerns.
 		for caller, want := range map[*http.Client]int{outsider: 0, insider: 2} {
-			res, err := dmtv1connect.NewFederationClient(caller, admin.baseURL).Begin(t.Context(), connect.NewRequest(&dmtv1.BeginRequest{Read: "stale"}))
-			if err != nil || len(res.Msg.GetSpellings()) != want {
+			res, err := dmtv1connect.NewFederationClient(caller, admin.baseURL).Begin(t.Context(), &dmtv1.BeginRequest{Read: "stale"})
+			if err != nil || len(res.GetSpellings()) != want {
 				t.Errorf("Begin = %v, %v, want %d spellings", res, err, want)
 			}
 		}

@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
 	dto "github.com/prometheus/client_model/go"
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
@@ -53,7 +52,7 @@ func TestPromQL_PastRatesAreEqualOnAllMembers(t *testing.T) {
 			}
 		}
 		own := &dmtv1.AddValuesRequest{Metric: "own", Node: "a", Values: []int64{1}, At: time.Unix(end-60, 0).Format(time.RFC3339)}
-		if _, err := cluster.Server(0).AddValues(t.Context(), connect.NewRequest(own)); err != nil {
+		if _, err := cluster.Server(0).AddValues(t.Context(), own); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(15 * time.Second) // until the log is truncated
@@ -96,16 +95,16 @@ func TestPromQL_PastRatesAreEqualOnAllMembers(t *testing.T) {
 func wantCycleForOlderGateway(t *testing.T, cluster *clustertest.Cluster, name string, at int64, origin federation.SenderKind, want ...uint32) {
 	t.Helper()
 	member := dmtv1connect.NewFederationClient(httpClient(t), "http://"+cluster.Addr(1))
-	begun, err := member.Begin(t.Context(), connect.NewRequest(&dmtv1.BeginRequest{}))
+	begun, err := member.Begin(t.Context(), &dmtv1.BeginRequest{})
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	res, err := joinStream(member.Read(t.Context(), connect.NewRequest(&dmtv1.ReadRequest{
+	res, err := joinStream(member.Read(t.Context(), &dmtv1.ReadRequest{
 		Kind: dmtv1.ReadRequest_LIVE_UNTIL, Arrivals: true,
-		ClusterId: begun.Msg.GetClusterId(), Precision: begun.Msg.GetPrecision(), Grid: begun.Msg.GetRetained(),
+		ClusterId: begun.GetClusterId(), Precision: begun.GetPrecision(), Grid: begun.GetRetained(),
 		Filter: &dmtv1.SeriesFilter{Names: &dmtv1.Texts{Texts: []string{name}}, Span: &dmtv1.TimeSpan{From: at, To: at + 10}},
-	})))
+	}))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
@@ -17,7 +16,7 @@ import (
 
 // Retention returns the retention of each tier. If the request proposes a retention, the response
 // previews its effect without applying it.
-func (s *Server) Retention(ctx context.Context, req *connect.Request[dmtv1.RetentionRequest]) (*connect.Response[dmtv1.RetentionResponse], error) {
+func (s *Server) Retention(ctx context.Context, req *dmtv1.RetentionRequest) (*dmtv1.RetentionResponse, error) {
 	return forward.AtLeader(ctx, s.forwarder, req, func(_ context.Context, r *dmtv1.RetentionRequest) (*dmtv1.RetentionResponse, error) {
 		var tiers window.Tiers
 		if text := r.GetRetention(); text != "" {
@@ -31,7 +30,7 @@ func (s *Server) Retention(ctx context.Context, req *connect.Request[dmtv1.Reten
 }
 
 // SetRetention changes the retention of the tiers. It is idempotent.
-func (s *Server) SetRetention(ctx context.Context, req *connect.Request[dmtv1.SetRetentionRequest]) (*connect.Response[dmtv1.RetentionResponse], error) {
+func (s *Server) SetRetention(ctx context.Context, req *dmtv1.SetRetentionRequest) (*dmtv1.RetentionResponse, error) {
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.SetRetentionRequest) (*dmtv1.RetentionResponse, error) {
 		if r.GetRetention() == "" {
 			return nil, &window.InputError{Field: "retention", Reason: api.ReasonEmpty, Message: "must be standard, forever or a list of tiers"}
@@ -91,14 +90,14 @@ func cutoffToProto(unix int64) *timestamppb.Timestamp {
 }
 
 // Clock returns the log clock and the clock skew of each member.
-func (s *Server) Clock(ctx context.Context, req *connect.Request[dmtv1.ClockRequest]) (*connect.Response[dmtv1.ClockResponse], error) {
+func (s *Server) Clock(ctx context.Context, req *dmtv1.ClockRequest) (*dmtv1.ClockResponse, error) {
 	return forward.AtLeader(ctx, s.forwarder, req, func(context.Context, *dmtv1.ClockRequest) (*dmtv1.ClockResponse, error) {
 		return s.clockResponse()
 	}, dmtv1connect.TrackerClient.Clock)
 }
 
 // AcceptClock accepts a jump of the log clock, which resumes the expiry of old data.
-func (s *Server) AcceptClock(ctx context.Context, req *connect.Request[dmtv1.AcceptClockRequest]) (*connect.Response[dmtv1.ClockResponse], error) {
+func (s *Server) AcceptClock(ctx context.Context, req *dmtv1.AcceptClockRequest) (*dmtv1.ClockResponse, error) {
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, _ *dmtv1.AcceptClockRequest) (*dmtv1.ClockResponse, error) {
 		if err := s.raftNode.AcceptClock(ctx); err != nil {
 			return nil, err
@@ -109,14 +108,14 @@ func (s *Server) AcceptClock(ctx context.Context, req *connect.Request[dmtv1.Acc
 }
 
 // SetClock sets the log clock back.
-func (s *Server) SetClock(ctx context.Context, req *connect.Request[dmtv1.SetClockRequest]) (*connect.Response[dmtv1.ClockResponse], error) {
-	at, err := window.ParseTime(req.Msg.GetTime(), s.raftNode.Now())
+func (s *Server) SetClock(ctx context.Context, req *dmtv1.SetClockRequest) (*dmtv1.ClockResponse, error) {
+	at, err := window.ParseTime(req.GetTime(), s.raftNode.Now())
 	if err != nil {
 		return nil, s.errMapper.Map(window.InField(err, "time"))
 	}
 	// Resolve a relative time once, by the clock of the member that received the request, so that
 	// all retries set the same time.
-	req.Msg.Time = time.Unix(at, 0).UTC().Format(time.RFC3339)
+	req.Time = time.Unix(at, 0).UTC().Format(time.RFC3339)
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, _ *dmtv1.SetClockRequest) (*dmtv1.ClockResponse, error) {
 		if err := s.raftNode.SetClock(ctx, at*1000); err != nil {
 			return nil, err

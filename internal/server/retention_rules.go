@@ -6,8 +6,6 @@ import (
 	"maps"
 	"slices"
 
-	"connectrpc.com/connect"
-
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
@@ -36,11 +34,9 @@ func (s *Server) cutoffAlarms() (alarms []raftfsm.Alarm) {
 
 // RetentionRules lists the retention rules and their names, or previews the change of a rule. It is not
 // forwarded, because the leader would not know the limits of the caller's token.
-func (s *Server) RetentionRules(
-	ctx context.Context, req *connect.Request[dmtv1.RetentionRulesRequest],
-) (*connect.Response[dmtv1.RetentionRulesResponse], error) {
+func (s *Server) RetentionRules(ctx context.Context, req *dmtv1.RetentionRulesRequest) (*dmtv1.RetentionRulesResponse, error) {
 	var change *retention.Rule
-	if preview := req.Msg.GetPreview(); preview != nil {
+	if preview := req.GetPreview(); preview != nil {
 		rule, err := retention.ParseRule(preview.GetPattern(), preview.GetMaxAge())
 		if err != nil {
 			return nil, s.errMapper.Map(err)
@@ -52,13 +48,13 @@ func (s *Server) RetentionRules(
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
-	return connect.NewResponse(res), nil
+	return res, nil
 }
 
 // SetRetentionRule sets or removes a retention rule. It is idempotent.
 func (s *Server) SetRetentionRule(
-	ctx context.Context, req *connect.Request[dmtv1.SetRetentionRuleRequest],
-) (*connect.Response[dmtv1.RetentionRulesResponse], error) {
+	ctx context.Context, req *dmtv1.SetRetentionRuleRequest,
+) (*dmtv1.RetentionRulesResponse, error) {
 	return forward.AtLeader(ctx, s.forwarder, req, s.setRetentionRule, dmtv1connect.TrackerClient.SetRetentionRule)
 }
 

@@ -21,7 +21,7 @@ func TestRetentionRules_GatewayTellsOfTheRuleOfOneCluster(t *testing.T) {
 		a, b := startTwoClusters(t)
 		addAt(t, b, "lat", "web-2", time.Now().Add(-5*24*time.Hour).Unix(), 900)
 		set := &dmtv1.SetRetentionRuleRequest{Rule: &dmtv1.RetentionRule{Pattern: "lat", MaxAge: "1d"}}
-		if _, err := dial(t, a.Addr(0)).tracker().SetRetentionRule(t.Context(), connect.NewRequest(set)); err != nil {
+		if _, err := dial(t, a.Addr(0)).tracker().SetRetentionRule(t.Context(), set); err != nil {
 			t.Fatal(err)
 		}
 		gateway := dial(t, startGateway(t, nil, a, b).Addr())
@@ -29,7 +29,7 @@ func TestRetentionRules_GatewayTellsOfTheRuleOfOneCluster(t *testing.T) {
 		const expired, note = "have expired", "results of lat have the shorter retention of c0"
 		f := func(last string, wantExpired, wantNote bool) {
 			t.Helper()
-			res := messageOf(gateway.tracker().Query(t.Context(), connect.NewRequest(&dmtv1.QueryRequest{Metric: "lat", Last: last})))
+			res := messageOf(gateway.tracker().Query(t.Context(), &dmtv1.QueryRequest{Metric: "lat", Last: last}))
 			warnings := strings.Join(api.StringsFromProto(res.GetWarnings()), "\n")
 			hasExpired := res.GetExpiredBefore() != nil
 			if hasExpired != wantExpired || strings.Contains(warnings, expired) != wantExpired || strings.Contains(warnings, note) != wantNote {
@@ -81,23 +81,23 @@ func TestRetentionRules_LimitedTokenSeesOnlyItsNames(t *testing.T) {
 		admin := anonymous.withToken(anonymous.createToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
 		shop := anonymous.withToken(admin.createToken(t, &dmtv1.Token{Name: "shop", Role: "read", Metrics: []string{"shop_*"}}))
 
-		hide := connect.NewRequest(&dmtv1.QuarantineRequest{Metric: "salary_2", Reason: "test"})
+		hide := &dmtv1.QuarantineRequest{Metric: "salary_2", Reason: "test"}
 		if _, err := admin.tracker().Quarantine(t.Context(), hide); err != nil {
 			t.Fatal(err)
 		}
 
 		for _, pattern := range []string{"s*", "salary"} {
 			set := &dmtv1.SetRetentionRuleRequest{Rule: &dmtv1.RetentionRule{Pattern: pattern, MaxAge: "30d"}}
-			if _, err := shop.tracker().SetRetentionRule(t.Context(), connect.NewRequest(set)); connect.CodeOf(err) != connect.CodePermissionDenied {
+			if _, err := shop.tracker().SetRetentionRule(t.Context(), set); connect.CodeOf(err) != connect.CodePermissionDenied {
 				t.Errorf("SetRetentionRule of a reader = %v, want permission denied", err)
 			}
-			if _, err := admin.tracker().SetRetentionRule(t.Context(), connect.NewRequest(set)); err != nil {
+			if _, err := admin.tracker().SetRetentionRule(t.Context(), set); err != nil {
 				t.Fatal(err)
 			}
 		}
 
 		for _, preview := range []*dmtv1.RetentionRule{nil, {Pattern: "*", MaxAge: "1d"}} {
-			res := messageOf(shop.tracker().RetentionRules(t.Context(), connect.NewRequest(&dmtv1.RetentionRulesRequest{Preview: preview})))
+			res := messageOf(shop.tracker().RetentionRules(t.Context(), &dmtv1.RetentionRulesRequest{Preview: preview}))
 			if got := res.String(); !strings.Contains(got, "shop_lat") || strings.Contains(got, "salary") {
 				t.Errorf("RetentionRules with the preview %v = %s, want shop_lat and nothing of salary", preview, got)
 			}

@@ -3,8 +3,6 @@ package server_test
 import (
 	"testing"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
@@ -30,7 +28,7 @@ func TestHandInStreams_NeedsAnUnlimitedToken(t *testing.T) {
 		f := func(token *dmtv1.Token, want rejection) {
 			t.Helper()
 			tracker := admin.withToken(admin.createToken(t, token)).tracker()
-			_, err := tracker.HandInStreams(t.Context(), connect.NewRequest(new(dmtv1.HandInStreamsRequest)))
+			_, err := tracker.HandInStreams(t.Context(), new(dmtv1.HandInStreamsRequest))
 			if got := rejectionOf(err); got != want {
 				t.Errorf("HandInStreams with the token %v = %v, want %v", token, got, want)
 			}

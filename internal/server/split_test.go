@@ -147,7 +147,7 @@ func (c *splitCluster) wantRejected(i int) {
 	_, err := member.tracker().Ingest(t.Context(), ingestRequest(batchOf(1, 1, entry(t, "m", "n", 1))))
 	checkRPC("Ingest", err)
 	for _, key := range []string{"", "key"} {
-		_, err = member.tracker().AddValues(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}, RequestId: key}))
+		_, err = member.tracker().AddValues(t.Context(), &dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}, RequestId: key})
 		checkRPC("AddValues with the key "+key, err)
 	}
 
@@ -228,7 +228,7 @@ func TestSplit_FollowerRejectsValuesIfItOrItsLeaderKnows(t *testing.T) {
 
 			key := bytes.Repeat([]byte{1}, 16)
 			salvaged := &dmtv1.HandInStreamsRequest{Streams: []*dmtv1.SalvagedStream{{Stream: key, Memory: []byte{0x11, 1, 1}}}}
-			_, err := dial(t, c.addrs[1]).tracker().HandInStreams(t.Context(), connect.NewRequest(salvaged))
+			_, err := dial(t, c.addrs[1]).tracker().HandInStreams(t.Context(), salvaged)
 			if got := rejectionOf(err); got.reason != api.ReasonSplitCluster {
 				t.Errorf("member %d is unaware: HandInStreams = %v, want split_cluster", unaware, got)
 			}

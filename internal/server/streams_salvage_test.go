@@ -5,8 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -23,12 +21,12 @@ func TestHandInStreams_CommitsOnlyIfTheCheckpointMatches(t *testing.T) {
 		key := make([]byte, 16)
 		send := func(streams ...*dmtv1.SalvagedStream) string {
 			t.Helper()
-			res, err := tracker.HandInStreams(t.Context(), connect.NewRequest(&dmtv1.HandInStreamsRequest{Streams: streams}))
+			res, err := tracker.HandInStreams(t.Context(), &dmtv1.HandInStreamsRequest{Streams: streams})
 			if err != nil {
 				return rejectionOf(err).String()
 			}
 			got := ""
-			for _, m := range res.Msg.Streams {
+			for _, m := range res.Streams {
 				got += fmt.Sprintf("counted %v refused %d memory %q ", m.Counted, len(m.Refused), m.Memory)
 			}
 			return got
@@ -52,7 +50,7 @@ func TestHandInStreams_CommitsOnlyIfTheCheckpointMatches(t *testing.T) {
 		f("an oversized checkpoint", "invalid_argument too_large streams[0].memory", &dmtv1.SalvagedStream{Stream: key, Memory: make([]byte, storage.MaxMarkBytes+1)})
 		f("an invalid checkpoint", "invalid_argument range streams[0].memory", &dmtv1.SalvagedStream{Stream: key, Memory: []byte("none")})
 		f("too many", "invalid_argument too_many_entries streams", make([]*dmtv1.SalvagedStream, api.MaxSalvagedStreams+1)...)
-		res, err := tracker.HandInStreams(t.Context(), connect.NewRequest(&dmtv1.HandInStreamsRequest{ClusterId: "other", Streams: []*dmtv1.SalvagedStream{one}}))
+		res, err := tracker.HandInStreams(t.Context(), &dmtv1.HandInStreamsRequest{ClusterId: "other", Streams: []*dmtv1.SalvagedStream{one}})
 		if got := rejectionOf(err).String(); got != "failed_precondition cluster_id batches[0].cluster_id" {
 			t.Errorf("another cluster: %v, %s", res, got)
 		}

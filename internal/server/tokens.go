@@ -29,7 +29,7 @@ var validRoles = []string{tokens.RoleRead, tokens.RoleWrite, tokens.RoleAdmin, t
 const defaultOldSecretLifetime = 24 * time.Hour
 
 // Tokens lists the tokens with their roles and scopes.
-func (s *Server) Tokens(ctx context.Context, req *connect.Request[dmtv1.TokensRequest]) (*connect.Response[dmtv1.TokensResponse], error) {
+func (s *Server) Tokens(ctx context.Context, req *dmtv1.TokensRequest) (*dmtv1.TokensResponse, error) {
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, _ *dmtv1.TokensRequest) (*dmtv1.TokensResponse, error) {
 		list, err := s.raftNode.Tokens(ctx)
 		if err != nil {
@@ -45,12 +45,12 @@ func (s *Server) Tokens(ctx context.Context, req *connect.Request[dmtv1.TokensRe
 
 // SetToken creates a token, or rotates its secret. Repeating the request with the same secret
 // changes nothing.
-func (s *Server) SetToken(ctx context.Context, req *connect.Request[dmtv1.SetTokenRequest]) (*connect.Response[dmtv1.Token], error) {
+func (s *Server) SetToken(ctx context.Context, req *dmtv1.SetTokenRequest) (*dmtv1.Token, error) {
 	// An expired token must not be rotated. In a cluster below format 1, the leader may run an
 	// older release that lacks this check, so check here too.
-	if req.Msg.GetRotate() && !s.raftNode.FormatEnabled(storage.ClusterFormat1) {
+	if req.GetRotate() && !s.raftNode.FormatEnabled(storage.ClusterFormat1) {
 		list := s.raftNode.Store().Tokens()
-		if at := slices.IndexFunc(list, func(t storage.Token) bool { return t.Name == req.Msg.GetToken().GetName() }); at >= 0 {
+		if at := slices.IndexFunc(list, func(t storage.Token) bool { return t.Name == req.GetToken().GetName() }); at >= 0 {
 			if err := checkTokenNotExpired(list[at], s.raftNode.Now()); err != nil {
 				return nil, err
 			}
@@ -186,7 +186,7 @@ func validateNewToken(t *dmtv1.Token, now time.Time) (storage.Token, error) {
 }
 
 // RevokeToken revokes a token.
-func (s *Server) RevokeToken(ctx context.Context, req *connect.Request[dmtv1.RevokeTokenRequest]) (*connect.Response[dmtv1.RevokeTokenResponse], error) {
+func (s *Server) RevokeToken(ctx context.Context, req *dmtv1.RevokeTokenRequest) (*dmtv1.RevokeTokenResponse, error) {
 	return forward.AtLeader(ctx, s.forwarder, req, s.revokeToken, dmtv1connect.TrackerClient.RevokeToken)
 }
 

@@ -5,8 +5,6 @@ import (
 	"encoding/hex"
 	"time"
 
-	"connectrpc.com/connect"
-
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
@@ -53,11 +51,11 @@ func (s *Server) applyPendingTokenReset(dir string) error {
 	defer cancel()
 	req := &dmtv1.PeerResetTokenRequest{Name: r.Name, SecretSha256: hash}
 	if s.raftNode.IsLeader() {
-		_, err = peerService{s}.ResetToken(ctx, connect.NewRequest(req))
+		_, err = peerService{s}.ResetToken(ctx, req)
 	} else {
 		var c *peer.Clients
 		if c, err = s.peers.Clients(s.forwarder.Leader().Address); err == nil {
-			_, err = c.Peer.ResetToken(ctx, connect.NewRequest(req))
+			_, err = c.Peer.ResetToken(ctx, req)
 		}
 	}
 	if err != nil {
@@ -69,10 +67,10 @@ func (s *Server) applyPendingTokenReset(dir string) error {
 
 // ResetToken creates an admin token, replacing any token of the same name. Another member calls it
 // after finding an operator's reset request in its data directory. It succeeds only on the leader.
-func (p peerService) ResetToken(ctx context.Context, req *connect.Request[dmtv1.PeerResetTokenRequest]) (*connect.Response[dmtv1.PeerResetTokenResponse], error) {
-	_, err := p.setToken(ctx, &dmtv1.SetTokenRequest{Token: &dmtv1.Token{Name: req.Msg.GetName(), Role: tokens.RoleAdmin}, SecretSha256: req.Msg.GetSecretSha256()}, true)
+func (p peerService) ResetToken(ctx context.Context, req *dmtv1.PeerResetTokenRequest) (*dmtv1.PeerResetTokenResponse, error) {
+	_, err := p.setToken(ctx, &dmtv1.SetTokenRequest{Token: &dmtv1.Token{Name: req.GetName(), Role: tokens.RoleAdmin}, SecretSha256: req.GetSecretSha256()}, true)
 	if err != nil {
 		return nil, p.errMapper.Map(err)
 	}
-	return connect.NewResponse(&dmtv1.PeerResetTokenResponse{}), nil
+	return &dmtv1.PeerResetTokenResponse{}, nil
 }

@@ -11,8 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
@@ -79,7 +77,7 @@ func TestToken_RequiredBeforeTheMemberHasCaughtUp(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 3)
 		first := newAuthClient(t, c.Addr(c.Leader()), nil)
-		if _, err := first.tracker().AddValues(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}})); err != nil {
+		if _, err := first.tracker().AddValues(t.Context(), &dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}}); err != nil {
 			t.Fatal(err)
 		}
 		down := c.Follower()
@@ -104,7 +102,7 @@ func TestToken_RequiredBeforeTheMemberHasCaughtUp(t *testing.T) {
 		defer joining.Kill()
 		var requesting sync.WaitGroup
 		requesting.Go(func() { expectTokenRequired(t, joining, anonymousRequests) })
-		if _, err := newAuthClient(t, joining.Addr(), nil).tracker().Status(t.Context(), connect.NewRequest(&dmtv1.StatusRequest{})); err != nil {
+		if _, err := newAuthClient(t, joining.Addr(), nil).tracker().Status(t.Context(), &dmtv1.StatusRequest{}); err != nil {
 			t.Errorf("status of a member that waits for others: %v", err)
 		}
 		close(reach)
@@ -127,7 +125,7 @@ func TestToken_RequiredBeforeTheLogIsApplied(t *testing.T) {
 		expectTokenRequired(t, c.Server(0), anonymousRequests)
 		c.Stop(0)
 		c.Restart(0)
-		if _, err := admin.tracker().Tokens(t.Context(), connect.NewRequest(&dmtv1.TokensRequest{})); err != nil {
+		if _, err := admin.tracker().Tokens(t.Context(), &dmtv1.TokensRequest{}); err != nil {
 			t.Errorf("with a token, right after the start: %v", err)
 		}
 	})
@@ -158,7 +156,7 @@ func TestToken_OpenClusterServesStaleReadsWithoutALeader(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 3)
-		if _, err := newAuthClient(t, c.Addr(0), nil).tracker().AddValues(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}})); err != nil {
+		if _, err := newAuthClient(t, c.Addr(0), nil).tracker().AddValues(t.Context(), &dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}}); err != nil {
 			t.Fatal(err)
 		}
 		c.WaitEqual()
@@ -169,8 +167,8 @@ func TestToken_OpenClusterServesStaleReadsWithoutALeader(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		defer cancel()
 		waitFor(ctx, t, "a stale result", func() bool {
-			res, err := newAuthClient(t, c.Addr(0), nil).tracker().Query(ctx, connect.NewRequest(&dmtv1.QueryRequest{Metric: "m", Read: "stale"}))
-			return err == nil && res.Msg.GetResults()[0].GetCount() == 1
+			res, err := newAuthClient(t, c.Addr(0), nil).tracker().Query(ctx, &dmtv1.QueryRequest{Metric: "m", Read: "stale"})
+			return err == nil && res.GetResults()[0].GetCount() == 1
 		})
 	})
 }

@@ -31,19 +31,19 @@ func TestToken_NewLeaderListsTheLastChange(t *testing.T) {
 			from, to := newAuthClient(t, c.Addr(leader), nil).withToken(admin), newAuthClient(t, c.Addr(next), nil).withToken(admin)
 			var transferring sync.WaitGroup
 			transferring.Go(func() {
-				if _, err := from.tracker().Transfer(t.Context(), connect.NewRequest(&dmtv1.TransferRequest{Id: c.Server(next).Node().ID()})); err != nil {
+				if _, err := from.tracker().Transfer(t.Context(), &dmtv1.TransferRequest{Id: c.Server(next).Node().ID()}); err != nil {
 					t.Error(err)
 				}
 			})
 			name := fmt.Sprint("t", i)
 			from.createToken(t, &dmtv1.Token{Name: name, Role: "read"})
 			for range 10 {
-				res, err := to.tracker().Tokens(t.Context(), connect.NewRequest(&dmtv1.TokensRequest{}))
+				res, err := to.tracker().Tokens(t.Context(), &dmtv1.TokensRequest{})
 				if err != nil {
 					t.Errorf("round %d: %v", i, err)
 					break
 				}
-				if !slices.ContainsFunc(res.Msg.GetTokens(), func(t *dmtv1.Token) bool { return t.GetName() == name }) {
+				if !slices.ContainsFunc(res.GetTokens(), func(t *dmtv1.Token) bool { return t.GetName() == name }) {
 					t.Errorf("round %d: the token that was just created is not listed", i)
 					break
 				}
@@ -60,7 +60,7 @@ func TestToken_FirstTokenEndsAnonymousStreams(t *testing.T) {
 		anonymous := newAuthClient(t, c.Addr(0), nil)
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		defer cancel()
-		stream, err := anonymous.tracker().Watch(ctx, connect.NewRequest(&dmtv1.WatchRequest{Query: &dmtv1.QueryRequest{Metric: "m"}}))
+		stream, err := anonymous.tracker().Watch(ctx, &dmtv1.WatchRequest{Query: &dmtv1.QueryRequest{Metric: "m"}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -88,7 +88,7 @@ func TestToken_JoiningMemberRejectsAnonymousClients(t *testing.T) {
 		anonymous, hash := newAuthClient(t, srv.Addr(), nil).tracker(), make([]byte, 32)
 		for deadline := time.Now().Add(20 * time.Second); ; hash[0]++ {
 			token := &dmtv1.Token{Name: fmt.Sprint("t", hash[0]), Role: "admin"}
-			_, err := anonymous.SetToken(t.Context(), connect.NewRequest(&dmtv1.SetTokenRequest{Token: token, SecretSha256: hash}))
+			_, err := anonymous.SetToken(t.Context(), &dmtv1.SetTokenRequest{Token: token, SecretSha256: hash})
 			if err == nil {
 				t.Fatal("an anonymous client created an admin token")
 			}

@@ -7,8 +7,6 @@ import (
 	"math"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/query/usage"
@@ -21,12 +19,12 @@ const maxUsageReports = 2
 
 // Usage reports the cost of each metric name on this member. It takes no read barrier, because a member
 // that is short of disk receives no entries.
-func (s *Server) Usage(ctx context.Context, req *connect.Request[dmtv1.UsageRequest]) (*connect.Response[dmtv1.UsageResponse], error) {
-	res, err := s.reportUsage(ctx, req.Msg)
+func (s *Server) Usage(ctx context.Context, req *dmtv1.UsageRequest) (*dmtv1.UsageResponse, error) {
+	res, err := s.reportUsage(ctx, req)
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
-	return connect.NewResponse(res), nil
+	return res, nil
 }
 
 func (s *Server) reportUsage(ctx context.Context, req *dmtv1.UsageRequest) (*dmtv1.UsageResponse, error) {

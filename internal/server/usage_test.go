@@ -13,8 +13,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -110,7 +108,7 @@ func TestUsage_LimitedTokenSeesOnlyItsNames(t *testing.T) {
 		f := func(token *dmtv1.Token, want string) {
 			t.Helper()
 			caller := all.withToken(admin.createToken(t, token))
-			res := messageOf(caller.tracker().Usage(t.Context(), connect.NewRequest(&dmtv1.UsageRequest{})))
+			res := messageOf(caller.tracker().Usage(t.Context(), &dmtv1.UsageRequest{}))
 			if got := fmt.Sprint(len(res.GetNames()), res.GetNameCount(), res.GetMember() != nil); got != want {
 				t.Errorf("Usage for %v = %v, want names, their count and a member: %s", token, res, want)
 			}

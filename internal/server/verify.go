@@ -3,8 +3,6 @@ package server
 import (
 	"context"
 
-	"connectrpc.com/connect"
-
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
@@ -15,7 +13,7 @@ import (
 
 // Verify starts a verification on every member and returns its ID. If a verification is already
 // running, Verify returns the ID of the running verification.
-func (s *Server) Verify(ctx context.Context, req *connect.Request[dmtv1.VerifyRequest]) (*connect.Response[dmtv1.VerifyResponse], error) {
+func (s *Server) Verify(ctx context.Context, req *dmtv1.VerifyRequest) (*dmtv1.VerifyResponse, error) {
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, _ *dmtv1.VerifyRequest) (*dmtv1.VerifyResponse, error) {
 		id, index, err := s.raftNode.Verify(ctx)
 		if err != nil {
@@ -26,8 +24,8 @@ func (s *Server) Verify(ctx context.Context, req *connect.Request[dmtv1.VerifyRe
 }
 
 // Verification returns the results that the members have so far for a verification.
-func (s *Server) Verification(ctx context.Context, req *connect.Request[dmtv1.VerificationRequest]) (*connect.Response[dmtv1.VerificationResponse], error) {
-	id, err := parseVerificationID(req.Msg.GetId())
+func (s *Server) Verification(ctx context.Context, req *dmtv1.VerificationRequest) (*dmtv1.VerificationResponse, error) {
+	id, err := parseVerificationID(req.GetId())
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
@@ -39,14 +37,12 @@ func (s *Server) Verification(ctx context.Context, req *connect.Request[dmtv1.Ve
 	for i := range v.Members {
 		res.Members = append(res.Members, peer.VerificationToProto(&v.Members[i]))
 	}
-	return connect.NewResponse(res), nil
+	return res, nil
 }
 
 // SharedSeries returns an empty list, because a member has only one cluster.
-func (*Server) SharedSeries(
-	context.Context, *connect.Request[dmtv1.SharedSeriesRequest],
-) (*connect.Response[dmtv1.SharedSeriesResponse], error) {
-	return connect.NewResponse(new(dmtv1.SharedSeriesResponse)), nil
+func (*Server) SharedSeries(context.Context, *dmtv1.SharedSeriesRequest) (*dmtv1.SharedSeriesResponse, error) {
+	return new(dmtv1.SharedSeriesResponse), nil
 }
 
 func parseVerificationID(text string) (raftfsm.VerificationID, error) {
@@ -58,14 +54,14 @@ func parseVerificationID(text string) (raftfsm.VerificationID, error) {
 }
 
 // Verification returns this member's verification result to the member that collects all results.
-func (p peerService) Verification(_ context.Context, req *connect.Request[dmtv1.PeerVerificationRequest]) (*connect.Response[dmtv1.MemberVerification], error) {
-	if err := p.checkClusterID(req.Msg.GetClusterId()); err != nil {
+func (p peerService) Verification(_ context.Context, req *dmtv1.PeerVerificationRequest) (*dmtv1.MemberVerification, error) {
+	if err := p.checkClusterID(req.GetClusterId()); err != nil {
 		return nil, err
 	}
-	id, err := parseVerificationID(req.Msg.GetId())
+	id, err := parseVerificationID(req.GetId())
 	if err != nil {
 		return nil, p.errMapper.Map(err)
 	}
 	m := p.raftNode.HandleVerification(id)
-	return connect.NewResponse(peer.VerificationToProto(&m)), nil
+	return peer.VerificationToProto(&m), nil
 }

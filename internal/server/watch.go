@@ -35,8 +35,8 @@ const (
 
 // Watch streams the result of a query whenever the result changes. A client that reads too slowly
 // skips to the latest result, which is then marked with Gap.
-func (s *readService) Watch(ctx context.Context, req *connect.Request[dmtv1.WatchRequest], stream *connect.ServerStream[dmtv1.WatchResponse]) error {
-	w, err := s.newWatch(req.Msg)
+func (s *readService) Watch(ctx context.Context, req *dmtv1.WatchRequest, stream *connect.ServerStream[dmtv1.WatchResponse]) error {
+	w, err := s.newWatch(req)
 	if err != nil {
 		return s.errors.Map(err)
 	}

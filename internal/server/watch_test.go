@@ -25,7 +25,7 @@ func startWatch(t *testing.T, c *testClient, m *dmtv1.WatchRequest) *watchClient
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	t.Cleanup(cancel)
-	stream, err := c.tracker().Watch(ctx, connect.NewRequest(m))
+	stream, err := c.tracker().Watch(ctx, m)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -3,32 +3,30 @@ package server
 import (
 	"context"
 
-	"connectrpc.com/connect"
-
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
 // Ingest stores batches of sketches, each exactly once.
-func (s *Server) Ingest(ctx context.Context, req *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
+func (s *Server) Ingest(ctx context.Context, req *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
 	return s.ingester.IngestBatches(ctx, req)
 }
 
 // AddValues stores raw numbers.
-func (s *Server) AddValues(ctx context.Context, req *connect.Request[dmtv1.AddValuesRequest]) (*connect.Response[dmtv1.AddValuesResponse], error) {
+func (s *Server) AddValues(ctx context.Context, req *dmtv1.AddValuesRequest) (*dmtv1.AddValuesResponse, error) {
 	return s.ingester.AddValues(ctx, req)
 }
 
 // HandInStreams resubmits metric streams that were salvaged from a stopped member.
-func (s *Server) HandInStreams(ctx context.Context, req *connect.Request[dmtv1.HandInStreamsRequest]) (*connect.Response[dmtv1.HandInStreamsResponse], error) {
+func (s *Server) HandInStreams(ctx context.Context, req *dmtv1.HandInStreamsRequest) (*dmtv1.HandInStreamsResponse, error) {
 	return s.ingester.IngestSalvagedStreams(ctx, req)
 }
 
 // Ingest stores batches that a follower has coalesced.
-func (p peerService) Ingest(ctx context.Context, req *connect.Request[dmtv1.PeerIngestRequest]) (*connect.Response[dmtv1.PeerIngestResponse], error) {
+func (p peerService) Ingest(ctx context.Context, req *dmtv1.PeerIngestRequest) (*dmtv1.PeerIngestResponse, error) {
 	return p.ingester.IngestForwardedBatches(ctx, req)
 }
 
 // Export stores points that a follower has received.
-func (p peerService) Export(ctx context.Context, req *connect.Request[dmtv1.PeerExportRequest]) (*connect.Response[dmtv1.PeerExportResponse], error) {
+func (p peerService) Export(ctx context.Context, req *dmtv1.PeerExportRequest) (*dmtv1.PeerExportResponse, error) {
 	return p.ingester.IngestForwardedPoints(ctx, req)
 }

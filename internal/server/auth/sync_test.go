@@ -9,8 +9,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"connectrpc.com/connect"
-
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
@@ -49,8 +47,8 @@ type tokenLister struct {
 	tokens []*dmtv1.Token
 }
 
-func (l tokenLister) Tokens(context.Context, *connect.Request[dmtv1.TokensRequest]) (*connect.Response[dmtv1.TokensResponse], error) {
-	return connect.NewResponse(&dmtv1.TokensResponse{Tokens: l.tokens}), nil
+func (l tokenLister) Tokens(context.Context, *dmtv1.TokensRequest) (*dmtv1.TokensResponse, error) {
+	return &dmtv1.TokensResponse{Tokens: l.tokens}, nil
 }
 
 func TestSyncTokens_WaitsForTheLogOnlyIfThereAreTokens(t *testing.T) {

@@ -69,7 +69,7 @@ func (f *Forwarder) Close() { f.leaderTracker.close() }
 func (f *Forwarder) Leader() *Leader { return f.leaderTracker.currentLeader() }
 
 // TrackerMethod is a method expression such as dmtv1connect.TrackerClient.Status.
-type TrackerMethod[Req, Res any] = func(dmtv1connect.TrackerClient, context.Context, *connect.Request[Req]) (*connect.Response[Res], error)
+type TrackerMethod[Req, Res any] = func(dmtv1connect.TrackerClient, context.Context, *Req) (*Res, error)
 
 // AtLeader runs a request on the leader. On the leader itself, it calls the function local. On a
 // follower, it forwards the request with the RPC method remote. It retries during an election, and
@@ -78,16 +78,19 @@ type TrackerMethod[Req, Res any] = func(dmtv1connect.TrackerClient, context.Cont
 // The request must be safe to repeat. A retry carries a flag, so that the leader can report the
 // effect of an earlier attempt.
 func AtLeader[Req, Res any](
-	ctx context.Context, f *Forwarder, req *connect.Request[Req],
+	ctx context.Context, f *Forwarder, req *Req,
 	local func(context.Context, *Req) (*Res, error),
 	remote TrackerMethod[Req, Res],
-) (*connect.Response[Res], error) {
-	forwarded := api.IsForwarded(req.Header())
-	since, repeated := api.RetryAge(req.Header())
+) (*Res, error) {
+	received := api.RequestHeader(ctx)
+	forwarded := api.IsForwarded(received)
+	since, repeated := api.RetryAge(received)
 	began := time.Now()
-	send := func(ctx context.Context, c *peer.Clients, req *connect.Request[Req]) (*connect.Response[Res], error) {
+	send := func(ctx context.Context, c *peer.Clients, req *Req) (*Res, error) {
 		if repeated {
-			api.SetRepeated(req.Header(), since+time.Since(began))
+			header := f.forwardedHeader(ctx)
+			api.SetRepeated(header, since+time.Since(began))
+			ctx = api.WithHeader(ctx, header)
 		}
 		return remote(c.Tracker, ctx, req)
 	}
@@ -95,14 +98,14 @@ func AtLeader[Req, Res any](
 		if repeated {
 			ctx = raftfsm.Repeated(ctx, since+time.Since(began))
 		}
-		res, err := Attempt(ctx, f, forwarded, req.Msg, local, send)
+		res, err := Attempt(ctx, f, forwarded, req, local, send)
 		repeated = true
 		return res, err
 	})
 	if err != nil {
 		return nil, f.errMapper.Map(err)
 	}
-	return connect.NewResponse(res), nil
+	return res, nil
 }
 
 // WithCommandID returns a context for AtLeader that gives all attempts of a request the same ID. That is the
@@ -122,7 +125,7 @@ func WithCommandID(ctx context.Context, h http.Header) context.Context {
 func Attempt[Req, Res any](
 	ctx context.Context, f *Forwarder, forwarded bool, req *Req,
 	local func(context.Context, *Req) (*Res, error),
-	remote func(context.Context, *peer.Clients, *connect.Request[Req]) (*connect.Response[Res], error),
+	remote func(context.Context, *peer.Clients, *Req) (*Res, error),
 ) (*Res, error) {
 	if f.raftNode.IsLeader() {
 		return local(ctx, req)
@@ -140,7 +143,7 @@ func Attempt[Req, Res any](
 	ctx, cancel := context.WithTimeout(ctx, AttemptTimeout)
 	defer cancel()
 	defer context.AfterFunc(v.Changed, cancel)()
-	res, err := remote(ctx, client, newForwardedRequest(ctx, f, req))
+	res, err := remote(api.WithHeader(ctx, f.forwardedHeader(ctx)), client, req)
 	if err != nil {
 		if d, _ := api.FromError(err); d.GetReason() == api.ReasonNotMember || d.GetReason() == api.ReasonNeedsTLS {
 			// The leader has rejected this member's credentials. Return a retryable error, because
@@ -149,18 +152,18 @@ func Attempt[Req, Res any](
 		}
 		return nil, rpcerr.Remote(err)
 	}
-	return res.Msg, nil
+	return res, nil
 }
 
 // Probe calls the member at address once, with a short timeout. Use it for optional information.
-func Probe[Req, Res any](ctx context.Context, f *Forwarder, address string, req *Req, remote TrackerMethod[Req, Res]) (*connect.Response[Res], error) {
+func Probe[Req, Res any](ctx context.Context, f *Forwarder, address string, req *Req, remote TrackerMethod[Req, Res]) (*Res, error) {
 	c, err := f.peers.Clients(address)
 	if err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, ProbeTimeout)
 	defer cancel()
-	return remote(c.Tracker, ctx, newForwardedRequest(ctx, f, req))
+	return remote(c.Tracker, api.WithHeader(ctx, f.forwardedHeader(ctx)), req)
 }
 
 type anonymousContextKey struct{}
@@ -174,15 +177,15 @@ func WithAnonymous(ctx context.Context) context.Context {
 // IsAnonymous reports whether ctx was marked by WithAnonymous.
 func IsAnonymous(ctx context.Context) bool { return ctx.Value(anonymousContextKey{}) != nil }
 
-// newForwardedRequest wraps req with the headers of a forwarded request.
-func newForwardedRequest[Req any](ctx context.Context, f *Forwarder, req *Req) *connect.Request[Req] {
-	r := connect.NewRequest(req)
-	r.Header().Set(api.ForwardedHeader, f.raftNode.ID())
-	api.SetCommandID(r.Header(), commandid.FromContext(ctx))
+// forwardedHeader returns the header with which the request of ctx is forwarded.
+func (f *Forwarder) forwardedHeader(ctx context.Context) http.Header {
+	h := http.Header{}
+	h.Set(api.ForwardedHeader, f.raftNode.ID())
+	api.SetCommandID(h, commandid.FromContext(ctx))
 	if IsAnonymous(ctx) {
-		r.Header().Set(api.AnonymousHeader, "1")
+		h.Set(api.AnonymousHeader, "1")
 	}
-	return r
+	return h
 }
 
 // Retry calls try until it succeeds, fails permanently, or RetryTimeout has passed. A forwarded

@@ -2,7 +2,9 @@ package forward_test
 
 import (
 	"context"
+	"errors"
 	"net/http"
+	"net/http/httptest"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -24,18 +26,26 @@ type fakeLeader struct {
 	headers []http.Header
 }
 
-func (l *fakeLeader) Remove(_ context.Context, r *connect.Request[dmtv1.RemoveRequest]) (*connect.Response[dmtv1.RemoveResponse], error) {
-	l.headers = append(l.headers, r.Header())
+func (l *fakeLeader) Remove(ctx context.Context, _ *dmtv1.RemoveRequest) (*dmtv1.RemoveResponse, error) {
+	l.headers = append(l.headers, api.RequestHeader(ctx))
 	if n := len(l.headers); n <= len(l.errs) {
 		return nil, l.errs[n-1]
 	}
-	return connect.NewResponse(&dmtv1.RemoveResponse{}), nil
+	return &dmtv1.RemoveResponse{}, nil
 }
 
+// remove calls AtLeader from a handler, because only a handler's context has a request header.
 func remove(ctx context.Context, f *forward.Forwarder, forwardedBy string) error {
-	req := connect.NewRequest(&dmtv1.RemoveRequest{})
-	req.Header().Set(api.ForwardedHeader, forwardedBy)
-	_, err := forward.AtLeader(ctx, f, req, nil, dmtv1connect.TrackerClient.Remove)
+	err := errors.New("the handler was not called")
+	handle := func(ctx context.Context, req *dmtv1.RemoveRequest) (*dmtv1.RemoveResponse, error) {
+		_, err = forward.AtLeader(ctx, f, req, nil, dmtv1connect.TrackerClient.Remove)
+		return &dmtv1.RemoveResponse{}, nil
+	}
+
+	r := httptest.NewRequestWithContext(ctx, http.MethodPost, dmtv1connect.TrackerRemoveProcedure, nil)
+	r.Header.Set("Content-Type", "application/proto")
+	r.Header.Set(api.ForwardedHeader, forwardedBy)
+	connect.NewUnaryHandlerSimple(r.URL.Path, handle).ServeHTTP(httptest.NewRecorder(), r)
 	return err
 }
 

@@ -31,13 +31,11 @@ type decidingMember struct {
 	code atomic.Uint32
 }
 
-func (m *decidingMember) Identify(
-	context.Context, *connect.Request[dmtv1.IdentifyRequest],
-) (*connect.Response[dmtv1.IdentifyResponse], error) {
+func (m *decidingMember) Identify(context.Context, *dmtv1.IdentifyRequest) (*dmtv1.IdentifyResponse, error) {
 	if code := connect.Code(m.code.Load()); code != accessGranted {
 		return nil, api.Error(code, api.Detail(code.String(), "", ""), "not granted")
 	}
-	return connect.NewResponse(new(dmtv1.IdentifyResponse)), nil
+	return new(dmtv1.IdentifyResponse), nil
 }
 
 // startDecidingClusters starts a gateway of two clusters. The returned function sets their decisions,

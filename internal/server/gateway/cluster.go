@@ -15,8 +15,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
@@ -134,7 +132,7 @@ func (c *cluster) avoid(m *member) {
 	c.preferred.CompareAndSwap(i, next)
 }
 
-type rpcFunc[Q, R any] = func(context.Context, *connect.Request[Q]) (*connect.Response[R], error)
+type rpcFunc[Q, R any] = func(context.Context, *Q) (*R, error)
 
 // hedge returns the first good response of any member. It calls the next member after a failure, or after
 // hedgeDelay. A response that isGood rejects serves only if no member has a better one within the timeout.
@@ -149,7 +147,7 @@ func hedge[Q, R any](
 ) (*R, error) {
 	type outcome struct {
 		member *member
-		res    *connect.Response[R]
+		res    *R
 		err    error
 	}
 
@@ -174,7 +172,7 @@ func hedge[Q, R any](
 			pending++
 			next = time.After(delay)
 			calls.Go(func() {
-				res, err := method(m)(callCtx, connect.NewRequest(req))
+				res, err := method(m)(callCtx, req)
 				outcomes <- outcome{m, res, err}
 			})
 		}
@@ -192,11 +190,11 @@ func hedge[Q, R any](
 				if failure == nil || e.rank() > failure.rank() {
 					failure = e
 				}
-			case isGood == nil || isGood(o.res.Msg):
+			case isGood == nil || isGood(o.res):
 				c.prefer(o.member)
-				return o.res.Msg, nil
+				return o.res, nil
 			default:
-				fallback = o.res.Msg
+				fallback = o.res
 			}
 		}
 	}
@@ -237,12 +235,12 @@ func (c *cluster) verifyID(ctx context.Context, id string) error {
 	ctx, cancel := context.WithTimeout(ctx, hedgeDelay)
 	defer cancel()
 	ids := inParallel(c.members, func(m *member) string {
-		req := connect.NewRequest(new(dmtv1.IdentifyRequest))
+		req := new(dmtv1.IdentifyRequest)
 		res, err := m.federation.Identify(ctx, req)
 		if err != nil {
 			return ""
 		}
-		return res.Msg.GetClusterId()
+		return res.GetClusterId()
 	})
 
 	for i, other := range ids {

@@ -32,18 +32,18 @@ type recordedMember struct {
 	response atomic.Pointer[dmtv1.ReadResponse]
 }
 
-func (m *recordedMember) Begin(ctx context.Context, req *connect.Request[dmtv1.BeginRequest]) (*connect.Response[dmtv1.BeginResponse], error) {
-	res, err := m.service.Begin(ctx, req.Msg)
-	return connect.NewResponse(res), err
+func (m *recordedMember) Begin(ctx context.Context, req *dmtv1.BeginRequest) (*dmtv1.BeginResponse, error) {
+	res, err := m.service.Begin(ctx, req)
+	return res, err
 }
 
-func (m *recordedMember) Read(ctx context.Context, req *connect.Request[dmtv1.ReadRequest], s *connect.ServerStream[dmtv1.ReadResponse]) error {
+func (m *recordedMember) Read(ctx context.Context, req *dmtv1.ReadRequest, s *connect.ServerStream[dmtv1.ReadResponse]) error {
 	if res := m.response.Load(); res != nil {
 		return s.Send(res)
 	}
 	whole := new(dmtv1.ReadResponse)
-	defer func() { m.record <- req.Msg; m.record <- whole }()
-	return m.service.Read(ctx, req.Msg, func(res *dmtv1.ReadResponse) error {
+	defer func() { m.record <- req; m.record <- whole }()
+	return m.service.Read(ctx, req, func(res *dmtv1.ReadResponse) error {
 		proto.Merge(whole, res)
 		return s.Send(res)
 	})

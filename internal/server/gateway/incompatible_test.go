@@ -29,11 +29,11 @@ type scriptedMember struct {
 	messages []*dmtv1.ReadResponse
 }
 
-func (m *scriptedMember) Begin(context.Context, *connect.Request[dmtv1.BeginRequest]) (*connect.Response[dmtv1.BeginResponse], error) {
-	return connect.NewResponse(m.begun), nil
+func (m *scriptedMember) Begin(context.Context, *dmtv1.BeginRequest) (*dmtv1.BeginResponse, error) {
+	return m.begun, nil
 }
 
-func (m *scriptedMember) Read(_ context.Context, _ *connect.Request[dmtv1.ReadRequest], s *connect.ServerStream[dmtv1.ReadResponse]) error {
+func (m *scriptedMember) Read(_ context.Context, _ *dmtv1.ReadRequest, s *connect.ServerStream[dmtv1.ReadResponse]) error {
 	var err error
 	for _, message := range m.messages {
 		err = errors.Join(err, s.Send(message))

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
@@ -50,23 +48,20 @@ func callEach[Q, R any](
 }
 
 // Quarantines lists the rules of all clusters.
-func (g *Clusters) Quarantines(
-	ctx context.Context,
-	req *connect.Request[dmtv1.QuarantinesRequest],
-) (*connect.Response[dmtv1.QuarantinesResponse], error) {
-	level, maxStaleness, err := api.ReadFromProto(req.Msg.GetRead(), req.Msg.GetMaxStaleness())
+func (g *Clusters) Quarantines(ctx context.Context, req *dmtv1.QuarantinesRequest) (*dmtv1.QuarantinesResponse, error) {
+	level, maxStaleness, err := api.ReadFromProto(req.GetRead(), req.GetMaxStaleness())
 	if err != nil {
 		return nil, g.cfg.Errors.Map(err)
 	}
 	f := query.Freshness{Level: level, MaxStaleness: maxStaleness}
 
-	s := g.newSession(ctx, query.Request{Partial: req.Msg.GetPartial()})
+	s := g.newSession(ctx, query.Request{Partial: req.GetPartial()})
 	method := func(m *member) rpcFunc[dmtv1.QuarantinesRequest, dmtv1.QuarantinesResponse] {
 		return m.tracker.Quarantines
 	}
 
 	all := new(dmtv1.QuarantinesResponse)
-	err = callEach(ctx, s, f, req.Msg, method, func(name string, res *dmtv1.QuarantinesResponse) {
+	err = callEach(ctx, s, f, req, method, func(name string, res *dmtv1.QuarantinesResponse) {
 		for _, q := range res.GetQuarantines() {
 			q.Cluster = &name
 		}
@@ -78,19 +73,16 @@ func (g *Clusters) Quarantines(
 	}
 
 	all.MissingClusters = api.StringsToProto(s.notices.MissingClusters)
-	return connect.NewResponse(all), nil
+	return all, nil
 }
 
 // Senders lists the outcomes of points, summed over the clusters.
-func (g *Clusters) Senders(
-	ctx context.Context,
-	req *connect.Request[dmtv1.SendersRequest],
-) (*connect.Response[dmtv1.SendersResponse], error) {
-	res, err := g.ListSenders(ctx, req.Msg)
+func (g *Clusters) Senders(ctx context.Context, req *dmtv1.SendersRequest) (*dmtv1.SendersResponse, error) {
+	res, err := g.ListSenders(ctx, req)
 	if err != nil {
 		return nil, g.cfg.Errors.Map(err)
 	}
-	return connect.NewResponse(res), nil
+	return res, nil
 }
 
 // ListSenders implements Senders. The ID of each member begins with the name of its cluster.
@@ -127,17 +119,14 @@ const (
 )
 
 // SharedSeries lists the series that were recently live in several clusters.
-func (g *Clusters) SharedSeries(
-	ctx context.Context,
-	_ *connect.Request[dmtv1.SharedSeriesRequest],
-) (*connect.Response[dmtv1.SharedSeriesResponse], error) {
+func (g *Clusters) SharedSeries(ctx context.Context, _ *dmtv1.SharedSeriesRequest) (*dmtv1.SharedSeriesResponse, error) {
 	res, err := querymem.Run(ctx, func(ctx context.Context) (*dmtv1.SharedSeriesResponse, error) {
 		return g.newSession(ctx, query.Request{}).findSharedSeries(ctx)
 	})
 	if err != nil {
 		return nil, g.cfg.Errors.Map(err)
 	}
-	return connect.NewResponse(res), nil
+	return res, nil
 }
 
 func (s *session) findSharedSeries(ctx context.Context) (*dmtv1.SharedSeriesResponse, error) {

@@ -122,7 +122,7 @@ func (st *stream) open(ctx context.Context, req *dmtv1.ReadRequest) (err error) 
 		st.ctx, st.cancel = context.WithCancelCause(ctx)
 
 		err = st.await(func() (err error) {
-			st.rpc, err = m.federation.Read(st.ctx, connect.NewRequest(req))
+			st.rpc, err = m.federation.Read(st.ctx, req)
 			return err
 		})
 		for err == nil && st.head == nil { // keep-alives may precede the head

@@ -56,9 +56,9 @@ func (g *Clusters) writeError(err error) *connect.Error {
 func forwardRPC[Q, R any](
 	ctx context.Context,
 	g *Clusters,
-	req *connect.Request[Q],
-	method func(dmtv1connect.TrackerClient, context.Context, *connect.Request[Q]) (*connect.Response[R], error),
-) (*connect.Response[R], error) {
+	req *Q,
+	method func(dmtv1connect.TrackerClient, context.Context, *Q) (*R, error),
+) (*R, error) {
 	if g.writeTo == nil {
 		return nil, api.NoWritesError(connect.CodeUnavailable)
 	}
@@ -67,26 +67,20 @@ func forwardRPC[Q, R any](
 	defer cancel()
 
 	ctx = resend.NewContext(ctx, admission.ReceivedBody(ctx))
-	res, err := method(g.writer, ctx, connect.NewRequest(req.Msg))
+	res, err := method(g.writer, ctx, req)
 	if err != nil {
 		return nil, g.writeError(err)
 	}
-	return connect.NewResponse(res.Msg), nil
+	return res, nil
 }
 
 // Ingest forwards batches of sketches.
-func (g *Clusters) Ingest(
-	ctx context.Context,
-	req *connect.Request[dmtv1.IngestRequest],
-) (*connect.Response[dmtv1.IngestResponse], error) {
+func (g *Clusters) Ingest(ctx context.Context, req *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
 	return forwardRPC(ctx, g, req, dmtv1connect.TrackerClient.Ingest)
 }
 
 // AddValues forwards raw numbers.
-func (g *Clusters) AddValues(
-	ctx context.Context,
-	req *connect.Request[dmtv1.AddValuesRequest],
-) (*connect.Response[dmtv1.AddValuesResponse], error) {
+func (g *Clusters) AddValues(ctx context.Context, req *dmtv1.AddValuesRequest) (*dmtv1.AddValuesResponse, error) {
 	if g.writeTo == nil {
 		return nil, api.NoWritesError(connect.CodeFailedPrecondition)
 	}
@@ -94,10 +88,7 @@ func (g *Clusters) AddValues(
 }
 
 // Settled forwards a writer's question about its batches.
-func (g *Clusters) Settled(
-	ctx context.Context,
-	req *connect.Request[dmtv1.SettledRequest],
-) (*connect.Response[dmtv1.SettledResponse], error) {
+func (g *Clusters) Settled(ctx context.Context, req *dmtv1.SettledRequest) (*dmtv1.SettledResponse, error) {
 	return forwardRPC(ctx, g, req, dmtv1connect.TrackerClient.Settled)
 }
 

@@ -22,12 +22,12 @@ type failingTracker struct {
 
 var errTest = api.Error(connect.CodeNotFound, api.Detail("why", "where", ""), "failed")
 
-func (failingTracker) Nodes(context.Context, *connect.Request[dmtv1.NodesRequest]) (*connect.Response[dmtv1.NodesResponse], error) {
+func (failingTracker) Nodes(context.Context, *dmtv1.NodesRequest) (*dmtv1.NodesResponse, error) {
 	return nil, errTest
 }
 
-func (failingTracker) NodesStream(_ context.Context, r *connect.Request[dmtv1.NodesRequest], s *connect.ServerStream[dmtv1.NodesResponse]) error {
-	for range r.Msg.GetMetric() {
+func (failingTracker) NodesStream(_ context.Context, r *dmtv1.NodesRequest, s *connect.ServerStream[dmtv1.NodesResponse]) error {
+	for range r.GetMetric() {
 		if err := s.Send(&dmtv1.NodesResponse{}); err != nil {
 			return err
 		}

@@ -21,35 +21,35 @@ import (
 //
 // After an error, some of the batches may be stored. That holds even if the error names only one
 // batch. The client resends all batches after a temporary error, such as overload.
-func (in *Ingester) IngestBatches(ctx context.Context, req *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
-	if err := validate.CheckShape(req.Msg); err != nil {
+func (in *Ingester) IngestBatches(ctx context.Context, req *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
+	if err := validate.CheckShape(req); err != nil {
 		return nil, err
 	}
-	if err := auth.CallerOf(ctx).CheckBatches(req.Msg); err != nil {
+	if err := auth.CallerOf(ctx).CheckBatches(req); err != nil {
 		return nil, err
 	}
-	if err := in.checkCoarseEntriesSupported(req.Msg); err != nil {
+	if err := in.checkCoarseEntriesSupported(req); err != nil {
 		return nil, err
 	}
-	if err := in.checkEntriesSupported(req.Msg); err != nil {
+	if err := in.checkEntriesSupported(req); err != nil {
 		return nil, err
 	}
 	if err := in.checkNotSplit(); err != nil {
 		return nil, err
 	}
 	ctx = resend.NewContext(ctx, admission.ReceivedBody(ctx))
-	forwarded := api.IsForwarded(req.Header())
+	forwarded := api.IsForwarded(api.RequestHeader(ctx))
 	res, err := forward.Retry(ctx, in.forwarder, forwarded, func(ctx context.Context) (*dmtv1.IngestResponse, error) {
-		return in.submitRequest(ctx, req.Msg, forwarded)
+		return in.submitRequest(ctx, req, forwarded)
 	})
 	if err != nil {
 		return nil, in.errMapper.Map(err)
 	}
-	batches, results := req.Msg.GetBatches(), res.GetResults()
+	batches, results := req.GetBatches(), res.GetResults()
 	for i := range min(len(batches), len(results)) {
 		recordRejectedEntries(ctx, batches[i].GetEntries(), results[i].GetRefused())
 	}
-	return connect.NewResponse(res), nil
+	return res, nil
 }
 
 // submitRequest makes one attempt to ingest req, coalesced with concurrent requests.

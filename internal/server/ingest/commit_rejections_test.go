@@ -5,8 +5,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
@@ -65,7 +63,7 @@ func TestIngestSalvagedStreams_RejectsReservedKeys(t *testing.T) {
 
 		for key, want := range map[string]string{string(key[:]): "", "\xffforgotten marks": api.ReasonRange} {
 			req := &dmtv1.HandInStreamsRequest{Streams: []*dmtv1.SalvagedStream{{Stream: []byte(key)}}}
-			_, err := in.IngestSalvagedStreams(t.Context(), connect.NewRequest(req))
+			_, err := in.IngestSalvagedStreams(t.Context(), req)
 			if reasonOf(err) != want || (err == nil) != (want == "") {
 				t.Errorf("IngestSalvagedStreams(%q) = %v, want the reason %q", key, err, want)
 			}

@@ -39,19 +39,19 @@ func (in *Ingester) forwardRequests(ctx context.Context, reqs []*dmtv1.IngestReq
 	return results
 }
 
-func sendRequestToLeader(ctx context.Context, c *peer.Clients, req *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
+func sendRequestToLeader(ctx context.Context, c *peer.Clients, req *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
 	return c.Tracker.Ingest(ctx, req)
 }
 
-func sendGroupToLeader(ctx context.Context, c *peer.Clients, req *connect.Request[dmtv1.PeerIngestRequest]) (*connect.Response[dmtv1.PeerIngestResponse], error) {
+func sendGroupToLeader(ctx context.Context, c *peer.Clients, req *dmtv1.PeerIngestRequest) (*dmtv1.PeerIngestResponse, error) {
 	return c.Peer.Ingest(ctx, req)
 }
 
 var errResultCount = connect.NewError(connect.CodeInternal, errors.New("the number of results from the leader differs from the number of forwarded requests"))
 
 // IngestForwardedBatches ingests requests that a follower has coalesced.
-func (in *Ingester) IngestForwardedBatches(ctx context.Context, req *connect.Request[dmtv1.PeerIngestRequest]) (*connect.Response[dmtv1.PeerIngestResponse], error) {
-	reqs := req.Msg.GetRequests()
+func (in *Ingester) IngestForwardedBatches(ctx context.Context, req *dmtv1.PeerIngestRequest) (*dmtv1.PeerIngestResponse, error) {
+	reqs := req.GetRequests()
 	if n := len(reqs); n > maxGroupRequests {
 		return nil, api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "requests", fmt.Sprint(maxGroupRequests)), "too many in one forwarded group (%d)", n)
 	}
@@ -67,7 +67,7 @@ func (in *Ingester) IngestForwardedBatches(ctx context.Context, req *connect.Req
 	for _, result := range in.commitCoalescer.ingestGroup(ctx, reqs) {
 		res.Answers = append(res.Answers, in.resultToProto(result))
 	}
-	return connect.NewResponse(res), nil
+	return res, nil
 }
 
 func (in *Ingester) resultToProto(result requestResult) *dmtv1.PeerIngestAnswer {

@@ -112,14 +112,14 @@ func (in *Ingester) HTTPHandler(p Protocol) http.Handler {
 func (in *Ingester) GRPCHandler(p Protocol, procedure string, options ...connect.HandlerOption) http.Handler {
 	in.protocolsByName[p.Name] = p
 	// Decoding into an empty message keeps the whole payload as unknown fields, byte for byte.
-	return connect.NewUnaryHandler(procedure, func(ctx context.Context, r *connect.Request[emptypb.Empty]) (*connect.Response[emptypb.Empty], error) {
-		body, err := in.submitPayload(ctx, &p, Payload{Body: r.Msg.ProtoReflect().GetUnknown()})
+	return connect.NewUnaryHandlerSimple(procedure, func(ctx context.Context, r *emptypb.Empty) (*emptypb.Empty, error) {
+		body, err := in.submitPayload(ctx, &p, Payload{Body: r.ProtoReflect().GetUnknown()})
 		if err != nil {
 			return nil, in.errMapper.Map(err)
 		}
 		res := &emptypb.Empty{}
 		res.ProtoReflect().SetUnknown(body)
-		return connect.NewResponse(res), nil
+		return res, nil
 	}, options...)
 }
 
@@ -131,11 +131,8 @@ func (in *Ingester) submitPayload(ctx context.Context, protocol *Protocol, p Pay
 		req.Token = c.Name
 	}
 
-	send := func(
-		ctx context.Context, c *peer.Clients, r *connect.Request[dmtv1.PeerExportRequest],
-	) (*connect.Response[dmtv1.PeerExportResponse], error) {
-		r.Msg = in.withReceivedBody(ctx, req, p)
-		return c.Peer.Export(ctx, r)
+	send := func(ctx context.Context, c *peer.Clients, r *dmtv1.PeerExportRequest) (*dmtv1.PeerExportResponse, error) {
+		return c.Peer.Export(ctx, in.withReceivedBody(ctx, r, p))
 	}
 	res, err := forward.Retry(ctx, in.forwarder, false, func(ctx context.Context) (*dmtv1.PeerExportResponse, error) {
 		if err := in.checkNotSplit(); err != nil {
@@ -153,7 +150,7 @@ func (in *Ingester) submitPayload(ctx context.Context, protocol *Protocol, p Pay
 }
 
 // IngestForwardedPoints ingests a payload that a follower has forwarded.
-func (in *Ingester) IngestForwardedPoints(ctx context.Context, req *connect.Request[dmtv1.PeerExportRequest]) (*connect.Response[dmtv1.PeerExportResponse], error) {
+func (in *Ingester) IngestForwardedPoints(ctx context.Context, req *dmtv1.PeerExportRequest) (*dmtv1.PeerExportResponse, error) {
 	if !in.raftNode.IsLeader() {
 		return nil, in.errMapper.Map(rpcerr.ErrNotLeader)
 	}
@@ -162,21 +159,21 @@ func (in *Ingester) IngestForwardedPoints(ctx context.Context, req *connect.Requ
 		return nil, err
 	}
 
-	payload, err := decompressForwarded(ctx, req.Msg)
+	payload, err := decompressForwarded(ctx, req)
 	if err != nil {
 		return nil, in.errMapper.Map(err)
 	}
 	if payload.release != nil {
 		defer payload.release()
 	}
-	req.Msg.Encoding, req.Msg.Body = "", payload.Body
+	req.Encoding, req.Body = "", payload.Body
 	admission.ShrinkToDecoded(ctx, len(payload.Body), 0)
 
-	res, err := in.commitPayload(ctx, req.Msg)
+	res, err := in.commitPayload(ctx, req)
 	if err != nil {
 		return nil, in.errMapper.Map(err)
 	}
-	return connect.NewResponse(res), nil
+	return res, nil
 }
 
 // commitPayload decodes and stores a payload on the leader.

@@ -94,7 +94,7 @@ func TestProtocol_SharesDeduplicationLimitsAndMetrics(t *testing.T) {
 				t.Errorf("POST %q = %q, want %q", body, got, want)
 			}
 		}
-		if _, err := in.AddValues(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: "m", Node: "a", Values: []int64{1, 2, 3}})); err != nil {
+		if _, err := in.AddValues(t.Context(), &dmtv1.AddValuesRequest{Metric: "m", Node: "a", Values: []int64{1, 2, 3}}); err != nil {
 			t.Fatal(err)
 		}
 		f("a/1/9s a/1/8s", "counted counted")
@@ -132,11 +132,11 @@ func TestIngestForwardedPoints_UnderstandsOtherVersions(t *testing.T) {
 			in.HTTPHandler(Protocol{Name: name, Decode: func(Payload) ([]intake.Point, Report, error) { return nil, &wordReport{name}, nil }})
 		}
 		for want, req := range map[string]*dmtv1.PeerExportRequest{"otlp": {}, "remote_write": {Prometheus: true}} {
-			if res, err := in.IngestForwardedPoints(t.Context(), connect.NewRequest(req)); err != nil || string(res.Msg.GetBody()) != want {
+			if res, err := in.IngestForwardedPoints(t.Context(), req); err != nil || string(res.GetBody()) != want {
 				t.Errorf("IngestForwardedPoints(%v) = %v, %v, want the decoder %s", req, res, err, want)
 			}
 		}
-		_, err := in.IngestForwardedPoints(t.Context(), connect.NewRequest(&dmtv1.PeerExportRequest{Protocol: "future"}))
+		_, err := in.IngestForwardedPoints(t.Context(), &dmtv1.PeerExportRequest{Protocol: "future"})
 		if connect.CodeOf(err) != connect.CodeUnimplemented {
 			t.Errorf("IngestForwardedPoints(unknown protocol) = %v, want unimplemented", err)
 		}

@@ -51,7 +51,7 @@ func TestAddValues_CallerNeedsEveryMemberToKnowIt(t *testing.T) {
 		time.Sleep(5 * time.Second) // for a heartbeat
 
 		req := &dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}, Caller: "job", Number: 1}
-		if _, err := in.AddValues(t.Context(), connect.NewRequest(req)); reasonOf(err) != api.ReasonMemberTooOld {
+		if _, err := in.AddValues(t.Context(), req); reasonOf(err) != api.ReasonMemberTooOld {
 			t.Errorf("AddValues with a caller = %v, want the reason %s", err, api.ReasonMemberTooOld)
 		}
 	})

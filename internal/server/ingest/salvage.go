@@ -22,12 +22,12 @@ import (
 // IngestSalvagedStreams stores metric streams that were salvaged from a stopped member. The request
 // gives the hash of the checkpoint that each stream should have now. If the hash matches, the
 // stream's values are committed. Otherwise the response has the stream's current checkpoint.
-func (in *Ingester) IngestSalvagedStreams(ctx context.Context, req *connect.Request[dmtv1.HandInStreamsRequest]) (*connect.Response[dmtv1.HandInStreamsResponse], error) {
+func (in *Ingester) IngestSalvagedStreams(ctx context.Context, req *dmtv1.HandInStreamsRequest) (*dmtv1.HandInStreamsResponse, error) {
 	if c := auth.CallerOf(ctx); c.Scoped {
 		return nil, api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonLimited, "", ""), "the token %q is limited to some metrics or nodes, so it cannot resubmit streams", c.Name)
 	}
-	streams := req.Msg.GetStreams()
-	if !api.IsLookup(req.Msg) {
+	streams := req.GetStreams()
+	if !api.IsLookup(req) {
 		if err := auth.CallerOf(ctx).Require(route.Write); err != nil {
 			return nil, err
 		}
@@ -57,7 +57,7 @@ func (in *Ingester) IngestSalvagedStreams(ctx context.Context, req *connect.Requ
 			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field+".memory", ""), "%s.memory: not a valid stream checkpoint for this release", field)
 		}
 	}
-	if err := in.checkSalvagedSupported(req.Msg); err != nil {
+	if err := in.checkSalvagedSupported(req); err != nil {
 		return nil, err
 	}
 	ctx = resend.NewContext(ctx, admission.ReceivedBody(ctx))
@@ -65,7 +65,7 @@ func (in *Ingester) IngestSalvagedStreams(ctx context.Context, req *connect.Requ
 	if err != nil {
 		return nil, err
 	}
-	results := res.Msg.GetStreams()
+	results := res.GetStreams()
 	for i := range min(len(streams), len(results)) {
 		// Record rejected entries only for a stream that was committed. The client resubmits the
 		// other streams, and their rejections are recorded then.

@@ -151,10 +151,10 @@ func TestUpgrade_ExtendedMetricsWaitAndOthersDoNot(t *testing.T) {
 				t.Errorf("%s = %v, want unavailable with reason member_too_old", call, err)
 			}
 		}
-		_, err = in.IngestBatches(t.Context(), connect.NewRequest(request(1, extended)))
+		_, err = in.IngestBatches(t.Context(), request(1, extended))
 		wantRetry("IngestBatches", err)
 		for _, id := range []string{"", "id"} {
-			_, err = in.AddValues(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: extended, Node: "n", Values: []int64{1}, RequestId: id}))
+			_, err = in.AddValues(t.Context(), &dmtv1.AddValuesRequest{Metric: extended, Node: "n", Values: []int64{1}, RequestId: id})
 			wantRetry("AddValues with request ID "+id, err)
 		}
 		got := in.commitRequests(t.Context(), []*dmtv1.IngestRequest{request(1, extended), request(2, "m")})
@@ -232,7 +232,7 @@ func TestUpgrade_LayersWaitForFormat3(t *testing.T) {
 			entries := []*dmtv1.Entry{{Metric: "sketch", Node: "n", Start: window.TenSeconds.Floor(start.Unix()), Sketch: encoded}}
 			request := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{Producer: key, Seq: 1, SeenMs: in.raftNode.ClockMs(), Entries: entries}}}
 			errs := make(map[string]error)
-			_, errs["IngestBatches"] = in.IngestBatches(t.Context(), connect.NewRequest(request))
+			_, errs["IngestBatches"] = in.IngestBatches(t.Context(), request)
 			_, errs["commitRequest"] = in.commitRequest(t.Context(), request)
 			for call, s := range map[string]*dmtv1.SalvagedStream{"checkpoint": {Stream: key, Memory: checkpoint}, "sketch": {Stream: key, Memory: []byte{0x11, 1, 1}, Entries: entries}} {
 				salvaged := &dmtv1.HandInStreamsRequest{Streams: []*dmtv1.SalvagedStream{s}}

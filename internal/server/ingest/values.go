@@ -29,16 +29,16 @@ import (
 // A request with an idempotency key is stored once, even if a retry falls into another bucket. Such
 // a request is forwarded whole, because the leader compares its content with the content of the
 // first attempt. Without a key, a client that retries after an error may store the values twice.
-func (in *Ingester) AddValues(ctx context.Context, req *connect.Request[dmtv1.AddValuesRequest]) (*connect.Response[dmtv1.AddValuesResponse], error) {
+func (in *Ingester) AddValues(ctx context.Context, req *dmtv1.AddValuesRequest) (*dmtv1.AddValuesResponse, error) {
 	rejection.SetOnlyPoint(ctx, outcome.Point{
-		Metric: window.Metric(req.Msg.GetMetric()), Node: req.Msg.GetNode(),
-		Values: uint64(len(req.Msg.GetValues()) + len(req.Msg.GetFloats())),
+		Metric: window.Metric(req.GetMetric()), Node: req.GetNode(),
+		Values: uint64(len(req.GetValues()) + len(req.GetFloats())),
 	})
-	v, err := in.validateValues(req.Msg)
+	v, err := in.validateValues(req)
 	if err != nil {
 		return nil, in.errMapper.Map(err)
 	}
-	if err := auth.CallerOf(ctx).CheckWrite(req.Msg.GetMetric(), req.Msg.GetNode()); err != nil {
+	if err := auth.CallerOf(ctx).CheckWrite(req.GetMetric(), req.GetNode()); err != nil {
 		return nil, err
 	}
 	if err := in.CheckMetric(v.metric); err != nil {
@@ -49,18 +49,18 @@ func (in *Ingester) AddValues(ctx context.Context, req *connect.Request[dmtv1.Ad
 	}
 
 	received := admission.ReceivedBody(ctx)
-	if req.Msg.GetRequestId() == "" && req.Msg.GetCaller() == "" {
+	if req.GetRequestId() == "" && req.GetCaller() == "" {
 		atProducerLimit, err := in.addWithoutIdempotencyKey(resend.NewContext(ctx, received), v)
 		if err == nil {
-			return connect.NewResponse(&dmtv1.AddValuesResponse{Count: v.valueCount()}), nil
+			return &dmtv1.AddValuesResponse{Count: v.valueCount()}, nil
 		}
 		if !atProducerLimit {
 			return nil, in.errMapper.Map(err)
 		}
-		req.Msg.RequestId = rand.Text()
+		req.RequestId = rand.Text()
 		received = resend.Body{SizeBytes: received.SizeBytes} // the received bytes lack the ID
 	}
-	if req.Msg.GetCaller() != "" && !in.raftNode.SharesRequests() {
+	if req.GetCaller() != "" && !in.raftNode.SharesRequests() {
 		return nil, api.FieldError(connect.CodeFailedPrecondition, api.Detail(api.ReasonMemberTooOld, "caller", ""),
 			"a member runs a release without support for this field, and would ingest a repeated call twice; send a request_id, or upgrade that member first")
 	}

@@ -28,11 +28,11 @@ func TestAddValues_FirstResponseIsLost(t *testing.T) {
 		}
 		f := func(metric, want string) {
 			t.Helper()
-			res, err := srv.AddValues(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: metric, Node: "n", Values: []int64{1}}))
+			res, err := srv.AddValues(t.Context(), &dmtv1.AddValuesRequest{Metric: metric, Node: "n", Values: []int64{1}})
 			got := "counted"
 			if err != nil {
 				got = connect.CodeOf(err).String()
-			} else if res.Msg.GetDuplicate() {
+			} else if res.GetDuplicate() {
 				got = "duplicate"
 			}
 			if got != want {
@@ -54,14 +54,14 @@ func TestAddValues_FirstResponseIsLost(t *testing.T) {
 		f("m", "resource_exhausted")
 
 		named, lost := &dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}, RequestId: "r"}, false
-		res, err := forward.AtLeader(t.Context(), srv.forwarder, connect.NewRequest(named), func(ctx context.Context, r *dmtv1.AddValuesRequest) (*dmtv1.AddValuesResponse, error) {
+		res, err := forward.AtLeader(t.Context(), srv.forwarder, named, func(ctx context.Context, r *dmtv1.AddValuesRequest) (*dmtv1.AddValuesResponse, error) {
 			res, err := srv.addWithIdempotencyKey(ctx, r)
 			if err == nil && !lost {
 				lost, err = true, raftfsm.ErrIndeterminate
 			}
 			return res, err
 		}, dmtv1connect.TrackerClient.AddValues)
-		if err != nil || !res.Msg.GetDuplicate() {
+		if err != nil || !res.GetDuplicate() {
 			t.Errorf("AddValues with an id = %v, %v, want a duplicate", res, err)
 		}
 		infos, _, err := srv.raftNode.Store().Metrics(t.Context())

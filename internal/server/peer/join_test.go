@@ -8,8 +8,6 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
@@ -23,7 +21,7 @@ type rejectingLeader struct {
 	err error
 }
 
-func (l rejectingLeader) Join(context.Context, *connect.Request[dmtv1.JoinRequest]) (*connect.Response[dmtv1.JoinResponse], error) {
+func (l rejectingLeader) Join(context.Context, *dmtv1.JoinRequest) (*dmtv1.JoinResponse, error) {
 	mapper := rpcerr.Mapper{Log: slog.New(slog.DiscardHandler), Leader: func() (id, address string) { return "", "" }}
 	return nil, mapper.Map(l.err)
 }

@@ -140,22 +140,21 @@ func (p *Pool) Hello(ctx context.Context, address string, local raftfsm.Hello) (
 	if err != nil {
 		return raftfsm.Hello{}, err
 	}
-	res, err := c.Peer.Hello(ctx, connect.NewRequest(&dmtv1.HelloRequest{
+	res, err := c.Peer.Hello(ctx, &dmtv1.HelloRequest{
 		Id: local.ID, Uuid: local.UUID, Address: local.Address, ClusterId: local.ClusterID, Empty: local.Empty,
 		JoinList: local.JoinList, BootstrapExpect: uint32(local.BootstrapExpect), Precision: uint32(local.Precision),
 		LeaderAddress: local.LeaderAddress, History: local.History, Life: local.Life, Committed: FingerprintToProto(local.Committed), HoldsData: local.HoldsData,
 		LaterEpochs: LaterEpochsToProto(local.LaterEpochs),
-	}))
+	})
 	if err != nil {
 		p.logAuthFailure(c, address, err)
 		return raftfsm.Hello{}, fmt.Errorf("handshake with %s: %w", address, err)
 	}
-	m := res.Msg
 	return raftfsm.Hello{
-		ID: m.GetId(), UUID: m.GetUuid(), Address: m.GetAddress(), ClusterID: m.GetClusterId(), Empty: m.GetEmpty(), LeaderAddress: m.GetLeaderAddress(),
-		JoinList: m.GetJoinList(), BootstrapExpect: int(m.GetBootstrapExpect()), Precision: int(m.GetPrecision()),
-		History: m.GetHistory(), Life: m.GetLife(), Committed: FingerprintFromProto(m.GetCommitted()), HoldsData: m.GetHoldsData(), Differs: m.GetDiffers(),
-		LaterEpochs: LaterEpochsFromProto(m.GetLaterEpochs()),
+		ID: res.GetId(), UUID: res.GetUuid(), Address: res.GetAddress(), ClusterID: res.GetClusterId(), Empty: res.GetEmpty(), LeaderAddress: res.GetLeaderAddress(),
+		JoinList: res.GetJoinList(), BootstrapExpect: int(res.GetBootstrapExpect()), Precision: int(res.GetPrecision()),
+		History: res.GetHistory(), Life: res.GetLife(), Committed: FingerprintFromProto(res.GetCommitted()), HoldsData: res.GetHoldsData(), Differs: res.GetDiffers(),
+		LaterEpochs: LaterEpochsFromProto(res.GetLaterEpochs()),
 	}, nil
 }
 
@@ -169,21 +168,20 @@ func (p *Pool) Heartbeat(ctx context.Context, address string) (raftfsm.Heartbeat
 	if skew, known := node.ClockSkewAt(address); known && node.IsLeader() {
 		req.ClockSkewMs = &skew
 	}
-	res, err := c.Peer.Heartbeat(ctx, connect.NewRequest(req))
+	res, err := c.Peer.Heartbeat(ctx, req)
 	if err != nil {
 		p.logAuthFailure(c, address, err)
 		return raftfsm.Heartbeat{}, fmt.Errorf("heartbeat to %s: %w", address, err)
 	}
-	m := res.Msg
 	var alarms []raftfsm.Alarm
-	for _, a := range m.GetAlarms() {
+	for _, a := range res.GetAlarms() {
 		alarms = append(alarms, raftfsm.Alarm{Name: a.GetAlarm(), Text: a.GetText()})
 	}
 	return raftfsm.Heartbeat{
-		ID: m.GetId(), WallMs: m.GetWallMs(), FreeDiskBytes: m.GetFreeDiskBytes(), AppliedIndex: m.GetAppliedIndex(), Version: m.GetVersion(),
-		Formats: m.GetFormatVersions(), DiskStalled: m.GetDiskStalled(), MinFreeDisk: m.GetMinFreeDiskBytes(), AppendTakes: time.Duration(m.GetAppendNs()),
-		UUID: m.GetUuid(), History: m.GetHistory(), Life: m.GetLife(), Committed: FingerprintFromProto(m.GetCommitted()),
-		Alarms: alarms, BelowDiskFloor: isBelowDiskFloor(m),
+		ID: res.GetId(), WallMs: res.GetWallMs(), FreeDiskBytes: res.GetFreeDiskBytes(), AppliedIndex: res.GetAppliedIndex(), Version: res.GetVersion(),
+		Formats: res.GetFormatVersions(), DiskStalled: res.GetDiskStalled(), MinFreeDisk: res.GetMinFreeDiskBytes(), AppendTakes: time.Duration(res.GetAppendNs()),
+		UUID: res.GetUuid(), History: res.GetHistory(), Life: res.GetLife(), Committed: FingerprintFromProto(res.GetCommitted()),
+		Alarms: alarms, BelowDiskFloor: isBelowDiskFloor(res),
 	}, nil
 }
 
@@ -200,12 +198,11 @@ func (p *Pool) ReadIndex(ctx context.Context, address string) (raftfsm.ReadIndex
 	if err != nil {
 		return raftfsm.ReadIndex{}, err
 	}
-	res, err := c.Peer.ReadIndex(ctx, connect.NewRequest(&dmtv1.ReadIndexRequest{ClusterId: node.ClusterID()}))
+	res, err := c.Peer.ReadIndex(ctx, &dmtv1.ReadIndexRequest{ClusterId: node.ClusterID()})
 	if err != nil {
 		return raftfsm.ReadIndex{}, fmt.Errorf("get read index from %s: %w", address, err)
 	}
-	m := res.Msg
-	return raftfsm.ReadIndex{Index: m.GetIndex(), Term: m.GetTerm(), LeaderID: m.GetLeaderId(), ClockMs: m.GetClockMs(), Committed: FingerprintFromProto(m.GetCommitted())}, nil
+	return raftfsm.ReadIndex{Index: res.GetIndex(), Term: res.GetTerm(), LeaderID: res.GetLeaderId(), ClockMs: res.GetClockMs(), Committed: FingerprintFromProto(res.GetCommitted())}, nil
 }
 
 // Join implements raftfsm.Peers.
@@ -214,9 +211,9 @@ func (p *Pool) Join(ctx context.Context, address string, j raftfsm.Join) (raftfs
 	if err != nil {
 		return raftfsm.JoinReply{}, err
 	}
-	res, err := c.Tracker.Join(ctx, connect.NewRequest(&dmtv1.JoinRequest{
+	res, err := c.Tracker.Join(ctx, &dmtv1.JoinRequest{
 		Id: j.ID, Uuid: j.UUID, Address: j.Address, ClusterId: j.ClusterID, Precision: uint32(j.Precision), Voter: true, Life: j.Life, WasMember: j.WasMember,
-	}))
+	})
 	switch d, _ := api.FromError(err); d.GetReason() {
 	case api.ReasonRunning:
 		return raftfsm.JoinReply{}, &raftfsm.RunningError{ID: j.ID, Address: d.GetLimit(), Copy: j.Address}
@@ -226,8 +223,8 @@ func (p *Pool) Join(ctx context.Context, address string, j raftfsm.Join) (raftfs
 	if err != nil {
 		return raftfsm.JoinReply{}, fmt.Errorf("join cluster through %s: %w", address, err)
 	}
-	reply := raftfsm.JoinReply{History: res.Msg.GetHistory(), ClusterID: res.Msg.GetClusterId(), Precision: int(res.Msg.GetPrecision())}
-	for _, m := range res.Msg.GetMembers() {
+	reply := raftfsm.JoinReply{History: res.GetHistory(), ClusterID: res.GetClusterId(), Precision: int(res.GetPrecision())}
+	for _, m := range res.GetMembers() {
 		reply.Members = append(reply.Members, raftfsm.Member{ID: m.GetId(), Address: m.GetAddress(), Voter: m.GetVoter(), Leader: m.GetLeader()})
 	}
 	return reply, nil
@@ -240,11 +237,11 @@ func (p *Pool) Verification(ctx context.Context, address string, id raftfsm.Veri
 	if err != nil {
 		return none, err
 	}
-	res, err := c.Peer.Verification(ctx, connect.NewRequest(&dmtv1.PeerVerificationRequest{ClusterId: node.ClusterID(), Id: id.String()}))
+	res, err := c.Peer.Verification(ctx, &dmtv1.PeerVerificationRequest{ClusterId: node.ClusterID(), Id: id.String()})
 	if err != nil {
 		return none, fmt.Errorf("get verification result from %s: %w", address, err)
 	}
-	return verificationFromProto(res.Msg), nil
+	return verificationFromProto(res), nil
 }
 
 // Backup implements the optional method of raftfsm.Peers.
@@ -263,7 +260,7 @@ func (p *Pool) Backup(ctx context.Context, address string, w io.Writer) error {
 
 // receiveBackup copies a backup to w. It ignores the checksum, because the caller verifies the file.
 func receiveBackup(ctx context.Context, tracker dmtv1connect.TrackerClient, w io.Writer) error {
-	stream, err := tracker.Backup(ctx, connect.NewRequest(&dmtv1.BackupRequest{Read: window.Stale.String()}))
+	stream, err := tracker.Backup(ctx, &dmtv1.BackupRequest{Read: window.Stale.String()})
 	if err != nil {
 		return err
 	}
@@ -279,9 +276,9 @@ func (p *Pool) Senders(ctx context.Context, address string, req *dmtv1.PeerSende
 	if err != nil {
 		return nil, err
 	}
-	res, err := c.Peer.Senders(ctx, connect.NewRequest(req))
+	res, err := c.Peer.Senders(ctx, req)
 	if err != nil {
 		return nil, fmt.Errorf("get outcomes from %s: %w", address, err)
 	}
-	return res.Msg, nil
+	return res, nil
 }

@@ -123,9 +123,7 @@ type trackerClient struct {
 }
 
 // AddValues keeps compressed JSON as it is, because short decimals compress better than their floats.
-func (c trackerClient) AddValues(
-	ctx context.Context, req *connect.Request[dmtv1.AddValuesRequest],
-) (*connect.Response[dmtv1.AddValuesResponse], error) {
+func (c trackerClient) AddValues(ctx context.Context, req *dmtv1.AddValuesRequest) (*dmtv1.AddValuesResponse, error) {
 	if FromContext(ctx).IsJSON {
 		return c.json.AddValues(ctx, req)
 	}

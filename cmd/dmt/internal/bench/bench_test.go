@@ -72,14 +72,14 @@ type stubMember struct {
 	onIngest     func(call int) error
 }
 
-func (s *stubMember) Ingest(_ context.Context, req *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
+func (s *stubMember) Ingest(_ context.Context, req *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.receivedSeqs = append(s.receivedSeqs, req.Msg.GetBatches()[0].GetSeq())
+	s.receivedSeqs = append(s.receivedSeqs, req.GetBatches()[0].GetSeq())
 	if err := s.onIngest(len(s.receivedSeqs)); err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&dmtv1.IngestResponse{Results: []*dmtv1.BatchResult{{}}}), nil
+	return &dmtv1.IngestResponse{Results: []*dmtv1.BatchResult{{}}}, nil
 }
 
 // newRunWithStub returns a scenarioRun whose only member is the stub.
@@ -220,11 +220,11 @@ type flushingMember struct {
 	scrapes atomic.Int64
 }
 
-func (m *flushingMember) Status(context.Context, *connect.Request[dmtv1.StatusRequest]) (*connect.Response[dmtv1.StatusResponse], error) {
+func (m *flushingMember) Status(context.Context, *dmtv1.StatusRequest) (*dmtv1.StatusResponse, error) {
 	if m.scrapes.Load() <= 2 {
-		return connect.NewResponse(&dmtv1.StatusResponse{DataBytes: 100}), nil
+		return &dmtv1.StatusResponse{DataBytes: 100}, nil
 	}
-	return connect.NewResponse(&dmtv1.StatusResponse{DataBytes: 900}), nil
+	return &dmtv1.StatusResponse{DataBytes: 900}, nil
 }
 
 func TestFlushedStateFileBytes_WaitsForRunningFlush(t *testing.T) {

@@ -10,8 +10,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/bench/fleet"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
@@ -130,7 +128,7 @@ func (l *drillLoad) write(ctx context.Context) {
 		// The last write must have a known outcome, so stop does not interrupt it.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), drillPatience)
 		succeeded := l.retry(ctx, 0, func(addr string) error {
-			_, err := (&memberProcess{addr: addr}).trackerClient().AddValues(ctx, connect.NewRequest(request))
+			_, err := (&memberProcess{addr: addr}).trackerClient().AddValues(ctx, request)
 			return err
 		})
 		cancel()

@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/testing/loopback"
@@ -144,12 +142,12 @@ func (b *scenarioRun) runRestartScenario(ctx context.Context) error {
 func (b *scenarioRun) checkHasAllValues(ctx context.Context, m *memberProcess, rows int) error {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	res, err := m.trackerClient().Query(ctx, connect.NewRequest(&dmtv1.QueryRequest{Metric: b.metric}))
+	res, err := m.trackerClient().Query(ctx, &dmtv1.QueryRequest{Metric: b.metric})
 	if err != nil {
 		return fmt.Errorf("%w; the member's stderr: %s", err, m.stderr)
 	}
 	var result uint64
-	for _, r := range res.Msg.GetResults() {
+	for _, r := range res.GetResults() {
 		result += r.GetCount()
 	}
 	if want := uint64(rows) * valuesPerSketch; result < want {

@@ -14,8 +14,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/bench/fleet"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/flagerr"
@@ -364,11 +362,11 @@ func (s *measuredServer) countValues(ctx context.Context, m *fleetManifest) (tot
 func (s *measuredServer) queryCount(ctx context.Context, query *dmtv1.QueryRequest) (count uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, s.requestTimeout())
 	defer cancel()
-	res, err := s.run.trackerClient(s.url).Query(ctx, connect.NewRequest(query))
+	res, err := s.run.trackerClient(s.url).Query(ctx, query)
 	if err != nil {
 		return 0, s.annotateError(fmt.Errorf("count values: %w", err))
 	}
-	for _, result := range res.Msg.GetResults() {
+	for _, result := range res.GetResults() {
 		count += result.GetCount()
 	}
 	return count, nil

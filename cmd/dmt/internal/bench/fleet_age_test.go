@@ -11,8 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
@@ -23,8 +21,8 @@ type readyMember struct {
 	dmtv1connect.UnimplementedTrackerHandler
 }
 
-func (readyMember) Status(context.Context, *connect.Request[dmtv1.StatusRequest]) (*connect.Response[dmtv1.StatusResponse], error) {
-	return connect.NewResponse(&dmtv1.StatusResponse{LeaderId: "a", Precision: 7, Members: []*dmtv1.Member{{Voter: true}}}), nil
+func (readyMember) Status(context.Context, *dmtv1.StatusRequest) (*dmtv1.StatusResponse, error) {
+	return &dmtv1.StatusResponse{LeaderId: "a", Precision: 7, Members: []*dmtv1.Member{{Voter: true}}}, nil
 }
 
 func TestAge_LimitsStreamsOnlyWhileItSends(t *testing.T) {

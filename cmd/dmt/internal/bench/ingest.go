@@ -9,8 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
@@ -265,11 +263,11 @@ func (b *scenarioRun) flushedStateFileBytes(ctx context.Context) (int64, error) 
 
 func (b *scenarioRun) fetchStatuses(ctx context.Context) (all []*dmtv1.StatusResponse, err error) {
 	for _, addr := range b.addrs {
-		st, err := b.trackerClient(addr).Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{}))
+		st, err := b.trackerClient(addr).Status(ctx, &dmtv1.StatusRequest{})
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, st.Msg)
+		all = append(all, st)
 	}
 	return all, nil
 }

@@ -18,7 +18,6 @@ import (
 	"syscall"
 	"time"
 
-	"connectrpc.com/connect"
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
@@ -156,11 +155,11 @@ func (m *memberProcess) trackerClient() dmtv1connect.TrackerClient {
 func (m *memberProcess) fetchStatus(ctx context.Context) (*dmtv1.StatusResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	res, err := m.trackerClient().Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{}))
+	res, err := m.trackerClient().Status(ctx, &dmtv1.StatusRequest{})
 	if err != nil {
 		return nil, fmt.Errorf("status of %s: %w; its stderr: %s", m.addr, err, m.stderr)
 	}
-	return res.Msg, nil
+	return res, nil
 }
 
 // maxStderrTailBytes is how much of the end of a member's stderr is kept.

@@ -154,11 +154,7 @@ func (p *producer) attemptSend(ctx context.Context) (*dmtv1.IngestResponse, erro
 	}
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	full, err := t.client.Ingest(ctx, connect.NewRequest(req))
-	if err != nil {
-		return nil, err
-	}
-	return full.Msg, nil
+	return t.client.Ingest(ctx, req)
 }
 
 // rejectionError returns an error if the cluster rejected any entry, which should never happen in a

@@ -47,11 +47,11 @@ const (
 // FederationClient is a client for the dmt.v1.Federation service.
 type FederationClient interface {
 	// Identify checks a permission and names the cluster. It works without a leader.
-	Identify(context.Context, *connect.Request[v1.IdentifyRequest]) (*connect.Response[v1.IdentifyResponse], error)
+	Identify(context.Context, *v1.IdentifyRequest) (*v1.IdentifyResponse, error)
 	// Begin waits for a read consistency level, and returns the settings of the cluster.
-	Begin(context.Context, *connect.Request[v1.BeginRequest]) (*connect.Response[v1.BeginResponse], error)
+	Begin(context.Context, *v1.BeginRequest) (*v1.BeginResponse, error)
 	// Read streams one part of a read. Empty messages are keep-alives, and the last message has end.
-	Read(context.Context, *connect.Request[v1.ReadRequest]) (*connect.ServerStreamForClient[v1.ReadResponse], error)
+	Read(context.Context, *v1.ReadRequest) (*connect.ServerStreamForClient[v1.ReadResponse], error)
 }
 
 // NewFederationClient constructs a client for the dmt.v1.Federation service. By default, it uses
@@ -94,28 +94,36 @@ type federationClient struct {
 }
 
 // Identify calls dmt.v1.Federation.Identify.
-func (c *federationClient) Identify(ctx context.Context, req *connect.Request[v1.IdentifyRequest]) (*connect.Response[v1.IdentifyResponse], error) {
-	return c.identify.CallUnary(ctx, req)
+func (c *federationClient) Identify(ctx context.Context, req *v1.IdentifyRequest) (*v1.IdentifyResponse, error) {
+	response, err := c.identify.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Begin calls dmt.v1.Federation.Begin.
-func (c *federationClient) Begin(ctx context.Context, req *connect.Request[v1.BeginRequest]) (*connect.Response[v1.BeginResponse], error) {
-	return c.begin.CallUnary(ctx, req)
+func (c *federationClient) Begin(ctx context.Context, req *v1.BeginRequest) (*v1.BeginResponse, error) {
+	response, err := c.begin.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Read calls dmt.v1.Federation.Read.
-func (c *federationClient) Read(ctx context.Context, req *connect.Request[v1.ReadRequest]) (*connect.ServerStreamForClient[v1.ReadResponse], error) {
-	return c.read.CallServerStream(ctx, req)
+func (c *federationClient) Read(ctx context.Context, req *v1.ReadRequest) (*connect.ServerStreamForClient[v1.ReadResponse], error) {
+	return c.read.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // FederationHandler is an implementation of the dmt.v1.Federation service.
 type FederationHandler interface {
 	// Identify checks a permission and names the cluster. It works without a leader.
-	Identify(context.Context, *connect.Request[v1.IdentifyRequest]) (*connect.Response[v1.IdentifyResponse], error)
+	Identify(context.Context, *v1.IdentifyRequest) (*v1.IdentifyResponse, error)
 	// Begin waits for a read consistency level, and returns the settings of the cluster.
-	Begin(context.Context, *connect.Request[v1.BeginRequest]) (*connect.Response[v1.BeginResponse], error)
+	Begin(context.Context, *v1.BeginRequest) (*v1.BeginResponse, error)
 	// Read streams one part of a read. Empty messages are keep-alives, and the last message has end.
-	Read(context.Context, *connect.Request[v1.ReadRequest], *connect.ServerStream[v1.ReadResponse]) error
+	Read(context.Context, *v1.ReadRequest, *connect.ServerStream[v1.ReadResponse]) error
 }
 
 // NewFederationHandler builds an HTTP handler from the service implementation. It returns the path
@@ -125,19 +133,19 @@ type FederationHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewFederationHandler(svc FederationHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	federationMethods := v1.File_dmt_v1_federation_proto.Services().ByName("Federation").Methods()
-	federationIdentifyHandler := connect.NewUnaryHandler(
+	federationIdentifyHandler := connect.NewUnaryHandlerSimple(
 		FederationIdentifyProcedure,
 		svc.Identify,
 		connect.WithSchema(federationMethods.ByName("Identify")),
 		connect.WithHandlerOptions(opts...),
 	)
-	federationBeginHandler := connect.NewUnaryHandler(
+	federationBeginHandler := connect.NewUnaryHandlerSimple(
 		FederationBeginProcedure,
 		svc.Begin,
 		connect.WithSchema(federationMethods.ByName("Begin")),
 		connect.WithHandlerOptions(opts...),
 	)
-	federationReadHandler := connect.NewServerStreamHandler(
+	federationReadHandler := connect.NewServerStreamHandlerSimple(
 		FederationReadProcedure,
 		svc.Read,
 		connect.WithSchema(federationMethods.ByName("Read")),
@@ -160,14 +168,14 @@ func NewFederationHandler(svc FederationHandler, opts ...connect.HandlerOption) 
 // UnimplementedFederationHandler returns CodeUnimplemented from all methods.
 type UnimplementedFederationHandler struct{}
 
-func (UnimplementedFederationHandler) Identify(context.Context, *connect.Request[v1.IdentifyRequest]) (*connect.Response[v1.IdentifyResponse], error) {
+func (UnimplementedFederationHandler) Identify(context.Context, *v1.IdentifyRequest) (*v1.IdentifyResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Federation.Identify is not implemented"))
 }
 
-func (UnimplementedFederationHandler) Begin(context.Context, *connect.Request[v1.BeginRequest]) (*connect.Response[v1.BeginResponse], error) {
+func (UnimplementedFederationHandler) Begin(context.Context, *v1.BeginRequest) (*v1.BeginResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Federation.Begin is not implemented"))
 }
 
-func (UnimplementedFederationHandler) Read(context.Context, *connect.Request[v1.ReadRequest], *connect.ServerStream[v1.ReadResponse]) error {
+func (UnimplementedFederationHandler) Read(context.Context, *v1.ReadRequest, *connect.ServerStream[v1.ReadResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Federation.Read is not implemented"))
 }

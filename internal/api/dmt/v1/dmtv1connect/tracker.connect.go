@@ -143,97 +143,97 @@ const (
 // TrackerClient is a client for the dmt.v1.Tracker service.
 type TrackerClient interface {
 	// Ingest ingests batches of sketches, each exactly once.
-	Ingest(context.Context, *connect.Request[v1.IngestRequest]) (*connect.Response[v1.IngestResponse], error)
+	Ingest(context.Context, *v1.IngestRequest) (*v1.IngestResponse, error)
 	// AddValues ingests raw numbers. The receiving member turns them into a sketch, so the numbers
 	// never enter the log. A call is ingested exactly once if it has a request_id, or a caller and a
 	// number; otherwise a retry may be counted twice.
-	AddValues(context.Context, *connect.Request[v1.AddValuesRequest]) (*connect.Response[v1.AddValuesResponse], error)
+	AddValues(context.Context, *v1.AddValuesRequest) (*v1.AddValuesResponse, error)
 	// Query returns quantiles, each with an interval that contains the true value.
-	Query(context.Context, *connect.Request[v1.QueryRequest]) (*connect.Response[v1.QueryResponse], error)
+	Query(context.Context, *v1.QueryRequest) (*v1.QueryResponse, error)
 	// QueryStream is like Query, but streams the results as they become ready. It allows larger
 	// per-node responses than Query does.
-	QueryStream(context.Context, *connect.Request[v1.QueryRequest]) (*connect.ServerStreamForClient[v1.QueryStreamResponse], error)
+	QueryStream(context.Context, *v1.QueryRequest) (*connect.ServerStreamForClient[v1.QueryStreamResponse], error)
 	// Watch streams a new response to a query whenever its result changes.
-	Watch(context.Context, *connect.Request[v1.WatchRequest]) (*connect.ServerStreamForClient[v1.WatchResponse], error)
+	Watch(context.Context, *v1.WatchRequest) (*connect.ServerStreamForClient[v1.WatchResponse], error)
 	// Metrics lists the stored metrics.
-	Metrics(context.Context, *connect.Request[v1.MetricsRequest]) (*connect.Response[v1.MetricsResponse], error)
+	Metrics(context.Context, *v1.MetricsRequest) (*v1.MetricsResponse, error)
 	// Nodes lists the nodes that have values for a metric.
-	Nodes(context.Context, *connect.Request[v1.NodesRequest]) (*connect.Response[v1.NodesResponse], error)
+	Nodes(context.Context, *v1.NodesRequest) (*v1.NodesResponse, error)
 	// NodesStream is the streaming form of Nodes. The last message has applied_index and no nodes; a
 	// stream that ends without that message is incomplete.
-	NodesStream(context.Context, *connect.Request[v1.NodesRequest]) (*connect.ServerStreamForClient[v1.NodesResponse], error)
+	NodesStream(context.Context, *v1.NodesRequest) (*connect.ServerStreamForClient[v1.NodesResponse], error)
 	// Sketches streams the stored sketches of the selected metrics. The last message has
 	// applied_index and no sketches; a stream that ends without that message is incomplete.
-	Sketches(context.Context, *connect.Request[v1.SketchesRequest]) (*connect.ServerStreamForClient[v1.SketchesResponse], error)
+	Sketches(context.Context, *v1.SketchesRequest) (*connect.ServerStreamForClient[v1.SketchesResponse], error)
 	// Delete permanently removes the values ingested so far for some nodes of a metric in a span.
-	Delete(context.Context, *connect.Request[v1.DeleteRequest]) (*connect.Response[v1.DeleteResponse], error)
+	Delete(context.Context, *v1.DeleteRequest) (*v1.DeleteResponse, error)
 	// Quarantine excludes the past and future values of some nodes of a metric in a span from
 	// queries, or releases them.
-	Quarantine(context.Context, *connect.Request[v1.QuarantineRequest]) (*connect.Response[v1.QuarantineResponse], error)
+	Quarantine(context.Context, *v1.QuarantineRequest) (*v1.QuarantineResponse, error)
 	// MatchNodes returns the nodes that a Delete or Quarantine would select, and changes nothing. It
 	// is not an option of those calls, because an older member would ignore the option.
-	MatchNodes(context.Context, *connect.Request[v1.MatchNodesRequest]) (*connect.Response[v1.MatchNodesResponse], error)
+	MatchNodes(context.Context, *v1.MatchNodesRequest) (*v1.MatchNodesResponse, error)
 	// Quarantines lists the active and the recently ended quarantines.
-	Quarantines(context.Context, *connect.Request[v1.QuarantinesRequest]) (*connect.Response[v1.QuarantinesResponse], error)
+	Quarantines(context.Context, *v1.QuarantinesRequest) (*v1.QuarantinesResponse, error)
 	// Senders lists the outcomes of histogram points and the rejected writes, summed over the members.
-	Senders(context.Context, *connect.Request[v1.SendersRequest]) (*connect.Response[v1.SendersResponse], error)
+	Senders(context.Context, *v1.SendersRequest) (*v1.SendersResponse, error)
 	// Settled returns, for each given producer, the sequence numbers that the cluster has resolved.
-	Settled(context.Context, *connect.Request[v1.SettledRequest]) (*connect.Response[v1.SettledResponse], error)
+	Settled(context.Context, *v1.SettledRequest) (*v1.SettledResponse, error)
 	// HandInStreams returns the checkpoints of metric streams, and ingests points that the cluster
 	// has lost. Only "dmt salvage" calls it.
-	HandInStreams(context.Context, *connect.Request[v1.HandInStreamsRequest]) (*connect.Response[v1.HandInStreamsResponse], error)
+	HandInStreams(context.Context, *v1.HandInStreamsRequest) (*v1.HandInStreamsResponse, error)
 	// Outliers ranks nodes by how much they shift the overall median.
-	Outliers(context.Context, *connect.Request[v1.OutliersRequest]) (*connect.Response[v1.OutliersResponse], error)
+	Outliers(context.Context, *v1.OutliersRequest) (*v1.OutliersResponse, error)
 	// Explain names the labels that account for the change of a quantile between two windows.
-	Explain(context.Context, *connect.Request[v1.ExplainRequest]) (*connect.Response[v1.ExplainResponse], error)
+	Explain(context.Context, *v1.ExplainRequest) (*v1.ExplainResponse, error)
 	// Changes ranks the metric names whose distribution has changed, and finds the time of each change.
-	Changes(context.Context, *connect.Request[v1.ChangesRequest]) (*connect.Response[v1.ChangesResponse], error)
+	Changes(context.Context, *v1.ChangesRequest) (*v1.ChangesResponse, error)
 	// Status returns the responding member's view of the cluster.
-	Status(context.Context, *connect.Request[v1.StatusRequest]) (*connect.Response[v1.StatusResponse], error)
+	Status(context.Context, *v1.StatusRequest) (*v1.StatusResponse, error)
 	// Join adds a server to the cluster.
-	Join(context.Context, *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error)
+	Join(context.Context, *v1.JoinRequest) (*v1.JoinResponse, error)
 	// Remove removes a member from the cluster.
-	Remove(context.Context, *connect.Request[v1.RemoveRequest]) (*connect.Response[v1.RemoveResponse], error)
+	Remove(context.Context, *v1.RemoveRequest) (*v1.RemoveResponse, error)
 	// Transfer transfers leadership to another member.
-	Transfer(context.Context, *connect.Request[v1.TransferRequest]) (*connect.Response[v1.TransferResponse], error)
+	Transfer(context.Context, *v1.TransferRequest) (*v1.TransferResponse, error)
 	// Retention returns the retention of each tier, or previews the effect of another retention.
-	Retention(context.Context, *connect.Request[v1.RetentionRequest]) (*connect.Response[v1.RetentionResponse], error)
+	Retention(context.Context, *v1.RetentionRequest) (*v1.RetentionResponse, error)
 	// SetRetention changes the retention of the tiers.
-	SetRetention(context.Context, *connect.Request[v1.SetRetentionRequest]) (*connect.Response[v1.RetentionResponse], error)
+	SetRetention(context.Context, *v1.SetRetentionRequest) (*v1.RetentionResponse, error)
 	// RetentionRules lists the rules that give metric names a maximum age, or previews the change of one.
-	RetentionRules(context.Context, *connect.Request[v1.RetentionRulesRequest]) (*connect.Response[v1.RetentionRulesResponse], error)
+	RetentionRules(context.Context, *v1.RetentionRulesRequest) (*v1.RetentionRulesResponse, error)
 	// SetRetentionRule sets or removes a rule. It is idempotent.
-	SetRetentionRule(context.Context, *connect.Request[v1.SetRetentionRuleRequest]) (*connect.Response[v1.RetentionRulesResponse], error)
+	SetRetentionRule(context.Context, *v1.SetRetentionRuleRequest) (*v1.RetentionRulesResponse, error)
 	// Clock returns the log clock and the members' wall clocks.
-	Clock(context.Context, *connect.Request[v1.ClockRequest]) (*connect.Response[v1.ClockResponse], error)
+	Clock(context.Context, *v1.ClockRequest) (*v1.ClockResponse, error)
 	// AcceptClock resumes expiry after a jump of the log clock has suspended it.
-	AcceptClock(context.Context, *connect.Request[v1.AcceptClockRequest]) (*connect.Response[v1.ClockResponse], error)
+	AcceptClock(context.Context, *v1.AcceptClockRequest) (*v1.ClockResponse, error)
 	// SetClock sets the log clock back when it is ahead of the members' clocks.
-	SetClock(context.Context, *connect.Request[v1.SetClockRequest]) (*connect.Response[v1.ClockResponse], error)
+	SetClock(context.Context, *v1.SetClockRequest) (*v1.ClockResponse, error)
 	// Tokens lists the access tokens and their permissions. While no token exists, every request is
 	// allowed.
-	Tokens(context.Context, *connect.Request[v1.TokensRequest]) (*connect.Response[v1.TokensResponse], error)
+	Tokens(context.Context, *v1.TokensRequest) (*v1.TokensResponse, error)
 	// SetToken creates a token, or rotates the secret of an existing token.
-	SetToken(context.Context, *connect.Request[v1.SetTokenRequest]) (*connect.Response[v1.Token], error)
+	SetToken(context.Context, *v1.SetTokenRequest) (*v1.Token, error)
 	// RevokeToken revokes a token immediately, on all members.
-	RevokeToken(context.Context, *connect.Request[v1.RevokeTokenRequest]) (*connect.Response[v1.RevokeTokenResponse], error)
+	RevokeToken(context.Context, *v1.RevokeTokenRequest) (*v1.RevokeTokenResponse, error)
 	// Verify starts a verification, which compares the data of all members and checks every stored
 	// checksum. If a verification is already running, Verify returns its ID.
-	Verify(context.Context, *connect.Request[v1.VerifyRequest]) (*connect.Response[v1.VerifyResponse], error)
+	Verify(context.Context, *v1.VerifyRequest) (*v1.VerifyResponse, error)
 	// Verification returns the progress and findings of a verification.
-	Verification(context.Context, *connect.Request[v1.VerificationRequest]) (*connect.Response[v1.VerificationResponse], error)
+	Verification(context.Context, *v1.VerificationRequest) (*v1.VerificationResponse, error)
 	// SharedSeries lists the series that were recently live in several clusters of a gateway, and so
 	// may be counted twice. On a member the list is empty.
-	SharedSeries(context.Context, *connect.Request[v1.SharedSeriesRequest]) (*connect.Response[v1.SharedSeriesResponse], error)
+	SharedSeries(context.Context, *v1.SharedSeriesRequest) (*v1.SharedSeriesResponse, error)
 	// Usage returns the cost of each metric name in the responding member's state file, and a forecast
 	// for its disk. It needs no leader, and works while writes are rejected.
-	Usage(context.Context, *connect.Request[v1.UsageRequest]) (*connect.Response[v1.UsageResponse], error)
+	Usage(context.Context, *v1.UsageRequest) (*v1.UsageResponse, error)
 	// Compact rewrites the responding member's state file without its free space. The member keeps
 	// serving meanwhile.
-	Compact(context.Context, *connect.Request[v1.CompactRequest]) (*connect.Response[v1.CompactResponse], error)
+	Compact(context.Context, *v1.CompactRequest) (*v1.CompactResponse, error)
 	// Backup streams the responding member's state file, including all writes acknowledged before the
 	// call. The member keeps serving meanwhile. "dmt restore" creates a cluster from the file.
-	Backup(context.Context, *connect.Request[v1.BackupRequest]) (*connect.ServerStreamForClient[v1.BackupResponse], error)
+	Backup(context.Context, *v1.BackupRequest) (*connect.ServerStreamForClient[v1.BackupResponse], error)
 }
 
 // NewTrackerClient constructs a client for the dmt.v1.Tracker service. By default, it uses the
@@ -551,294 +551,430 @@ type trackerClient struct {
 }
 
 // Ingest calls dmt.v1.Tracker.Ingest.
-func (c *trackerClient) Ingest(ctx context.Context, req *connect.Request[v1.IngestRequest]) (*connect.Response[v1.IngestResponse], error) {
-	return c.ingest.CallUnary(ctx, req)
+func (c *trackerClient) Ingest(ctx context.Context, req *v1.IngestRequest) (*v1.IngestResponse, error) {
+	response, err := c.ingest.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AddValues calls dmt.v1.Tracker.AddValues.
-func (c *trackerClient) AddValues(ctx context.Context, req *connect.Request[v1.AddValuesRequest]) (*connect.Response[v1.AddValuesResponse], error) {
-	return c.addValues.CallUnary(ctx, req)
+func (c *trackerClient) AddValues(ctx context.Context, req *v1.AddValuesRequest) (*v1.AddValuesResponse, error) {
+	response, err := c.addValues.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Query calls dmt.v1.Tracker.Query.
-func (c *trackerClient) Query(ctx context.Context, req *connect.Request[v1.QueryRequest]) (*connect.Response[v1.QueryResponse], error) {
-	return c.query.CallUnary(ctx, req)
+func (c *trackerClient) Query(ctx context.Context, req *v1.QueryRequest) (*v1.QueryResponse, error) {
+	response, err := c.query.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // QueryStream calls dmt.v1.Tracker.QueryStream.
-func (c *trackerClient) QueryStream(ctx context.Context, req *connect.Request[v1.QueryRequest]) (*connect.ServerStreamForClient[v1.QueryStreamResponse], error) {
-	return c.queryStream.CallServerStream(ctx, req)
+func (c *trackerClient) QueryStream(ctx context.Context, req *v1.QueryRequest) (*connect.ServerStreamForClient[v1.QueryStreamResponse], error) {
+	return c.queryStream.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // Watch calls dmt.v1.Tracker.Watch.
-func (c *trackerClient) Watch(ctx context.Context, req *connect.Request[v1.WatchRequest]) (*connect.ServerStreamForClient[v1.WatchResponse], error) {
-	return c.watch.CallServerStream(ctx, req)
+func (c *trackerClient) Watch(ctx context.Context, req *v1.WatchRequest) (*connect.ServerStreamForClient[v1.WatchResponse], error) {
+	return c.watch.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // Metrics calls dmt.v1.Tracker.Metrics.
-func (c *trackerClient) Metrics(ctx context.Context, req *connect.Request[v1.MetricsRequest]) (*connect.Response[v1.MetricsResponse], error) {
-	return c.metrics.CallUnary(ctx, req)
+func (c *trackerClient) Metrics(ctx context.Context, req *v1.MetricsRequest) (*v1.MetricsResponse, error) {
+	response, err := c.metrics.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Nodes calls dmt.v1.Tracker.Nodes.
-func (c *trackerClient) Nodes(ctx context.Context, req *connect.Request[v1.NodesRequest]) (*connect.Response[v1.NodesResponse], error) {
-	return c.nodes.CallUnary(ctx, req)
+func (c *trackerClient) Nodes(ctx context.Context, req *v1.NodesRequest) (*v1.NodesResponse, error) {
+	response, err := c.nodes.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // NodesStream calls dmt.v1.Tracker.NodesStream.
-func (c *trackerClient) NodesStream(ctx context.Context, req *connect.Request[v1.NodesRequest]) (*connect.ServerStreamForClient[v1.NodesResponse], error) {
-	return c.nodesStream.CallServerStream(ctx, req)
+func (c *trackerClient) NodesStream(ctx context.Context, req *v1.NodesRequest) (*connect.ServerStreamForClient[v1.NodesResponse], error) {
+	return c.nodesStream.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // Sketches calls dmt.v1.Tracker.Sketches.
-func (c *trackerClient) Sketches(ctx context.Context, req *connect.Request[v1.SketchesRequest]) (*connect.ServerStreamForClient[v1.SketchesResponse], error) {
-	return c.sketches.CallServerStream(ctx, req)
+func (c *trackerClient) Sketches(ctx context.Context, req *v1.SketchesRequest) (*connect.ServerStreamForClient[v1.SketchesResponse], error) {
+	return c.sketches.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // Delete calls dmt.v1.Tracker.Delete.
-func (c *trackerClient) Delete(ctx context.Context, req *connect.Request[v1.DeleteRequest]) (*connect.Response[v1.DeleteResponse], error) {
-	return c.delete.CallUnary(ctx, req)
+func (c *trackerClient) Delete(ctx context.Context, req *v1.DeleteRequest) (*v1.DeleteResponse, error) {
+	response, err := c.delete.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Quarantine calls dmt.v1.Tracker.Quarantine.
-func (c *trackerClient) Quarantine(ctx context.Context, req *connect.Request[v1.QuarantineRequest]) (*connect.Response[v1.QuarantineResponse], error) {
-	return c.quarantine.CallUnary(ctx, req)
+func (c *trackerClient) Quarantine(ctx context.Context, req *v1.QuarantineRequest) (*v1.QuarantineResponse, error) {
+	response, err := c.quarantine.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // MatchNodes calls dmt.v1.Tracker.MatchNodes.
-func (c *trackerClient) MatchNodes(ctx context.Context, req *connect.Request[v1.MatchNodesRequest]) (*connect.Response[v1.MatchNodesResponse], error) {
-	return c.matchNodes.CallUnary(ctx, req)
+func (c *trackerClient) MatchNodes(ctx context.Context, req *v1.MatchNodesRequest) (*v1.MatchNodesResponse, error) {
+	response, err := c.matchNodes.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Quarantines calls dmt.v1.Tracker.Quarantines.
-func (c *trackerClient) Quarantines(ctx context.Context, req *connect.Request[v1.QuarantinesRequest]) (*connect.Response[v1.QuarantinesResponse], error) {
-	return c.quarantines.CallUnary(ctx, req)
+func (c *trackerClient) Quarantines(ctx context.Context, req *v1.QuarantinesRequest) (*v1.QuarantinesResponse, error) {
+	response, err := c.quarantines.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Senders calls dmt.v1.Tracker.Senders.
-func (c *trackerClient) Senders(ctx context.Context, req *connect.Request[v1.SendersRequest]) (*connect.Response[v1.SendersResponse], error) {
-	return c.senders.CallUnary(ctx, req)
+func (c *trackerClient) Senders(ctx context.Context, req *v1.SendersRequest) (*v1.SendersResponse, error) {
+	response, err := c.senders.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Settled calls dmt.v1.Tracker.Settled.
-func (c *trackerClient) Settled(ctx context.Context, req *connect.Request[v1.SettledRequest]) (*connect.Response[v1.SettledResponse], error) {
-	return c.settled.CallUnary(ctx, req)
+func (c *trackerClient) Settled(ctx context.Context, req *v1.SettledRequest) (*v1.SettledResponse, error) {
+	response, err := c.settled.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // HandInStreams calls dmt.v1.Tracker.HandInStreams.
-func (c *trackerClient) HandInStreams(ctx context.Context, req *connect.Request[v1.HandInStreamsRequest]) (*connect.Response[v1.HandInStreamsResponse], error) {
-	return c.handInStreams.CallUnary(ctx, req)
+func (c *trackerClient) HandInStreams(ctx context.Context, req *v1.HandInStreamsRequest) (*v1.HandInStreamsResponse, error) {
+	response, err := c.handInStreams.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Outliers calls dmt.v1.Tracker.Outliers.
-func (c *trackerClient) Outliers(ctx context.Context, req *connect.Request[v1.OutliersRequest]) (*connect.Response[v1.OutliersResponse], error) {
-	return c.outliers.CallUnary(ctx, req)
+func (c *trackerClient) Outliers(ctx context.Context, req *v1.OutliersRequest) (*v1.OutliersResponse, error) {
+	response, err := c.outliers.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Explain calls dmt.v1.Tracker.Explain.
-func (c *trackerClient) Explain(ctx context.Context, req *connect.Request[v1.ExplainRequest]) (*connect.Response[v1.ExplainResponse], error) {
-	return c.explain.CallUnary(ctx, req)
+func (c *trackerClient) Explain(ctx context.Context, req *v1.ExplainRequest) (*v1.ExplainResponse, error) {
+	response, err := c.explain.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Changes calls dmt.v1.Tracker.Changes.
-func (c *trackerClient) Changes(ctx context.Context, req *connect.Request[v1.ChangesRequest]) (*connect.Response[v1.ChangesResponse], error) {
-	return c.changes.CallUnary(ctx, req)
+func (c *trackerClient) Changes(ctx context.Context, req *v1.ChangesRequest) (*v1.ChangesResponse, error) {
+	response, err := c.changes.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Status calls dmt.v1.Tracker.Status.
-func (c *trackerClient) Status(ctx context.Context, req *connect.Request[v1.StatusRequest]) (*connect.Response[v1.StatusResponse], error) {
-	return c.status.CallUnary(ctx, req)
+func (c *trackerClient) Status(ctx context.Context, req *v1.StatusRequest) (*v1.StatusResponse, error) {
+	response, err := c.status.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Join calls dmt.v1.Tracker.Join.
-func (c *trackerClient) Join(ctx context.Context, req *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error) {
-	return c.join.CallUnary(ctx, req)
+func (c *trackerClient) Join(ctx context.Context, req *v1.JoinRequest) (*v1.JoinResponse, error) {
+	response, err := c.join.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Remove calls dmt.v1.Tracker.Remove.
-func (c *trackerClient) Remove(ctx context.Context, req *connect.Request[v1.RemoveRequest]) (*connect.Response[v1.RemoveResponse], error) {
-	return c.remove.CallUnary(ctx, req)
+func (c *trackerClient) Remove(ctx context.Context, req *v1.RemoveRequest) (*v1.RemoveResponse, error) {
+	response, err := c.remove.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Transfer calls dmt.v1.Tracker.Transfer.
-func (c *trackerClient) Transfer(ctx context.Context, req *connect.Request[v1.TransferRequest]) (*connect.Response[v1.TransferResponse], error) {
-	return c.transfer.CallUnary(ctx, req)
+func (c *trackerClient) Transfer(ctx context.Context, req *v1.TransferRequest) (*v1.TransferResponse, error) {
+	response, err := c.transfer.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Retention calls dmt.v1.Tracker.Retention.
-func (c *trackerClient) Retention(ctx context.Context, req *connect.Request[v1.RetentionRequest]) (*connect.Response[v1.RetentionResponse], error) {
-	return c.retention.CallUnary(ctx, req)
+func (c *trackerClient) Retention(ctx context.Context, req *v1.RetentionRequest) (*v1.RetentionResponse, error) {
+	response, err := c.retention.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetRetention calls dmt.v1.Tracker.SetRetention.
-func (c *trackerClient) SetRetention(ctx context.Context, req *connect.Request[v1.SetRetentionRequest]) (*connect.Response[v1.RetentionResponse], error) {
-	return c.setRetention.CallUnary(ctx, req)
+func (c *trackerClient) SetRetention(ctx context.Context, req *v1.SetRetentionRequest) (*v1.RetentionResponse, error) {
+	response, err := c.setRetention.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RetentionRules calls dmt.v1.Tracker.RetentionRules.
-func (c *trackerClient) RetentionRules(ctx context.Context, req *connect.Request[v1.RetentionRulesRequest]) (*connect.Response[v1.RetentionRulesResponse], error) {
-	return c.retentionRules.CallUnary(ctx, req)
+func (c *trackerClient) RetentionRules(ctx context.Context, req *v1.RetentionRulesRequest) (*v1.RetentionRulesResponse, error) {
+	response, err := c.retentionRules.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetRetentionRule calls dmt.v1.Tracker.SetRetentionRule.
-func (c *trackerClient) SetRetentionRule(ctx context.Context, req *connect.Request[v1.SetRetentionRuleRequest]) (*connect.Response[v1.RetentionRulesResponse], error) {
-	return c.setRetentionRule.CallUnary(ctx, req)
+func (c *trackerClient) SetRetentionRule(ctx context.Context, req *v1.SetRetentionRuleRequest) (*v1.RetentionRulesResponse, error) {
+	response, err := c.setRetentionRule.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Clock calls dmt.v1.Tracker.Clock.
-func (c *trackerClient) Clock(ctx context.Context, req *connect.Request[v1.ClockRequest]) (*connect.Response[v1.ClockResponse], error) {
-	return c.clock.CallUnary(ctx, req)
+func (c *trackerClient) Clock(ctx context.Context, req *v1.ClockRequest) (*v1.ClockResponse, error) {
+	response, err := c.clock.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AcceptClock calls dmt.v1.Tracker.AcceptClock.
-func (c *trackerClient) AcceptClock(ctx context.Context, req *connect.Request[v1.AcceptClockRequest]) (*connect.Response[v1.ClockResponse], error) {
-	return c.acceptClock.CallUnary(ctx, req)
+func (c *trackerClient) AcceptClock(ctx context.Context, req *v1.AcceptClockRequest) (*v1.ClockResponse, error) {
+	response, err := c.acceptClock.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetClock calls dmt.v1.Tracker.SetClock.
-func (c *trackerClient) SetClock(ctx context.Context, req *connect.Request[v1.SetClockRequest]) (*connect.Response[v1.ClockResponse], error) {
-	return c.setClock.CallUnary(ctx, req)
+func (c *trackerClient) SetClock(ctx context.Context, req *v1.SetClockRequest) (*v1.ClockResponse, error) {
+	response, err := c.setClock.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Tokens calls dmt.v1.Tracker.Tokens.
-func (c *trackerClient) Tokens(ctx context.Context, req *connect.Request[v1.TokensRequest]) (*connect.Response[v1.TokensResponse], error) {
-	return c.tokens.CallUnary(ctx, req)
+func (c *trackerClient) Tokens(ctx context.Context, req *v1.TokensRequest) (*v1.TokensResponse, error) {
+	response, err := c.tokens.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetToken calls dmt.v1.Tracker.SetToken.
-func (c *trackerClient) SetToken(ctx context.Context, req *connect.Request[v1.SetTokenRequest]) (*connect.Response[v1.Token], error) {
-	return c.setToken.CallUnary(ctx, req)
+func (c *trackerClient) SetToken(ctx context.Context, req *v1.SetTokenRequest) (*v1.Token, error) {
+	response, err := c.setToken.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RevokeToken calls dmt.v1.Tracker.RevokeToken.
-func (c *trackerClient) RevokeToken(ctx context.Context, req *connect.Request[v1.RevokeTokenRequest]) (*connect.Response[v1.RevokeTokenResponse], error) {
-	return c.revokeToken.CallUnary(ctx, req)
+func (c *trackerClient) RevokeToken(ctx context.Context, req *v1.RevokeTokenRequest) (*v1.RevokeTokenResponse, error) {
+	response, err := c.revokeToken.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Verify calls dmt.v1.Tracker.Verify.
-func (c *trackerClient) Verify(ctx context.Context, req *connect.Request[v1.VerifyRequest]) (*connect.Response[v1.VerifyResponse], error) {
-	return c.verify.CallUnary(ctx, req)
+func (c *trackerClient) Verify(ctx context.Context, req *v1.VerifyRequest) (*v1.VerifyResponse, error) {
+	response, err := c.verify.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Verification calls dmt.v1.Tracker.Verification.
-func (c *trackerClient) Verification(ctx context.Context, req *connect.Request[v1.VerificationRequest]) (*connect.Response[v1.VerificationResponse], error) {
-	return c.verification.CallUnary(ctx, req)
+func (c *trackerClient) Verification(ctx context.Context, req *v1.VerificationRequest) (*v1.VerificationResponse, error) {
+	response, err := c.verification.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SharedSeries calls dmt.v1.Tracker.SharedSeries.
-func (c *trackerClient) SharedSeries(ctx context.Context, req *connect.Request[v1.SharedSeriesRequest]) (*connect.Response[v1.SharedSeriesResponse], error) {
-	return c.sharedSeries.CallUnary(ctx, req)
+func (c *trackerClient) SharedSeries(ctx context.Context, req *v1.SharedSeriesRequest) (*v1.SharedSeriesResponse, error) {
+	response, err := c.sharedSeries.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Usage calls dmt.v1.Tracker.Usage.
-func (c *trackerClient) Usage(ctx context.Context, req *connect.Request[v1.UsageRequest]) (*connect.Response[v1.UsageResponse], error) {
-	return c.usage.CallUnary(ctx, req)
+func (c *trackerClient) Usage(ctx context.Context, req *v1.UsageRequest) (*v1.UsageResponse, error) {
+	response, err := c.usage.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Compact calls dmt.v1.Tracker.Compact.
-func (c *trackerClient) Compact(ctx context.Context, req *connect.Request[v1.CompactRequest]) (*connect.Response[v1.CompactResponse], error) {
-	return c.compact.CallUnary(ctx, req)
+func (c *trackerClient) Compact(ctx context.Context, req *v1.CompactRequest) (*v1.CompactResponse, error) {
+	response, err := c.compact.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Backup calls dmt.v1.Tracker.Backup.
-func (c *trackerClient) Backup(ctx context.Context, req *connect.Request[v1.BackupRequest]) (*connect.ServerStreamForClient[v1.BackupResponse], error) {
-	return c.backup.CallServerStream(ctx, req)
+func (c *trackerClient) Backup(ctx context.Context, req *v1.BackupRequest) (*connect.ServerStreamForClient[v1.BackupResponse], error) {
+	return c.backup.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // TrackerHandler is an implementation of the dmt.v1.Tracker service.
 type TrackerHandler interface {
 	// Ingest ingests batches of sketches, each exactly once.
-	Ingest(context.Context, *connect.Request[v1.IngestRequest]) (*connect.Response[v1.IngestResponse], error)
+	Ingest(context.Context, *v1.IngestRequest) (*v1.IngestResponse, error)
 	// AddValues ingests raw numbers. The receiving member turns them into a sketch, so the numbers
 	// never enter the log. A call is ingested exactly once if it has a request_id, or a caller and a
 	// number; otherwise a retry may be counted twice.
-	AddValues(context.Context, *connect.Request[v1.AddValuesRequest]) (*connect.Response[v1.AddValuesResponse], error)
+	AddValues(context.Context, *v1.AddValuesRequest) (*v1.AddValuesResponse, error)
 	// Query returns quantiles, each with an interval that contains the true value.
-	Query(context.Context, *connect.Request[v1.QueryRequest]) (*connect.Response[v1.QueryResponse], error)
+	Query(context.Context, *v1.QueryRequest) (*v1.QueryResponse, error)
 	// QueryStream is like Query, but streams the results as they become ready. It allows larger
 	// per-node responses than Query does.
-	QueryStream(context.Context, *connect.Request[v1.QueryRequest], *connect.ServerStream[v1.QueryStreamResponse]) error
+	QueryStream(context.Context, *v1.QueryRequest, *connect.ServerStream[v1.QueryStreamResponse]) error
 	// Watch streams a new response to a query whenever its result changes.
-	Watch(context.Context, *connect.Request[v1.WatchRequest], *connect.ServerStream[v1.WatchResponse]) error
+	Watch(context.Context, *v1.WatchRequest, *connect.ServerStream[v1.WatchResponse]) error
 	// Metrics lists the stored metrics.
-	Metrics(context.Context, *connect.Request[v1.MetricsRequest]) (*connect.Response[v1.MetricsResponse], error)
+	Metrics(context.Context, *v1.MetricsRequest) (*v1.MetricsResponse, error)
 	// Nodes lists the nodes that have values for a metric.
-	Nodes(context.Context, *connect.Request[v1.NodesRequest]) (*connect.Response[v1.NodesResponse], error)
+	Nodes(context.Context, *v1.NodesRequest) (*v1.NodesResponse, error)
 	// NodesStream is the streaming form of Nodes. The last message has applied_index and no nodes; a
 	// stream that ends without that message is incomplete.
-	NodesStream(context.Context, *connect.Request[v1.NodesRequest], *connect.ServerStream[v1.NodesResponse]) error
+	NodesStream(context.Context, *v1.NodesRequest, *connect.ServerStream[v1.NodesResponse]) error
 	// Sketches streams the stored sketches of the selected metrics. The last message has
 	// applied_index and no sketches; a stream that ends without that message is incomplete.
-	Sketches(context.Context, *connect.Request[v1.SketchesRequest], *connect.ServerStream[v1.SketchesResponse]) error
+	Sketches(context.Context, *v1.SketchesRequest, *connect.ServerStream[v1.SketchesResponse]) error
 	// Delete permanently removes the values ingested so far for some nodes of a metric in a span.
-	Delete(context.Context, *connect.Request[v1.DeleteRequest]) (*connect.Response[v1.DeleteResponse], error)
+	Delete(context.Context, *v1.DeleteRequest) (*v1.DeleteResponse, error)
 	// Quarantine excludes the past and future values of some nodes of a metric in a span from
 	// queries, or releases them.
-	Quarantine(context.Context, *connect.Request[v1.QuarantineRequest]) (*connect.Response[v1.QuarantineResponse], error)
+	Quarantine(context.Context, *v1.QuarantineRequest) (*v1.QuarantineResponse, error)
 	// MatchNodes returns the nodes that a Delete or Quarantine would select, and changes nothing. It
 	// is not an option of those calls, because an older member would ignore the option.
-	MatchNodes(context.Context, *connect.Request[v1.MatchNodesRequest]) (*connect.Response[v1.MatchNodesResponse], error)
+	MatchNodes(context.Context, *v1.MatchNodesRequest) (*v1.MatchNodesResponse, error)
 	// Quarantines lists the active and the recently ended quarantines.
-	Quarantines(context.Context, *connect.Request[v1.QuarantinesRequest]) (*connect.Response[v1.QuarantinesResponse], error)
+	Quarantines(context.Context, *v1.QuarantinesRequest) (*v1.QuarantinesResponse, error)
 	// Senders lists the outcomes of histogram points and the rejected writes, summed over the members.
-	Senders(context.Context, *connect.Request[v1.SendersRequest]) (*connect.Response[v1.SendersResponse], error)
+	Senders(context.Context, *v1.SendersRequest) (*v1.SendersResponse, error)
 	// Settled returns, for each given producer, the sequence numbers that the cluster has resolved.
-	Settled(context.Context, *connect.Request[v1.SettledRequest]) (*connect.Response[v1.SettledResponse], error)
+	Settled(context.Context, *v1.SettledRequest) (*v1.SettledResponse, error)
 	// HandInStreams returns the checkpoints of metric streams, and ingests points that the cluster
 	// has lost. Only "dmt salvage" calls it.
-	HandInStreams(context.Context, *connect.Request[v1.HandInStreamsRequest]) (*connect.Response[v1.HandInStreamsResponse], error)
+	HandInStreams(context.Context, *v1.HandInStreamsRequest) (*v1.HandInStreamsResponse, error)
 	// Outliers ranks nodes by how much they shift the overall median.
-	Outliers(context.Context, *connect.Request[v1.OutliersRequest]) (*connect.Response[v1.OutliersResponse], error)
+	Outliers(context.Context, *v1.OutliersRequest) (*v1.OutliersResponse, error)
 	// Explain names the labels that account for the change of a quantile between two windows.
-	Explain(context.Context, *connect.Request[v1.ExplainRequest]) (*connect.Response[v1.ExplainResponse], error)
+	Explain(context.Context, *v1.ExplainRequest) (*v1.ExplainResponse, error)
 	// Changes ranks the metric names whose distribution has changed, and finds the time of each change.
-	Changes(context.Context, *connect.Request[v1.ChangesRequest]) (*connect.Response[v1.ChangesResponse], error)
+	Changes(context.Context, *v1.ChangesRequest) (*v1.ChangesResponse, error)
 	// Status returns the responding member's view of the cluster.
-	Status(context.Context, *connect.Request[v1.StatusRequest]) (*connect.Response[v1.StatusResponse], error)
+	Status(context.Context, *v1.StatusRequest) (*v1.StatusResponse, error)
 	// Join adds a server to the cluster.
-	Join(context.Context, *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error)
+	Join(context.Context, *v1.JoinRequest) (*v1.JoinResponse, error)
 	// Remove removes a member from the cluster.
-	Remove(context.Context, *connect.Request[v1.RemoveRequest]) (*connect.Response[v1.RemoveResponse], error)
+	Remove(context.Context, *v1.RemoveRequest) (*v1.RemoveResponse, error)
 	// Transfer transfers leadership to another member.
-	Transfer(context.Context, *connect.Request[v1.TransferRequest]) (*connect.Response[v1.TransferResponse], error)
+	Transfer(context.Context, *v1.TransferRequest) (*v1.TransferResponse, error)
 	// Retention returns the retention of each tier, or previews the effect of another retention.
-	Retention(context.Context, *connect.Request[v1.RetentionRequest]) (*connect.Response[v1.RetentionResponse], error)
+	Retention(context.Context, *v1.RetentionRequest) (*v1.RetentionResponse, error)
 	// SetRetention changes the retention of the tiers.
-	SetRetention(context.Context, *connect.Request[v1.SetRetentionRequest]) (*connect.Response[v1.RetentionResponse], error)
+	SetRetention(context.Context, *v1.SetRetentionRequest) (*v1.RetentionResponse, error)
 	// RetentionRules lists the rules that give metric names a maximum age, or previews the change of one.
-	RetentionRules(context.Context, *connect.Request[v1.RetentionRulesRequest]) (*connect.Response[v1.RetentionRulesResponse], error)
+	RetentionRules(context.Context, *v1.RetentionRulesRequest) (*v1.RetentionRulesResponse, error)
 	// SetRetentionRule sets or removes a rule. It is idempotent.
-	SetRetentionRule(context.Context, *connect.Request[v1.SetRetentionRuleRequest]) (*connect.Response[v1.RetentionRulesResponse], error)
+	SetRetentionRule(context.Context, *v1.SetRetentionRuleRequest) (*v1.RetentionRulesResponse, error)
 	// Clock returns the log clock and the members' wall clocks.
-	Clock(context.Context, *connect.Request[v1.ClockRequest]) (*connect.Response[v1.ClockResponse], error)
+	Clock(context.Context, *v1.ClockRequest) (*v1.ClockResponse, error)
 	// AcceptClock resumes expiry after a jump of the log clock has suspended it.
-	AcceptClock(context.Context, *connect.Request[v1.AcceptClockRequest]) (*connect.Response[v1.ClockResponse], error)
+	AcceptClock(context.Context, *v1.AcceptClockRequest) (*v1.ClockResponse, error)
 	// SetClock sets the log clock back when it is ahead of the members' clocks.
-	SetClock(context.Context, *connect.Request[v1.SetClockRequest]) (*connect.Response[v1.ClockResponse], error)
+	SetClock(context.Context, *v1.SetClockRequest) (*v1.ClockResponse, error)
 	// Tokens lists the access tokens and their permissions. While no token exists, every request is
 	// allowed.
-	Tokens(context.Context, *connect.Request[v1.TokensRequest]) (*connect.Response[v1.TokensResponse], error)
+	Tokens(context.Context, *v1.TokensRequest) (*v1.TokensResponse, error)
 	// SetToken creates a token, or rotates the secret of an existing token.
-	SetToken(context.Context, *connect.Request[v1.SetTokenRequest]) (*connect.Response[v1.Token], error)
+	SetToken(context.Context, *v1.SetTokenRequest) (*v1.Token, error)
 	// RevokeToken revokes a token immediately, on all members.
-	RevokeToken(context.Context, *connect.Request[v1.RevokeTokenRequest]) (*connect.Response[v1.RevokeTokenResponse], error)
+	RevokeToken(context.Context, *v1.RevokeTokenRequest) (*v1.RevokeTokenResponse, error)
 	// Verify starts a verification, which compares the data of all members and checks every stored
 	// checksum. If a verification is already running, Verify returns its ID.
-	Verify(context.Context, *connect.Request[v1.VerifyRequest]) (*connect.Response[v1.VerifyResponse], error)
+	Verify(context.Context, *v1.VerifyRequest) (*v1.VerifyResponse, error)
 	// Verification returns the progress and findings of a verification.
-	Verification(context.Context, *connect.Request[v1.VerificationRequest]) (*connect.Response[v1.VerificationResponse], error)
+	Verification(context.Context, *v1.VerificationRequest) (*v1.VerificationResponse, error)
 	// SharedSeries lists the series that were recently live in several clusters of a gateway, and so
 	// may be counted twice. On a member the list is empty.
-	SharedSeries(context.Context, *connect.Request[v1.SharedSeriesRequest]) (*connect.Response[v1.SharedSeriesResponse], error)
+	SharedSeries(context.Context, *v1.SharedSeriesRequest) (*v1.SharedSeriesResponse, error)
 	// Usage returns the cost of each metric name in the responding member's state file, and a forecast
 	// for its disk. It needs no leader, and works while writes are rejected.
-	Usage(context.Context, *connect.Request[v1.UsageRequest]) (*connect.Response[v1.UsageResponse], error)
+	Usage(context.Context, *v1.UsageRequest) (*v1.UsageResponse, error)
 	// Compact rewrites the responding member's state file without its free space. The member keeps
 	// serving meanwhile.
-	Compact(context.Context, *connect.Request[v1.CompactRequest]) (*connect.Response[v1.CompactResponse], error)
+	Compact(context.Context, *v1.CompactRequest) (*v1.CompactResponse, error)
 	// Backup streams the responding member's state file, including all writes acknowledged before the
 	// call. The member keeps serving meanwhile. "dmt restore" creates a cluster from the file.
-	Backup(context.Context, *connect.Request[v1.BackupRequest], *connect.ServerStream[v1.BackupResponse]) error
+	Backup(context.Context, *v1.BackupRequest, *connect.ServerStream[v1.BackupResponse]) error
 }
 
 // NewTrackerHandler builds an HTTP handler from the service implementation. It returns the path on
@@ -848,257 +984,257 @@ type TrackerHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	trackerMethods := v1.File_dmt_v1_tracker_proto.Services().ByName("Tracker").Methods()
-	trackerIngestHandler := connect.NewUnaryHandler(
+	trackerIngestHandler := connect.NewUnaryHandlerSimple(
 		TrackerIngestProcedure,
 		svc.Ingest,
 		connect.WithSchema(trackerMethods.ByName("Ingest")),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerAddValuesHandler := connect.NewUnaryHandler(
+	trackerAddValuesHandler := connect.NewUnaryHandlerSimple(
 		TrackerAddValuesProcedure,
 		svc.AddValues,
 		connect.WithSchema(trackerMethods.ByName("AddValues")),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerQueryHandler := connect.NewUnaryHandler(
+	trackerQueryHandler := connect.NewUnaryHandlerSimple(
 		TrackerQueryProcedure,
 		svc.Query,
 		connect.WithSchema(trackerMethods.ByName("Query")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerQueryStreamHandler := connect.NewServerStreamHandler(
+	trackerQueryStreamHandler := connect.NewServerStreamHandlerSimple(
 		TrackerQueryStreamProcedure,
 		svc.QueryStream,
 		connect.WithSchema(trackerMethods.ByName("QueryStream")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerWatchHandler := connect.NewServerStreamHandler(
+	trackerWatchHandler := connect.NewServerStreamHandlerSimple(
 		TrackerWatchProcedure,
 		svc.Watch,
 		connect.WithSchema(trackerMethods.ByName("Watch")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerMetricsHandler := connect.NewUnaryHandler(
+	trackerMetricsHandler := connect.NewUnaryHandlerSimple(
 		TrackerMetricsProcedure,
 		svc.Metrics,
 		connect.WithSchema(trackerMethods.ByName("Metrics")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerNodesHandler := connect.NewUnaryHandler(
+	trackerNodesHandler := connect.NewUnaryHandlerSimple(
 		TrackerNodesProcedure,
 		svc.Nodes,
 		connect.WithSchema(trackerMethods.ByName("Nodes")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerNodesStreamHandler := connect.NewServerStreamHandler(
+	trackerNodesStreamHandler := connect.NewServerStreamHandlerSimple(
 		TrackerNodesStreamProcedure,
 		svc.NodesStream,
 		connect.WithSchema(trackerMethods.ByName("NodesStream")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerSketchesHandler := connect.NewServerStreamHandler(
+	trackerSketchesHandler := connect.NewServerStreamHandlerSimple(
 		TrackerSketchesProcedure,
 		svc.Sketches,
 		connect.WithSchema(trackerMethods.ByName("Sketches")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerDeleteHandler := connect.NewUnaryHandler(
+	trackerDeleteHandler := connect.NewUnaryHandlerSimple(
 		TrackerDeleteProcedure,
 		svc.Delete,
 		connect.WithSchema(trackerMethods.ByName("Delete")),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerQuarantineHandler := connect.NewUnaryHandler(
+	trackerQuarantineHandler := connect.NewUnaryHandlerSimple(
 		TrackerQuarantineProcedure,
 		svc.Quarantine,
 		connect.WithSchema(trackerMethods.ByName("Quarantine")),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerMatchNodesHandler := connect.NewUnaryHandler(
+	trackerMatchNodesHandler := connect.NewUnaryHandlerSimple(
 		TrackerMatchNodesProcedure,
 		svc.MatchNodes,
 		connect.WithSchema(trackerMethods.ByName("MatchNodes")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerQuarantinesHandler := connect.NewUnaryHandler(
+	trackerQuarantinesHandler := connect.NewUnaryHandlerSimple(
 		TrackerQuarantinesProcedure,
 		svc.Quarantines,
 		connect.WithSchema(trackerMethods.ByName("Quarantines")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerSendersHandler := connect.NewUnaryHandler(
+	trackerSendersHandler := connect.NewUnaryHandlerSimple(
 		TrackerSendersProcedure,
 		svc.Senders,
 		connect.WithSchema(trackerMethods.ByName("Senders")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerSettledHandler := connect.NewUnaryHandler(
+	trackerSettledHandler := connect.NewUnaryHandlerSimple(
 		TrackerSettledProcedure,
 		svc.Settled,
 		connect.WithSchema(trackerMethods.ByName("Settled")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerHandInStreamsHandler := connect.NewUnaryHandler(
+	trackerHandInStreamsHandler := connect.NewUnaryHandlerSimple(
 		TrackerHandInStreamsProcedure,
 		svc.HandInStreams,
 		connect.WithSchema(trackerMethods.ByName("HandInStreams")),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerOutliersHandler := connect.NewUnaryHandler(
+	trackerOutliersHandler := connect.NewUnaryHandlerSimple(
 		TrackerOutliersProcedure,
 		svc.Outliers,
 		connect.WithSchema(trackerMethods.ByName("Outliers")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerExplainHandler := connect.NewUnaryHandler(
+	trackerExplainHandler := connect.NewUnaryHandlerSimple(
 		TrackerExplainProcedure,
 		svc.Explain,
 		connect.WithSchema(trackerMethods.ByName("Explain")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerChangesHandler := connect.NewUnaryHandler(
+	trackerChangesHandler := connect.NewUnaryHandlerSimple(
 		TrackerChangesProcedure,
 		svc.Changes,
 		connect.WithSchema(trackerMethods.ByName("Changes")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerStatusHandler := connect.NewUnaryHandler(
+	trackerStatusHandler := connect.NewUnaryHandlerSimple(
 		TrackerStatusProcedure,
 		svc.Status,
 		connect.WithSchema(trackerMethods.ByName("Status")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerJoinHandler := connect.NewUnaryHandler(
+	trackerJoinHandler := connect.NewUnaryHandlerSimple(
 		TrackerJoinProcedure,
 		svc.Join,
 		connect.WithSchema(trackerMethods.ByName("Join")),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerRemoveHandler := connect.NewUnaryHandler(
+	trackerRemoveHandler := connect.NewUnaryHandlerSimple(
 		TrackerRemoveProcedure,
 		svc.Remove,
 		connect.WithSchema(trackerMethods.ByName("Remove")),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerTransferHandler := connect.NewUnaryHandler(
+	trackerTransferHandler := connect.NewUnaryHandlerSimple(
 		TrackerTransferProcedure,
 		svc.Transfer,
 		connect.WithSchema(trackerMethods.ByName("Transfer")),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerRetentionHandler := connect.NewUnaryHandler(
+	trackerRetentionHandler := connect.NewUnaryHandlerSimple(
 		TrackerRetentionProcedure,
 		svc.Retention,
 		connect.WithSchema(trackerMethods.ByName("Retention")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerSetRetentionHandler := connect.NewUnaryHandler(
+	trackerSetRetentionHandler := connect.NewUnaryHandlerSimple(
 		TrackerSetRetentionProcedure,
 		svc.SetRetention,
 		connect.WithSchema(trackerMethods.ByName("SetRetention")),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerRetentionRulesHandler := connect.NewUnaryHandler(
+	trackerRetentionRulesHandler := connect.NewUnaryHandlerSimple(
 		TrackerRetentionRulesProcedure,
 		svc.RetentionRules,
 		connect.WithSchema(trackerMethods.ByName("RetentionRules")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerSetRetentionRuleHandler := connect.NewUnaryHandler(
+	trackerSetRetentionRuleHandler := connect.NewUnaryHandlerSimple(
 		TrackerSetRetentionRuleProcedure,
 		svc.SetRetentionRule,
 		connect.WithSchema(trackerMethods.ByName("SetRetentionRule")),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerClockHandler := connect.NewUnaryHandler(
+	trackerClockHandler := connect.NewUnaryHandlerSimple(
 		TrackerClockProcedure,
 		svc.Clock,
 		connect.WithSchema(trackerMethods.ByName("Clock")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerAcceptClockHandler := connect.NewUnaryHandler(
+	trackerAcceptClockHandler := connect.NewUnaryHandlerSimple(
 		TrackerAcceptClockProcedure,
 		svc.AcceptClock,
 		connect.WithSchema(trackerMethods.ByName("AcceptClock")),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerSetClockHandler := connect.NewUnaryHandler(
+	trackerSetClockHandler := connect.NewUnaryHandlerSimple(
 		TrackerSetClockProcedure,
 		svc.SetClock,
 		connect.WithSchema(trackerMethods.ByName("SetClock")),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerTokensHandler := connect.NewUnaryHandler(
+	trackerTokensHandler := connect.NewUnaryHandlerSimple(
 		TrackerTokensProcedure,
 		svc.Tokens,
 		connect.WithSchema(trackerMethods.ByName("Tokens")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerSetTokenHandler := connect.NewUnaryHandler(
+	trackerSetTokenHandler := connect.NewUnaryHandlerSimple(
 		TrackerSetTokenProcedure,
 		svc.SetToken,
 		connect.WithSchema(trackerMethods.ByName("SetToken")),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerRevokeTokenHandler := connect.NewUnaryHandler(
+	trackerRevokeTokenHandler := connect.NewUnaryHandlerSimple(
 		TrackerRevokeTokenProcedure,
 		svc.RevokeToken,
 		connect.WithSchema(trackerMethods.ByName("RevokeToken")),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerVerifyHandler := connect.NewUnaryHandler(
+	trackerVerifyHandler := connect.NewUnaryHandlerSimple(
 		TrackerVerifyProcedure,
 		svc.Verify,
 		connect.WithSchema(trackerMethods.ByName("Verify")),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerVerificationHandler := connect.NewUnaryHandler(
+	trackerVerificationHandler := connect.NewUnaryHandlerSimple(
 		TrackerVerificationProcedure,
 		svc.Verification,
 		connect.WithSchema(trackerMethods.ByName("Verification")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerSharedSeriesHandler := connect.NewUnaryHandler(
+	trackerSharedSeriesHandler := connect.NewUnaryHandlerSimple(
 		TrackerSharedSeriesProcedure,
 		svc.SharedSeries,
 		connect.WithSchema(trackerMethods.ByName("SharedSeries")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerUsageHandler := connect.NewUnaryHandler(
+	trackerUsageHandler := connect.NewUnaryHandlerSimple(
 		TrackerUsageProcedure,
 		svc.Usage,
 		connect.WithSchema(trackerMethods.ByName("Usage")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerCompactHandler := connect.NewUnaryHandler(
+	trackerCompactHandler := connect.NewUnaryHandlerSimple(
 		TrackerCompactProcedure,
 		svc.Compact,
 		connect.WithSchema(trackerMethods.ByName("Compact")),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerBackupHandler := connect.NewServerStreamHandler(
+	trackerBackupHandler := connect.NewServerStreamHandlerSimple(
 		TrackerBackupProcedure,
 		svc.Backup,
 		connect.WithSchema(trackerMethods.ByName("Backup")),
@@ -1194,183 +1330,183 @@ func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (strin
 // UnimplementedTrackerHandler returns CodeUnimplemented from all methods.
 type UnimplementedTrackerHandler struct{}
 
-func (UnimplementedTrackerHandler) Ingest(context.Context, *connect.Request[v1.IngestRequest]) (*connect.Response[v1.IngestResponse], error) {
+func (UnimplementedTrackerHandler) Ingest(context.Context, *v1.IngestRequest) (*v1.IngestResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Ingest is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) AddValues(context.Context, *connect.Request[v1.AddValuesRequest]) (*connect.Response[v1.AddValuesResponse], error) {
+func (UnimplementedTrackerHandler) AddValues(context.Context, *v1.AddValuesRequest) (*v1.AddValuesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.AddValues is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Query(context.Context, *connect.Request[v1.QueryRequest]) (*connect.Response[v1.QueryResponse], error) {
+func (UnimplementedTrackerHandler) Query(context.Context, *v1.QueryRequest) (*v1.QueryResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Query is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) QueryStream(context.Context, *connect.Request[v1.QueryRequest], *connect.ServerStream[v1.QueryStreamResponse]) error {
+func (UnimplementedTrackerHandler) QueryStream(context.Context, *v1.QueryRequest, *connect.ServerStream[v1.QueryStreamResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.QueryStream is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Watch(context.Context, *connect.Request[v1.WatchRequest], *connect.ServerStream[v1.WatchResponse]) error {
+func (UnimplementedTrackerHandler) Watch(context.Context, *v1.WatchRequest, *connect.ServerStream[v1.WatchResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Watch is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Metrics(context.Context, *connect.Request[v1.MetricsRequest]) (*connect.Response[v1.MetricsResponse], error) {
+func (UnimplementedTrackerHandler) Metrics(context.Context, *v1.MetricsRequest) (*v1.MetricsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Metrics is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Nodes(context.Context, *connect.Request[v1.NodesRequest]) (*connect.Response[v1.NodesResponse], error) {
+func (UnimplementedTrackerHandler) Nodes(context.Context, *v1.NodesRequest) (*v1.NodesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Nodes is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) NodesStream(context.Context, *connect.Request[v1.NodesRequest], *connect.ServerStream[v1.NodesResponse]) error {
+func (UnimplementedTrackerHandler) NodesStream(context.Context, *v1.NodesRequest, *connect.ServerStream[v1.NodesResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.NodesStream is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Sketches(context.Context, *connect.Request[v1.SketchesRequest], *connect.ServerStream[v1.SketchesResponse]) error {
+func (UnimplementedTrackerHandler) Sketches(context.Context, *v1.SketchesRequest, *connect.ServerStream[v1.SketchesResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Sketches is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Delete(context.Context, *connect.Request[v1.DeleteRequest]) (*connect.Response[v1.DeleteResponse], error) {
+func (UnimplementedTrackerHandler) Delete(context.Context, *v1.DeleteRequest) (*v1.DeleteResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Delete is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Quarantine(context.Context, *connect.Request[v1.QuarantineRequest]) (*connect.Response[v1.QuarantineResponse], error) {
+func (UnimplementedTrackerHandler) Quarantine(context.Context, *v1.QuarantineRequest) (*v1.QuarantineResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Quarantine is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) MatchNodes(context.Context, *connect.Request[v1.MatchNodesRequest]) (*connect.Response[v1.MatchNodesResponse], error) {
+func (UnimplementedTrackerHandler) MatchNodes(context.Context, *v1.MatchNodesRequest) (*v1.MatchNodesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.MatchNodes is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Quarantines(context.Context, *connect.Request[v1.QuarantinesRequest]) (*connect.Response[v1.QuarantinesResponse], error) {
+func (UnimplementedTrackerHandler) Quarantines(context.Context, *v1.QuarantinesRequest) (*v1.QuarantinesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Quarantines is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Senders(context.Context, *connect.Request[v1.SendersRequest]) (*connect.Response[v1.SendersResponse], error) {
+func (UnimplementedTrackerHandler) Senders(context.Context, *v1.SendersRequest) (*v1.SendersResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Senders is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Settled(context.Context, *connect.Request[v1.SettledRequest]) (*connect.Response[v1.SettledResponse], error) {
+func (UnimplementedTrackerHandler) Settled(context.Context, *v1.SettledRequest) (*v1.SettledResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Settled is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) HandInStreams(context.Context, *connect.Request[v1.HandInStreamsRequest]) (*connect.Response[v1.HandInStreamsResponse], error) {
+func (UnimplementedTrackerHandler) HandInStreams(context.Context, *v1.HandInStreamsRequest) (*v1.HandInStreamsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.HandInStreams is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Outliers(context.Context, *connect.Request[v1.OutliersRequest]) (*connect.Response[v1.OutliersResponse], error) {
+func (UnimplementedTrackerHandler) Outliers(context.Context, *v1.OutliersRequest) (*v1.OutliersResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Outliers is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Explain(context.Context, *connect.Request[v1.ExplainRequest]) (*connect.Response[v1.ExplainResponse], error) {
+func (UnimplementedTrackerHandler) Explain(context.Context, *v1.ExplainRequest) (*v1.ExplainResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Explain is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Changes(context.Context, *connect.Request[v1.ChangesRequest]) (*connect.Response[v1.ChangesResponse], error) {
+func (UnimplementedTrackerHandler) Changes(context.Context, *v1.ChangesRequest) (*v1.ChangesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Changes is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Status(context.Context, *connect.Request[v1.StatusRequest]) (*connect.Response[v1.StatusResponse], error) {
+func (UnimplementedTrackerHandler) Status(context.Context, *v1.StatusRequest) (*v1.StatusResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Status is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Join(context.Context, *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error) {
+func (UnimplementedTrackerHandler) Join(context.Context, *v1.JoinRequest) (*v1.JoinResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Join is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Remove(context.Context, *connect.Request[v1.RemoveRequest]) (*connect.Response[v1.RemoveResponse], error) {
+func (UnimplementedTrackerHandler) Remove(context.Context, *v1.RemoveRequest) (*v1.RemoveResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Remove is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Transfer(context.Context, *connect.Request[v1.TransferRequest]) (*connect.Response[v1.TransferResponse], error) {
+func (UnimplementedTrackerHandler) Transfer(context.Context, *v1.TransferRequest) (*v1.TransferResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Transfer is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Retention(context.Context, *connect.Request[v1.RetentionRequest]) (*connect.Response[v1.RetentionResponse], error) {
+func (UnimplementedTrackerHandler) Retention(context.Context, *v1.RetentionRequest) (*v1.RetentionResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Retention is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) SetRetention(context.Context, *connect.Request[v1.SetRetentionRequest]) (*connect.Response[v1.RetentionResponse], error) {
+func (UnimplementedTrackerHandler) SetRetention(context.Context, *v1.SetRetentionRequest) (*v1.RetentionResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.SetRetention is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) RetentionRules(context.Context, *connect.Request[v1.RetentionRulesRequest]) (*connect.Response[v1.RetentionRulesResponse], error) {
+func (UnimplementedTrackerHandler) RetentionRules(context.Context, *v1.RetentionRulesRequest) (*v1.RetentionRulesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.RetentionRules is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) SetRetentionRule(context.Context, *connect.Request[v1.SetRetentionRuleRequest]) (*connect.Response[v1.RetentionRulesResponse], error) {
+func (UnimplementedTrackerHandler) SetRetentionRule(context.Context, *v1.SetRetentionRuleRequest) (*v1.RetentionRulesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.SetRetentionRule is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Clock(context.Context, *connect.Request[v1.ClockRequest]) (*connect.Response[v1.ClockResponse], error) {
+func (UnimplementedTrackerHandler) Clock(context.Context, *v1.ClockRequest) (*v1.ClockResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Clock is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) AcceptClock(context.Context, *connect.Request[v1.AcceptClockRequest]) (*connect.Response[v1.ClockResponse], error) {
+func (UnimplementedTrackerHandler) AcceptClock(context.Context, *v1.AcceptClockRequest) (*v1.ClockResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.AcceptClock is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) SetClock(context.Context, *connect.Request[v1.SetClockRequest]) (*connect.Response[v1.ClockResponse], error) {
+func (UnimplementedTrackerHandler) SetClock(context.Context, *v1.SetClockRequest) (*v1.ClockResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.SetClock is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Tokens(context.Context, *connect.Request[v1.TokensRequest]) (*connect.Response[v1.TokensResponse], error) {
+func (UnimplementedTrackerHandler) Tokens(context.Context, *v1.TokensRequest) (*v1.TokensResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Tokens is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) SetToken(context.Context, *connect.Request[v1.SetTokenRequest]) (*connect.Response[v1.Token], error) {
+func (UnimplementedTrackerHandler) SetToken(context.Context, *v1.SetTokenRequest) (*v1.Token, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.SetToken is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) RevokeToken(context.Context, *connect.Request[v1.RevokeTokenRequest]) (*connect.Response[v1.RevokeTokenResponse], error) {
+func (UnimplementedTrackerHandler) RevokeToken(context.Context, *v1.RevokeTokenRequest) (*v1.RevokeTokenResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.RevokeToken is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Verify(context.Context, *connect.Request[v1.VerifyRequest]) (*connect.Response[v1.VerifyResponse], error) {
+func (UnimplementedTrackerHandler) Verify(context.Context, *v1.VerifyRequest) (*v1.VerifyResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Verify is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Verification(context.Context, *connect.Request[v1.VerificationRequest]) (*connect.Response[v1.VerificationResponse], error) {
+func (UnimplementedTrackerHandler) Verification(context.Context, *v1.VerificationRequest) (*v1.VerificationResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Verification is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) SharedSeries(context.Context, *connect.Request[v1.SharedSeriesRequest]) (*connect.Response[v1.SharedSeriesResponse], error) {
+func (UnimplementedTrackerHandler) SharedSeries(context.Context, *v1.SharedSeriesRequest) (*v1.SharedSeriesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.SharedSeries is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Usage(context.Context, *connect.Request[v1.UsageRequest]) (*connect.Response[v1.UsageResponse], error) {
+func (UnimplementedTrackerHandler) Usage(context.Context, *v1.UsageRequest) (*v1.UsageResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Usage is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Compact(context.Context, *connect.Request[v1.CompactRequest]) (*connect.Response[v1.CompactResponse], error) {
+func (UnimplementedTrackerHandler) Compact(context.Context, *v1.CompactRequest) (*v1.CompactResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Compact is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) Backup(context.Context, *connect.Request[v1.BackupRequest], *connect.ServerStream[v1.BackupResponse]) error {
+func (UnimplementedTrackerHandler) Backup(context.Context, *v1.BackupRequest, *connect.ServerStream[v1.BackupResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Backup is not implemented"))
 }
 
 // PeerClient is a client for the dmt.v1.Peer service.
 type PeerClient interface {
 	// Hello is the handshake in which servers exchange their identities and cluster state.
-	Hello(context.Context, *connect.Request[v1.HelloRequest]) (*connect.Response[v1.HelloResponse], error)
+	Hello(context.Context, *v1.HelloRequest) (*v1.HelloResponse, error)
 	// Heartbeat is called by the leader every two seconds. The responses feed the log clock, the free
 	// disk space check, the replication lag and the feature gate.
-	Heartbeat(context.Context, *connect.Request[v1.HeartbeatRequest]) (*connect.Response[v1.HeartbeatResponse], error)
+	Heartbeat(context.Context, *v1.HeartbeatRequest) (*v1.HeartbeatResponse, error)
 	// ReadIndex returns the log index that a member must apply before it serves a linearizable read.
 	// The leader serves it.
-	ReadIndex(context.Context, *connect.Request[v1.ReadIndexRequest]) (*connect.Response[v1.ReadIndexResponse], error)
+	ReadIndex(context.Context, *v1.ReadIndexRequest) (*v1.ReadIndexResponse, error)
 	// Ingest forwards the requests of many clients to the leader, and returns a separate result for
 	// each.
-	Ingest(context.Context, *connect.Request[v1.PeerIngestRequest]) (*connect.Response[v1.PeerIngestResponse], error)
+	Ingest(context.Context, *v1.PeerIngestRequest) (*v1.PeerIngestResponse, error)
 	// Verification returns this member's progress and findings in a verification.
-	Verification(context.Context, *connect.Request[v1.PeerVerificationRequest]) (*connect.Response[v1.MemberVerification], error)
+	Verification(context.Context, *v1.PeerVerificationRequest) (*v1.MemberVerification, error)
 	// Export forwards an OpenTelemetry export or a Prometheus remote write to the leader.
-	Export(context.Context, *connect.Request[v1.PeerExportRequest]) (*connect.Response[v1.PeerExportResponse], error)
+	Export(context.Context, *v1.PeerExportRequest) (*v1.PeerExportResponse, error)
 	// ResetToken creates an admin token that was requested through a member's data directory.
-	ResetToken(context.Context, *connect.Request[v1.PeerResetTokenRequest]) (*connect.Response[v1.PeerResetTokenResponse], error)
+	ResetToken(context.Context, *v1.PeerResetTokenRequest) (*v1.PeerResetTokenResponse, error)
 	// Senders returns the outcomes that this member has counted.
-	Senders(context.Context, *connect.Request[v1.PeerSendersRequest]) (*connect.Response[v1.PeerSendersResponse], error)
+	Senders(context.Context, *v1.PeerSendersRequest) (*v1.PeerSendersResponse, error)
 }
 
 // NewPeerClient constructs a client for the dmt.v1.Peer service. By default, it uses the Connect
@@ -1448,66 +1584,98 @@ type peerClient struct {
 }
 
 // Hello calls dmt.v1.Peer.Hello.
-func (c *peerClient) Hello(ctx context.Context, req *connect.Request[v1.HelloRequest]) (*connect.Response[v1.HelloResponse], error) {
-	return c.hello.CallUnary(ctx, req)
+func (c *peerClient) Hello(ctx context.Context, req *v1.HelloRequest) (*v1.HelloResponse, error) {
+	response, err := c.hello.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Heartbeat calls dmt.v1.Peer.Heartbeat.
-func (c *peerClient) Heartbeat(ctx context.Context, req *connect.Request[v1.HeartbeatRequest]) (*connect.Response[v1.HeartbeatResponse], error) {
-	return c.heartbeat.CallUnary(ctx, req)
+func (c *peerClient) Heartbeat(ctx context.Context, req *v1.HeartbeatRequest) (*v1.HeartbeatResponse, error) {
+	response, err := c.heartbeat.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ReadIndex calls dmt.v1.Peer.ReadIndex.
-func (c *peerClient) ReadIndex(ctx context.Context, req *connect.Request[v1.ReadIndexRequest]) (*connect.Response[v1.ReadIndexResponse], error) {
-	return c.readIndex.CallUnary(ctx, req)
+func (c *peerClient) ReadIndex(ctx context.Context, req *v1.ReadIndexRequest) (*v1.ReadIndexResponse, error) {
+	response, err := c.readIndex.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Ingest calls dmt.v1.Peer.Ingest.
-func (c *peerClient) Ingest(ctx context.Context, req *connect.Request[v1.PeerIngestRequest]) (*connect.Response[v1.PeerIngestResponse], error) {
-	return c.ingest.CallUnary(ctx, req)
+func (c *peerClient) Ingest(ctx context.Context, req *v1.PeerIngestRequest) (*v1.PeerIngestResponse, error) {
+	response, err := c.ingest.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Verification calls dmt.v1.Peer.Verification.
-func (c *peerClient) Verification(ctx context.Context, req *connect.Request[v1.PeerVerificationRequest]) (*connect.Response[v1.MemberVerification], error) {
-	return c.verification.CallUnary(ctx, req)
+func (c *peerClient) Verification(ctx context.Context, req *v1.PeerVerificationRequest) (*v1.MemberVerification, error) {
+	response, err := c.verification.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Export calls dmt.v1.Peer.Export.
-func (c *peerClient) Export(ctx context.Context, req *connect.Request[v1.PeerExportRequest]) (*connect.Response[v1.PeerExportResponse], error) {
-	return c.export.CallUnary(ctx, req)
+func (c *peerClient) Export(ctx context.Context, req *v1.PeerExportRequest) (*v1.PeerExportResponse, error) {
+	response, err := c.export.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ResetToken calls dmt.v1.Peer.ResetToken.
-func (c *peerClient) ResetToken(ctx context.Context, req *connect.Request[v1.PeerResetTokenRequest]) (*connect.Response[v1.PeerResetTokenResponse], error) {
-	return c.resetToken.CallUnary(ctx, req)
+func (c *peerClient) ResetToken(ctx context.Context, req *v1.PeerResetTokenRequest) (*v1.PeerResetTokenResponse, error) {
+	response, err := c.resetToken.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Senders calls dmt.v1.Peer.Senders.
-func (c *peerClient) Senders(ctx context.Context, req *connect.Request[v1.PeerSendersRequest]) (*connect.Response[v1.PeerSendersResponse], error) {
-	return c.senders.CallUnary(ctx, req)
+func (c *peerClient) Senders(ctx context.Context, req *v1.PeerSendersRequest) (*v1.PeerSendersResponse, error) {
+	response, err := c.senders.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // PeerHandler is an implementation of the dmt.v1.Peer service.
 type PeerHandler interface {
 	// Hello is the handshake in which servers exchange their identities and cluster state.
-	Hello(context.Context, *connect.Request[v1.HelloRequest]) (*connect.Response[v1.HelloResponse], error)
+	Hello(context.Context, *v1.HelloRequest) (*v1.HelloResponse, error)
 	// Heartbeat is called by the leader every two seconds. The responses feed the log clock, the free
 	// disk space check, the replication lag and the feature gate.
-	Heartbeat(context.Context, *connect.Request[v1.HeartbeatRequest]) (*connect.Response[v1.HeartbeatResponse], error)
+	Heartbeat(context.Context, *v1.HeartbeatRequest) (*v1.HeartbeatResponse, error)
 	// ReadIndex returns the log index that a member must apply before it serves a linearizable read.
 	// The leader serves it.
-	ReadIndex(context.Context, *connect.Request[v1.ReadIndexRequest]) (*connect.Response[v1.ReadIndexResponse], error)
+	ReadIndex(context.Context, *v1.ReadIndexRequest) (*v1.ReadIndexResponse, error)
 	// Ingest forwards the requests of many clients to the leader, and returns a separate result for
 	// each.
-	Ingest(context.Context, *connect.Request[v1.PeerIngestRequest]) (*connect.Response[v1.PeerIngestResponse], error)
+	Ingest(context.Context, *v1.PeerIngestRequest) (*v1.PeerIngestResponse, error)
 	// Verification returns this member's progress and findings in a verification.
-	Verification(context.Context, *connect.Request[v1.PeerVerificationRequest]) (*connect.Response[v1.MemberVerification], error)
+	Verification(context.Context, *v1.PeerVerificationRequest) (*v1.MemberVerification, error)
 	// Export forwards an OpenTelemetry export or a Prometheus remote write to the leader.
-	Export(context.Context, *connect.Request[v1.PeerExportRequest]) (*connect.Response[v1.PeerExportResponse], error)
+	Export(context.Context, *v1.PeerExportRequest) (*v1.PeerExportResponse, error)
 	// ResetToken creates an admin token that was requested through a member's data directory.
-	ResetToken(context.Context, *connect.Request[v1.PeerResetTokenRequest]) (*connect.Response[v1.PeerResetTokenResponse], error)
+	ResetToken(context.Context, *v1.PeerResetTokenRequest) (*v1.PeerResetTokenResponse, error)
 	// Senders returns the outcomes that this member has counted.
-	Senders(context.Context, *connect.Request[v1.PeerSendersRequest]) (*connect.Response[v1.PeerSendersResponse], error)
+	Senders(context.Context, *v1.PeerSendersRequest) (*v1.PeerSendersResponse, error)
 }
 
 // NewPeerHandler builds an HTTP handler from the service implementation. It returns the path on
@@ -1517,49 +1685,49 @@ type PeerHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewPeerHandler(svc PeerHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	peerMethods := v1.File_dmt_v1_tracker_proto.Services().ByName("Peer").Methods()
-	peerHelloHandler := connect.NewUnaryHandler(
+	peerHelloHandler := connect.NewUnaryHandlerSimple(
 		PeerHelloProcedure,
 		svc.Hello,
 		connect.WithSchema(peerMethods.ByName("Hello")),
 		connect.WithHandlerOptions(opts...),
 	)
-	peerHeartbeatHandler := connect.NewUnaryHandler(
+	peerHeartbeatHandler := connect.NewUnaryHandlerSimple(
 		PeerHeartbeatProcedure,
 		svc.Heartbeat,
 		connect.WithSchema(peerMethods.ByName("Heartbeat")),
 		connect.WithHandlerOptions(opts...),
 	)
-	peerReadIndexHandler := connect.NewUnaryHandler(
+	peerReadIndexHandler := connect.NewUnaryHandlerSimple(
 		PeerReadIndexProcedure,
 		svc.ReadIndex,
 		connect.WithSchema(peerMethods.ByName("ReadIndex")),
 		connect.WithHandlerOptions(opts...),
 	)
-	peerIngestHandler := connect.NewUnaryHandler(
+	peerIngestHandler := connect.NewUnaryHandlerSimple(
 		PeerIngestProcedure,
 		svc.Ingest,
 		connect.WithSchema(peerMethods.ByName("Ingest")),
 		connect.WithHandlerOptions(opts...),
 	)
-	peerVerificationHandler := connect.NewUnaryHandler(
+	peerVerificationHandler := connect.NewUnaryHandlerSimple(
 		PeerVerificationProcedure,
 		svc.Verification,
 		connect.WithSchema(peerMethods.ByName("Verification")),
 		connect.WithHandlerOptions(opts...),
 	)
-	peerExportHandler := connect.NewUnaryHandler(
+	peerExportHandler := connect.NewUnaryHandlerSimple(
 		PeerExportProcedure,
 		svc.Export,
 		connect.WithSchema(peerMethods.ByName("Export")),
 		connect.WithHandlerOptions(opts...),
 	)
-	peerResetTokenHandler := connect.NewUnaryHandler(
+	peerResetTokenHandler := connect.NewUnaryHandlerSimple(
 		PeerResetTokenProcedure,
 		svc.ResetToken,
 		connect.WithSchema(peerMethods.ByName("ResetToken")),
 		connect.WithHandlerOptions(opts...),
 	)
-	peerSendersHandler := connect.NewUnaryHandler(
+	peerSendersHandler := connect.NewUnaryHandlerSimple(
 		PeerSendersProcedure,
 		svc.Senders,
 		connect.WithSchema(peerMethods.ByName("Senders")),
@@ -1592,34 +1760,34 @@ func NewPeerHandler(svc PeerHandler, opts ...connect.HandlerOption) (string, htt
 // UnimplementedPeerHandler returns CodeUnimplemented from all methods.
 type UnimplementedPeerHandler struct{}
 
-func (UnimplementedPeerHandler) Hello(context.Context, *connect.Request[v1.HelloRequest]) (*connect.Response[v1.HelloResponse], error) {
+func (UnimplementedPeerHandler) Hello(context.Context, *v1.HelloRequest) (*v1.HelloResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Peer.Hello is not implemented"))
 }
 
-func (UnimplementedPeerHandler) Heartbeat(context.Context, *connect.Request[v1.HeartbeatRequest]) (*connect.Response[v1.HeartbeatResponse], error) {
+func (UnimplementedPeerHandler) Heartbeat(context.Context, *v1.HeartbeatRequest) (*v1.HeartbeatResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Peer.Heartbeat is not implemented"))
 }
 
-func (UnimplementedPeerHandler) ReadIndex(context.Context, *connect.Request[v1.ReadIndexRequest]) (*connect.Response[v1.ReadIndexResponse], error) {
+func (UnimplementedPeerHandler) ReadIndex(context.Context, *v1.ReadIndexRequest) (*v1.ReadIndexResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Peer.ReadIndex is not implemented"))
 }
 
-func (UnimplementedPeerHandler) Ingest(context.Context, *connect.Request[v1.PeerIngestRequest]) (*connect.Response[v1.PeerIngestResponse], error) {
+func (UnimplementedPeerHandler) Ingest(context.Context, *v1.PeerIngestRequest) (*v1.PeerIngestResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Peer.Ingest is not implemented"))
 }
 
-func (UnimplementedPeerHandler) Verification(context.Context, *connect.Request[v1.PeerVerificationRequest]) (*connect.Response[v1.MemberVerification], error) {
+func (UnimplementedPeerHandler) Verification(context.Context, *v1.PeerVerificationRequest) (*v1.MemberVerification, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Peer.Verification is not implemented"))
 }
 
-func (UnimplementedPeerHandler) Export(context.Context, *connect.Request[v1.PeerExportRequest]) (*connect.Response[v1.PeerExportResponse], error) {
+func (UnimplementedPeerHandler) Export(context.Context, *v1.PeerExportRequest) (*v1.PeerExportResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Peer.Export is not implemented"))
 }
 
-func (UnimplementedPeerHandler) ResetToken(context.Context, *connect.Request[v1.PeerResetTokenRequest]) (*connect.Response[v1.PeerResetTokenResponse], error) {
+func (UnimplementedPeerHandler) ResetToken(context.Context, *v1.PeerResetTokenRequest) (*v1.PeerResetTokenResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Peer.ResetToken is not implemented"))
 }
 
-func (UnimplementedPeerHandler) Senders(context.Context, *connect.Request[v1.PeerSendersRequest]) (*connect.Response[v1.PeerSendersResponse], error) {
+func (UnimplementedPeerHandler) Senders(context.Context, *v1.PeerSendersRequest) (*v1.PeerSendersResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Peer.Senders is not implemented"))
 }
