@@ -22,7 +22,6 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	serverdiscovery "github.com/distributed-median-tracker/dmt/internal/server/discovery"
-	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -32,9 +31,9 @@ type fakeNode struct {
 	peers          []string
 }
 
-func (n fakeNode) ClusterID() string          { return n.cluster }
-func (n fakeNode) Identity() raftfsm.Identity { return raftfsm.Identity{History: n.epoch} }
-func (n fakeNode) PeerAddresses() []string    { return n.peers }
+func (n fakeNode) ClusterID() string       { return n.cluster }
+func (n fakeNode) Epoch() string           { return n.epoch }
+func (n fakeNode) PeerAddresses() []string { return n.peers }
 
 // discoveryTest is a fake cluster at a:1, b:1 and c:1, behind the middleware of real members.
 type discoveryTest struct {

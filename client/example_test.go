@@ -12,35 +12,8 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/internal/server"
-	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )
-
-// startServer starts a one-member cluster for the examples and returns its address. In your own
-// tests, use package clustertest.
-func startServer() (addr string, stop func()) {
-	dir, err := os.MkdirTemp("", "dmt-example")
-	if err != nil {
-		log.Fatal(err)
-	}
-	ctx := context.Background()
-	// shorten the election of a single member
-	raft := raftfsm.Options{Dir: dir, MinFreeDisk: -1, TimeoutScale: 0.05}
-	s, err := server.Start(ctx, server.Options{Listen: "127.0.0.1:0", Raft: raft})
-	if err != nil {
-		log.Fatal(err)
-	}
-	if err := s.WaitReady(ctx); err != nil {
-		log.Fatal(err)
-	}
-	return s.Addr(), func() {
-		s.Kill()
-		if err := os.RemoveAll(dir); err != nil {
-			log.Fatal(err)
-		}
-	}
-}
 
 // Without addresses, the tracker works within this process. Here it estimates one median over
 // thousands of nodes with very different volumes, magnitudes and signs.

@@ -1,13 +1,11 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -271,16 +269,6 @@ func newTestClient(t testing.TB, o Options) (*Client, *fakeCluster, *fakeNetwork
 		f.check(t)
 	})
 	return c, f, w
-}
-
-// beginWith replaces the random order of a client's addresses with the given one.
-func beginWith(c *Client, addrs ...string) {
-	slices.SortStableFunc(c.conn.members.members, func(x, y *member) int {
-		place := func(m *member) int {
-			return slices.IndexFunc(addrs, func(a string) bool { return m.baseURL == "http://"+a })
-		}
-		return cmp.Compare(uint(place(x)), uint(place(y)))
-	})
 }
 
 // flush calls Flush and fails the test on an error.

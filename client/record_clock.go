@@ -4,8 +4,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
 )
 
 const (
@@ -28,16 +26,6 @@ const (
 	// noBurst is not the start of any bucket.
 	noBurst = -1
 )
-
-func init() {
-	clienthook.CheckClock = func(recorder any) {
-		r, ok := recorder.(*Recorder)
-		if !ok {
-			panic("client: CheckClock needs a *Recorder")
-		}
-		r.sender.rotateBucketIfOverdue(r.sender.now())
-	}
-}
 
 // burstDetector decides when recording may skip the clock. Reading the clock costs several times as
 // much as recording a value, so a client that records at a high rate relies on the ticker instead.

@@ -52,19 +52,6 @@ func (l *spoolFixture) start(t *testing.T, o Options) *Client {
 	return c
 }
 
-// kill stops a client as kill -9 would, without any further write or request.
-func kill(c *Client) {
-	c.sender.mu.Lock()
-	c.sender.closed = true
-	c.sender.cancel()
-	c.sender.mu.Unlock()
-	c.sender.wg.Wait()
-	if c.sender.spool != nil {
-		c.sender.spool.store.Close() // the OS would close the process's files
-	}
-	c.conn.transport.close() // the OS would close its connections too
-}
-
 func TestSpool_SurvivesAKill(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -258,3 +258,8 @@ func membersToProto(members []raftfsm.Member) []*dmtv1.Member {
 func clockToProto(ms int64) *timestamppb.Timestamp {
 	return &timestamppb.Timestamp{Seconds: ms / 1000, Nanos: int32(ms % 1000 * 1e6)}
 }
+
+// discoveryNode adapts a member to discovery.Node.
+type discoveryNode struct{ *raftfsm.Node }
+
+func (n discoveryNode) Epoch() string { return n.Identity().History }

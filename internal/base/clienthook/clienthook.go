@@ -1,4 +1,4 @@
-// Package clienthook gives the commands of this module access to functions of package client that
+// Package clienthook gives the commands and tests of this module access to functions of package client that
 // are not part of its API. Package client sets the variables when it is initialised.
 package clienthook
 

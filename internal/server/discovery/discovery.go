@@ -10,20 +10,19 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/server/proxy"
-	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
 // trackerPath begins the path of every public RPC. Each needs a role, and each role may see the members in Status.
 const trackerPath = "/" + dmtv1connect.TrackerName + "/"
 
-// Node is the part of a raftfsm.Node that the middleware uses.
+// Node describes this member. It names no type of raftfsm, because the tests of client import this package.
 type Node interface {
 	ClusterID() string
-	Identity() raftfsm.Identity
+	Epoch() string
 	PeerAddresses() []string
 }
 
-func pinOf(node Node) string { return api.ClusterPin(node.ClusterID(), node.Identity().History) }
+func pinOf(node Node) string { return api.ClusterPin(node.ClusterID(), node.Epoch()) }
 
 func asksForMembers(r *http.Request) bool {
 	return r.Header.Get(api.MembersHeader) != "" && strings.HasPrefix(r.URL.Path, trackerPath)

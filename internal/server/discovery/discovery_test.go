@@ -6,15 +6,14 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
-	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
 // fakeNode is a member of the cluster with that ID.
 type fakeNode string
 
-func (n fakeNode) ClusterID() string        { return string(n) }
-func (fakeNode) Identity() raftfsm.Identity { return raftfsm.Identity{History: "e1"} }
-func (fakeNode) PeerAddresses() []string    { return []string{"127.0.0.1:2", "127.0.0.1:3"} }
+func (n fakeNode) ClusterID() string     { return string(n) }
+func (fakeNode) Epoch() string           { return "e1" }
+func (fakeNode) PeerAddresses() []string { return []string{"127.0.0.1:2", "127.0.0.1:3"} }
 
 // pin is that of the cluster c1 in the epoch e1. Members of different releases must agree on it.
 const pin = "cdf07d3f5d17625fcdc6d2b453ab5872"

@@ -80,6 +80,22 @@ func TestImports_StayInTheirPackages(t *testing.T) {
 	}
 }
 
+// "go mod tidy" follows the tests of every package that a program imports, directly or not.
+func TestImports_TestsOfTheClientStayOutOfTheServer(t *testing.T) {
+	args := []string{"-deps", "-test"}
+	for pkg := range deps(t, "-deps", "./client", "./client/spool") {
+		if !strings.Contains(pkg, ".") {
+			args = append(args, "./"+pkg)
+		}
+	}
+
+	for pkg := range deps(t, args...) {
+		if matches(pkg, []string{"storage", "raftfsm", "github.com/hashicorp/", "github.com/prometheus/"}) {
+			t.Errorf("a test of client or its imports reaches %s; move it to client/internal/integration", pkg)
+		}
+	}
+}
+
 // modulesOf returns the sorted paths of the other modules that a package links.
 func modulesOf(t *testing.T, pkg string) []string {
 	t.Helper()

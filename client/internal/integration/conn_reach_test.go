@@ -1,4 +1,4 @@
-package client_test
+package integration
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
+	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -24,7 +25,7 @@ func clientPreferring(t *testing.T, c *clustertest.Cluster, first int) *client.C
 	if err != nil {
 		t.Fatal(err)
 	}
-	client.BeginWith(cl, addrs[0])
+	clienthook.BeginWith(cl, addrs[0])
 	t.Cleanup(func() {
 		if err := cl.Close(context.Background()); err != nil {
 			t.Error(err)
@@ -83,7 +84,7 @@ func TestStatus_PrefersMembersThatKnowALeader(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer both.Close(t.Context())
-		client.BeginWith(both, lonely.Addr(0))
+		clienthook.BeginWith(both, lonely.Addr(0))
 		if st, err := both.Status(t.Context()); err != nil || st.Address != cluster.Addr(0) {
 			t.Errorf("Status = %+v, %v; want that of the member with a leader", st, err)
 		}

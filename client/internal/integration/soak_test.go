@@ -1,4 +1,4 @@
-package client_test
+package integration
 
 import (
 	"bytes"
@@ -17,6 +17,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
+	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -120,7 +121,9 @@ func (f *fleet) runClient(c *client.Client, rng *rand.Rand, node string, spools 
 			if err := c.Sync(context.Background()); err != nil {
 				f.recordError(fmt.Errorf("%s: sync: %w", node, err))
 			}
-			client.Kill(c)
+			if err := clienthook.Kill(c); err != nil {
+				f.recordError(fmt.Errorf("%s: kill: %w", node, err))
+			}
 			return false
 		}
 	}
@@ -151,7 +154,7 @@ func soakTime(t *testing.T) (all, fault time.Duration) {
 // every bucket, and the clients must leak no goroutines or memory. For a longer run with partitions
 // of 30 s:
 //
-//	DMT_TEST_FULL=1 DMT_SOAK=10m go test -run Soak -timeout 30m ./client
+//	DMT_TEST_FULL=1 DMT_SOAK=10m go test -run Soak -timeout 30m ./client/internal/integration
 func TestSoak_EveryBucketOnEveryMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		if testing.Short() {

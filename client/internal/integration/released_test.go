@@ -1,4 +1,4 @@
-package client_test
+package integration
 
 import (
 	"bytes"
@@ -26,7 +26,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// sample is an unpacked archive of testdata/released/make.sh.
+// sample is an unpacked archive of client/testdata/released/make.sh.
 type sample struct {
 	dir     string
 	written time.Time
@@ -37,7 +37,7 @@ type sample struct {
 // openSample also advances the fake clock to the time at which the sample was written.
 func openSample(t *testing.T, release string, version int) sample {
 	t.Helper()
-	s := sample{dir: unpack(t, release+".tar.gz"), queries: "testdata/released/questions.txt"}
+	s := sample{dir: unpack(t, release+".tar.gz"), queries: "../../testdata/released/questions.txt"}
 	seconds, err := strconv.ParseInt(readText(t, s.path("time")), 10, 64)
 	if err != nil {
 		t.Fatal(err)
@@ -291,5 +291,5 @@ func isSuperset(got, want any) bool {
 
 func unpack(t *testing.T, name string) string {
 	t.Helper()
-	return testenv.Unpack(t, filepath.Join("testdata", "released", name))
+	return testenv.Unpack(t, filepath.Join("../../testdata/released", name))
 }

@@ -1,6 +1,6 @@
 //go:build race
 
-package client_test
+package integration
 
 // raceSlowdown is the factor by which producers reduce their rate under the race detector. At the
 // full rate they would starve elections.
