@@ -33,7 +33,7 @@ func TestFlags_DurationsAcceptDays(t *testing.T) {
 			walk(c)
 		}
 	}
-	walk(newRootCmd(cli.Streams{}))
+	walk(newRootCmd(cli.Streams{}, subcommands))
 	if seen == 0 {
 		t.Error("no command has a flag with a duration")
 	}
@@ -69,7 +69,7 @@ func TestFlags_TimesHaveZone(t *testing.T) {
 			walk(c)
 		}
 	}
-	walk(newRootCmd(cli.Streams{}))
+	walk(newRootCmd(cli.Streams{}, subcommands))
 
 	if seen < 19 {
 		t.Errorf("%d commands take a time, want at least 19", seen)
@@ -78,7 +78,7 @@ func TestFlags_TimesHaveZone(t *testing.T) {
 
 func TestFlags_HelpListsEachOnce(t *testing.T) {
 	flagLine := regexp.MustCompile(`(?m)^  (?:-\w,|   ) --(\S+)`)
-	commands := []*cobra.Command{newRootCmd(cli.Streams{})}
+	commands := []*cobra.Command{newRootCmd(cli.Streams{}, subcommands)}
 	for i := 0; i < len(commands); i++ {
 		cmd := commands[i]
 		commands = append(commands, cmd.Commands()...)
@@ -96,6 +96,26 @@ func TestFlags_HelpListsEachOnce(t *testing.T) {
 		})
 		if !slices.Equal(got, want) {
 			t.Errorf("the help of %s lists %v, want %v", cmd.CommandPath(), got, want)
+		}
+	}
+}
+
+// A command must not depend on the construction of another, which a command line skips.
+func TestSubcommands_HaveTheSameHelpAlone(t *testing.T) {
+	for _, sub := range subcommands {
+		args := []string{sub.name, "--help"}
+		help := func(include []subcommand) string {
+			var out strings.Builder
+			root := newRootCmd(cli.Streams{Out: &out, Err: &out}, include)
+			root.SetArgs(args)
+			if cmd, err := root.ExecuteC(); err != nil || cmd.Name() != sub.name {
+				t.Errorf("%v runs %s with the error %v, want %s and none", args, cmd.Name(), err, sub.name)
+			}
+			return out.String()
+		}
+
+		if got, want := help(subcommandsFor(args)), help(subcommands); got != want {
+			t.Errorf("%v prints\n%s\nwant\n%s", args, got, want)
 		}
 	}
 }

@@ -44,7 +44,7 @@ func main() {
 
 // run executes one command line and returns the exit code.
 func run(ctx context.Context, args []string, s cli.Streams) int {
-	root := newRootCmd(s)
+	root := newRootCmd(s, subcommandsFor(args))
 	root.SetArgs(moveNegativeNumbersAfterFlags(args))
 	cmd, err := root.ExecuteContextC(ctx)
 	if err == nil {

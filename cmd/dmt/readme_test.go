@@ -160,7 +160,7 @@ func onCluster(command string, members []string) string {
 // checkCommand reports a command line whose command or flags do not exist.
 func checkCommand(t *testing.T, page, line string) {
 	t.Helper()
-	cmd, args, err := newRootCmd(cli.Streams{}).Find(strings.Fields(line)[1:])
+	cmd, args, err := newRootCmd(cli.Streams{}, subcommands).Find(strings.Fields(line)[1:])
 	if err == nil {
 		cmd.InitDefaultHelpFlag()
 		err = cmd.ParseFlags(args)
@@ -253,7 +253,7 @@ func TestExamples_Work(t *testing.T) {
 	longRunning := map[string]bool{"serve": true, "gateway": true, "local": true, "agent": true, "watch": true}
 	// These commands need a cluster in a particular state, so they too are only parsed.
 	needsSetup := map[string]bool{"join": true, "remove": true, "demo": true, "bench": true, "compact": true, "recover": true, "salvage": true, "verify": true, "delete": true, "quarantine": true, "release": true, "token": true}
-	for _, cmd := range newRootCmd(cli.Streams{}).Commands() {
+	for _, cmd := range newRootCmd(cli.Streams{}, subcommands).Commands() {
 		for line := range strings.Lines(cmd.Example) {
 			line = strings.TrimSpace(line)
 			if longRunning[cmd.Name()] && !strings.Contains(line, "|") || needsSetup[cmd.Name()] {
@@ -272,7 +272,7 @@ func TestExamples_Work(t *testing.T) {
 
 // parseCommandLine validates a dmt command line without running it.
 func parseCommandLine(line string) error {
-	root := newRootCmd(cli.Streams{})
+	root := newRootCmd(cli.Streams{}, subcommands)
 	args := strings.Fields(line)[1:]
 	cmd, _, err := root.Find(args)
 	if err != nil {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -14,8 +15,81 @@ import (
 // Cobra keeps its template functions in a global map without a lock, and tests build command trees in parallel.
 func init() { cobra.AddTemplateFunc("flagHelp", cli.FlagHelp) }
 
-// newRootCmd builds the command tree.
-func newRootCmd(s cli.Streams) *cobra.Command {
+// subcommand describes a command directly below dmt.
+type subcommand struct {
+	name, group string
+	kind        cli.CommandKind
+	build       func(cli.Streams) *cobra.Command
+}
+
+var subcommands = []subcommand{
+	{"query", "Query", cli.ReadOnly, newQueryCmd},
+	{"watch", "Query", cli.ReadOnly, newWatchCmd},
+	{"plot", "Query", cli.ReadOnly, newPlotCmd},
+	{"histogram", "Query", cli.ReadOnly, newHistogramCmd},
+	{"heatmap", "Query", cli.ReadOnly, newHeatmapCmd},
+	{"changes", "Query", cli.ReadOnly, newChangesCmd},
+	{"diff", "Query", cli.ReadOnly, newDiffCmd},
+	{"explain", "Query", cli.ReadOnly, newExplainCmd},
+	{"outliers", "Query", cli.ReadOnly, newOutliersCmd},
+	{"slo", "Query", cli.ReadOnly, newSLOCmd},
+	{"metrics", "Query", cli.ReadOnly, newMetricsCmd},
+	{"nodes", "Query", cli.ReadOnly, newNodesCmd},
+	{"senders", "Query", cli.ReadOnly, newSendersCmd},
+	{"export", "Query", cli.ReadOnly, newExportCmd},
+
+	{"add", "Ingest", cli.Runs, newAddCmd},
+	{"load", "Ingest", cli.Runs, newLoadCmd},
+	{"agent", "Ingest", cli.Runs, agent.New},
+
+	{"serve", "Operate", cli.Runs, newServeCmd},
+	{"gateway", "Operate", cli.Runs, newGatewayCmd},
+	{"cert", "Operate", cli.Runs, newCertCmd},
+	{"status", "Operate", cli.ReadOnly, newStatusCmd},
+	{"usage", "Operate", cli.ReadOnly, newUsageCmd},
+	{"members", "Operate", cli.ReadOnly, newMembersCmd},
+	{"retention", "Operate", cli.ReadOnly, newRetentionCmd},
+	{"clock", "Operate", cli.ReadOnly, newClockCmd},
+	{"join", "Operate", cli.Changes, newJoinCmd},
+	{"remove", "Operate", cli.Changes, newRemoveCmd},
+	{"transfer", "Operate", cli.Changes, newTransferCmd},
+	{"token", "Operate", cli.Changes, newTokenCmd},
+	{"backup", "Operate", cli.Changes, newBackupCmd},
+	{"restore", "Operate", cli.Changes, newRestoreCmd},
+	{"compact", "Operate", cli.Changes, newCompactCmd},
+
+	{"inspect", "Repair", cli.ReadOnly, newInspectCmd},
+	{"quarantine", "Repair", cli.ChangesNamed, newQuarantineCmd},
+	{"release", "Repair", cli.Changes, newReleaseCmd},
+	{"delete", "Repair", cli.Changes, newDeleteCmd},
+	{"verify", "Repair", cli.Changes, newVerifyCmd},
+	{"recover", "Repair", cli.Changes, newRecoverCmd},
+	{"salvage", "Repair", cli.Changes, newSalvageCmd},
+
+	{"demo", "Try", cli.Runs, demo.New},
+	{"local", "Try", cli.Runs, newLocalCmd},
+	{"bench", "Try", cli.Runs, func(s cli.Streams) *cobra.Command { return bench.New(s, newServeCmd(s)) }},
+
+	{"version", "", cli.ReadOnly, newVersionCmd},
+	{"completion", "", cli.ReadOnly, newCompletionCmd},
+	{"man", "", cli.ReadOnly, func(cli.Streams) *cobra.Command { return newManCmd() }},
+}
+
+// subcommandsFor returns the commands that a command line needs. Building all flags would take a third of the start.
+func subcommandsFor(args []string) []subcommand {
+	isNamed := func(sub subcommand) bool { return len(args) > 0 && sub.name == args[0] }
+	if !slices.ContainsFunc(subcommands, isNamed) || args[0] == "completion" || args[0] == "man" {
+		return subcommands
+	}
+
+	// A failed command may suggest a query instead.
+	return slices.DeleteFunc(slices.Clone(subcommands), func(sub subcommand) bool {
+		return !isNamed(sub) && sub.name != "query"
+	})
+}
+
+// newRootCmd builds a command tree.
+func newRootCmd(s cli.Streams, include []subcommand) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "dmt",
 		Short: "Track medians and other quantiles across nodes, with guaranteed error bounds",
@@ -64,24 +138,12 @@ Exit codes:
 	for _, group := range []string{"Query", "Ingest", "Operate", "Repair", "Try"} {
 		root.AddGroup(&cobra.Group{ID: group, Title: group + ":"})
 	}
-	add := func(group string, kind cli.CommandKind, commands ...*cobra.Command) {
-		for _, c := range commands {
-			c.GroupID = group
-		}
-		root.AddCommand(cli.SetKind(kind, commands...)...)
+
+	for _, sub := range include {
+		cmd := sub.build(s)
+		cmd.GroupID = sub.group
+		root.AddCommand(cli.SetKind(sub.kind, cmd)...)
 	}
-	add("Query", cli.ReadOnly, newQueryCmd(s), newWatchCmd(s), newPlotCmd(s), newHistogramCmd(s), newHeatmapCmd(s),
-		newChangesCmd(s), newDiffCmd(s), newExplainCmd(s), newOutliersCmd(s), newSLOCmd(s),
-		newMetricsCmd(s), newNodesCmd(s), newSendersCmd(s), newExportCmd(s))
-	add("Ingest", cli.Runs, newAddCmd(s), newLoadCmd(s), agent.New(s))
-	add("Operate", cli.Runs, newServeCmd(s), newGatewayCmd(s), newCertCmd(s))
-	add("Operate", cli.ReadOnly, newStatusCmd(s), newUsageCmd(s), newMembersCmd(s), newRetentionCmd(s), newClockCmd(s))
-	add("Operate", cli.Changes, newJoinCmd(s), newRemoveCmd(s), newTransferCmd(s), newTokenCmd(s), newBackupCmd(s), newRestoreCmd(s), newCompactCmd(s))
-	add("Repair", cli.ReadOnly, newInspectCmd(s))
-	add("Repair", cli.ChangesNamed, newQuarantineCmd(s))
-	add("Repair", cli.Changes, newReleaseCmd(s), newDeleteCmd(s), newVerifyCmd(s), newRecoverCmd(s), newSalvageCmd(s))
-	add("Try", cli.Runs, demo.New(s), newLocalCmd(s), bench.New(s, newServeCmd(s)))
-	add("", cli.ReadOnly, newVersionCmd(s), newCompletionCmd(s), newManCmd())
 	cli.AsUsage(root)
 	return root
 }

@@ -2,13 +2,13 @@ package main
 
 import (
 	"math/big"
-	"regexp"
 	"slices"
 	"strconv"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -90,12 +90,12 @@ func (s sloSheet) addVerdict(kind string, of sloTotal, span window.Span, count u
 }
 
 // numericName matches the names that a spreadsheet would turn into a number or a date, such as 007, 1e5 or 3-4.
-var numericName = regexp.MustCompile(`^[0-9.][0-9.,:/%eE +-]*$`)
+var numericName = lazy.Regexp(`^[0-9.][0-9.,:/%eE +-]*$`)
 
 // leadingCells returns the cells before the verdict. cli.Table escapes the names that look like formulas.
 func (s sloSheet) leadingCells(kind string, of sloTotal, span window.Span) []string {
 	node := of.node
-	if numericName.MatchString(node) {
+	if numericName().MatchString(node) {
 		node = "'" + node
 	}
 

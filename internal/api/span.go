@@ -3,11 +3,11 @@ package api
 import (
 	"cmp"
 	"fmt"
-	"regexp"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -83,13 +83,13 @@ func isDay(form window.TimeForm) bool { return form == window.TimeDate || form =
 func isLength(text string) bool { return text[0] == 'P' || text[0] == 'p' }
 
 // isoLength matches a length in lower case. It captures years, months, weeks, days and the part after the T.
-var isoLength = regexp.MustCompile(`^p(?:(\d{1,4})y)?(?:(\d{1,6})m)?(?:(\d{1,6})w)?(?:(\d{1,7})d)?(?:t((?:[\d.]+h)?(?:[\d.]+m)?(?:[\d.]+s)?))?$`)
+var isoLength = lazy.Regexp(`^p(?:(\d{1,4})y)?(?:(\d{1,6})m)?(?:(\d{1,6})w)?(?:(\d{1,7})d)?(?:t((?:[\d.]+h)?(?:[\d.]+m)?(?:[\d.]+s)?))?$`)
 
 // addLength moves t, which was written in a form, by an ISO 8601 length: forward for the sign 1, and back for -1.
 // Days and longer units follow the clocks of zone, so P1D may be 23 hours and PT24H may not.
 func addLength(t time.Time, form window.TimeForm, length string, sign int, zone *time.Location) (time.Time, error) {
 	lower := strings.ToLower(length)
-	parts := isoLength.FindStringSubmatch(lower)
+	parts := isoLength().FindStringSubmatch(lower)
 	var clock time.Duration
 	var err error
 	if parts != nil && strings.Contains(lower, "t") {

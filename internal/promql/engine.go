@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
@@ -18,7 +19,9 @@ import (
 // maxEngineNotes limits how many warnings, and how many infos, are copied from the engine's result.
 const maxEngineNotes = 10
 
-var engine = prom.NewEngine(prom.EngineOpts{
+var engine = sync.OnceValue(func() *prom.Engine { return prom.NewEngine(engineOptions) })
+
+var engineOptions = prom.EngineOpts{
 	Parser: promParser,
 	// A binary operator can hold four times its input: both operands, a copy of one step of each,
 	// and the result.
@@ -30,7 +33,7 @@ var engine = prom.NewEngine(prom.EngineOpts{
 	EnableAtModifier:         true,
 	EnableNegativeOffset:     true,
 	NoStepSubqueryIntervalFn: func(int64) int64 { return defaultSubqueryStep.Milliseconds() },
-})
+}
 
 // precomputedSeries holds the results of the precomputed subexpressions, keyed by a synthetic
 // metric name. It serves as the engine's storage.
@@ -91,9 +94,9 @@ func (v *evaluation) runEngine(e parser.Expr, precomputed precomputedSeries, at 
 	var err error
 	from := time.UnixMilli(at.From)
 	if at.Step == 0 {
-		q, err = engine.NewInstantQuery(v.ctx, precomputed, nil, e.String(), from)
+		q, err = engine().NewInstantQuery(v.ctx, precomputed, nil, e.String(), from)
 	} else {
-		q, err = engine.NewRangeQuery(v.ctx, precomputed, nil, e.String(), from, time.UnixMilli(at.To), time.Duration(at.Step)*time.Millisecond)
+		q, err = engine().NewRangeQuery(v.ctx, precomputed, nil, e.String(), from, time.UnixMilli(at.To), time.Duration(at.Step)*time.Millisecond)
 	}
 	if err != nil {
 		return nil, cmp.Or(v.ctx.Err(), invalidQueryError("%v", err))

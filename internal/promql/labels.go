@@ -1,7 +1,6 @@
 package promql
 
 import (
-	"regexp"
 	"slices"
 	"strings"
 
@@ -9,6 +8,7 @@ import (
 	prom "github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -43,14 +43,14 @@ const nodePseudoLabel = ""
 const exportedPrefix = "exported_"
 
 var (
-	labelNamePattern = regexp.MustCompile(`^[a-zA-Z_][a-zA-Z0-9_]*$`)
+	labelNamePattern = lazy.Regexp(`^[a-zA-Z_][a-zA-Z0-9_]*$`)
 	// nodeLabels are the PromQL label names that can refer to dmt's node, in order of preference.
 	nodeLabels = []string{InstanceLabel, NodeLabel, NodeIDLabel}
 )
 
 // trimResourcePrefix returns a stored label name without the resource label prefix.
 func trimResourcePrefix(stored string) string {
-	if short, ok := strings.CutPrefix(stored, window.ResourcePrefix); ok && labelNamePattern.MatchString(short) {
+	if short, ok := strings.CutPrefix(stored, window.ResourcePrefix); ok && labelNamePattern().MatchString(short) {
 		return short
 	}
 	return stored

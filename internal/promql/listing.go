@@ -102,7 +102,7 @@ func InterpretationsOf(name, senderNodeLabel string) []LabelInterpretation {
 	switch other := resolveLabelAlias(name); {
 	case name == senderNodeLabel && name != "":
 		return storedOr(nodePseudoLabel)
-	case !labelNamePattern.MatchString(name) || name == LeLabel || name == boundLabel || trimResourcePrefix(name) != name:
+	case !labelNamePattern().MatchString(name) || name == LeLabel || name == boundLabel || trimResourcePrefix(name) != name:
 		return nil
 	case other != name:
 		return storedOr(other)

@@ -1,12 +1,13 @@
 package promql
 
 import (
-	"regexp"
 	"regexp/syntax"
 	"strings"
 
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/util/strutil"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 )
 
 // Limits on an expression. They are checked before parsing, because the parser takes time quadratic
@@ -62,16 +63,16 @@ func checkExpressionSize(expression string) error {
 }
 
 var (
-	foldFlag     = regexp.MustCompile(`\(\?[a-zA-Z]*i`)
-	unicodeRange = regexp.MustCompile(`-(\\x|[^\x00-\x7f])`)
+	foldFlag     = lazy.Regexp(`\(\?[a-zA-Z]*i`)
+	unicodeRange = lazy.Regexp(`-(\\x|[^\x00-\x7f])`)
 )
 
 // countSlowCharacterClasses counts the Unicode classes and wide case-insensitive ranges in a
 // regular expression, which are slow to parse. The count may be too high.
 func countSlowCharacterClasses(text string) int {
 	n := strings.Count(text, `\p`) + strings.Count(text, `\P`)
-	if strings.Contains(text, "(?") && foldFlag.MatchString(text) {
-		n += len(unicodeRange.FindAllStringIndex(text, maxSlowCharacterClasses+1))
+	if strings.Contains(text, "(?") && foldFlag().MatchString(text) {
+		n += len(unicodeRange().FindAllStringIndex(text, maxSlowCharacterClasses+1))
 	}
 	return n
 }

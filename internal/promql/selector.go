@@ -125,7 +125,7 @@ func (v *evaluation) addMatcher(s *resolvedSelector, m *labels.Matcher) error {
 			s.nodeConditions = append(s.nodeConditions, conditionOf(label, m))
 		}
 	// No stored label can have this name, so the matcher is tested against the empty value.
-	case m.Name == LeLabel || !labelNamePattern.MatchString(label):
+	case m.Name == LeLabel || !labelNamePattern().MatchString(label):
 		s.matchesNothing = s.matchesNothing || !m.Matches("")
 	default:
 		if label != m.Name {

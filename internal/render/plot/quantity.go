@@ -2,18 +2,21 @@ package plot
 
 import (
 	"math/big"
-	"regexp"
 	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 )
 
 // quantityPattern matches a number and its unit. The short exponent bounds the work of Convert.
-var quantityPattern = regexp.MustCompile(`^([-+]?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d{1,3})?) ?([\pL%°]+)$`)
+var quantityPattern = lazy.Regexp(`^([-+]?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d{1,3})?) ?([\pL%°]+)$`)
 
 var (
 	// compoundPattern matches a duration in several units, such as 1m30s. termPattern matches one of its terms.
-	compoundPattern = regexp.MustCompile(`^[-+]?(?:` + termPattern.String() + `){2,}$`)
-	termPattern     = regexp.MustCompile(`(\d+(?:\.\d+)?)(ns|us|µs|μs|ms|min|s|m|h|d)`)
+	compoundPattern = lazy.Regexp(`^[-+]?(?:` + termExpression + `){2,}$`)
+	termPattern     = lazy.Regexp(termExpression)
 )
+
+const termExpression = `(\d+(?:\.\d+)?)(ns|us|µs|μs|ms|min|s|m|h|d)`
 
 var nanosecondsByUnit = map[string]int64{
 	"ns": 1, "us": 1e3, "µs": 1e3, "μs": 1e3, "ms": 1e6, "s": 1e9,
@@ -34,17 +37,17 @@ var sizesByDimension = []map[string]int64{
 func (u Unit) String() string { return u.symbol }
 
 // HasUnit reports whether text is a number followed by letters, such as 300ms, or a duration such as 1m30s.
-func HasUnit(text string) bool { return quantityPattern.MatchString(normaliseQuantity(text)) }
+func HasUnit(text string) bool { return quantityPattern().MatchString(normaliseQuantity(text)) }
 
 // normaliseQuantity trims white space, and rewrites a duration in several units in nanoseconds.
 func normaliseQuantity(text string) string {
 	text = strings.TrimSpace(text)
-	if !compoundPattern.MatchString(text) {
+	if !compoundPattern().MatchString(text) {
 		return text
 	}
 
 	sum := new(big.Rat)
-	for _, m := range termPattern.FindAllStringSubmatch(text, -1) {
+	for _, m := range termPattern().FindAllStringSubmatch(text, -1) {
 		term, _ := new(big.Rat).SetString(m[1]) // the pattern has checked the syntax
 		term.Mul(term, big.NewRat(nanosecondsByUnit[m[2]], 1))
 		sum.Add(sum, term)
@@ -60,7 +63,7 @@ func normaliseQuantity(text string) string {
 // Convert returns a quantity such as 300ms as a decimal number in the unit u. The conversion is exact. It
 // returns false if the units do not convert, or if the result has no finite decimal form.
 func (u Unit) Convert(quantity string) (string, bool) {
-	m := quantityPattern.FindStringSubmatch(normaliseQuantity(quantity))
+	m := quantityPattern().FindStringSubmatch(normaliseQuantity(quantity))
 	if m == nil {
 		return "", false
 	}

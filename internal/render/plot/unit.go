@@ -1,11 +1,12 @@
 package plot
 
 import (
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 )
 
 // Unit is the unit of a metric's values. The zero Unit is unknown, and leaves numbers
@@ -124,7 +125,7 @@ func (u Unit) Duration() time.Duration {
 	return 0
 }
 
-var numberPattern = regexp.MustCompile(`-?\d+(,\d{3})*(\.\d+)?(e[-+]?\d+)?`)
+var numberPattern = lazy.Regexp(`-?\d+(,\d{3})*(\.\d+)?(e[-+]?\d+)?`)
 
 // Format appends the unit to each number in text, so "0.02 to 1.5" becomes "20 ms to 1.5 s". It
 // moves the decimal point but never rounds, so certified bounds remain valid.
@@ -132,7 +133,7 @@ func (u Unit) Format(text string) string {
 	if u.symbol == "" {
 		return text
 	}
-	return numberPattern.ReplaceAllStringFunc(text, u.formatNumber)
+	return numberPattern().ReplaceAllStringFunc(text, u.formatNumber)
 }
 
 func (u Unit) formatNumber(text string) string {

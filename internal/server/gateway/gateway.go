@@ -11,7 +11,6 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/http"
-	"regexp"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -23,6 +22,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/base/certs"
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
@@ -51,7 +51,7 @@ type Config struct {
 	ObserveQuery query.Observer
 }
 
-var clusterName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$`)
+var clusterName = lazy.Regexp(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$`)
 
 // Check validates the clusters and WriteTo. It returns a *window.InputError.
 func (cfg Config) Check() error {
@@ -70,7 +70,7 @@ func (cfg Config) Check() error {
 	owners := make(map[string]string) // cluster names by base URL
 	for _, c := range cfg.Clusters {
 		switch {
-		case !clusterName.MatchString(c.Name):
+		case !clusterName().MatchString(c.Name):
 			return invalid("cluster",
 				"%.80q is not a name of up to 63 letters, digits and the characters _ . -", c.Name)
 		case slices.Contains(names, c.Name):

@@ -3,17 +3,17 @@ package query
 import (
 	"cmp"
 	"context"
-	"regexp"
 	"slices"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/promql/spelling"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // selectorToken matches a quoted value or a name in a selector.
-var selectorToken = regexp.MustCompile(`"(\\.|[^"\\])*"|[\w:]+`)
+var selectorToken = lazy.Regexp(`"(\\.|[^"\\])*"|[\w:]+`)
 
 // EscapedNames implements spelling.Source.
 func (r *Reader) EscapedNames(old string) []string { return r.raftNode.Store().EscapedNames(old) }
@@ -26,7 +26,7 @@ func (r *Reader) FirstValue(ctx context.Context, f storage.Filter) (int64, error
 // mayHaveOldSpelling reports whether a name in the selector, or one of the labels, may stand for
 // another stored name.
 func mayHaveOldSpelling(source spelling.Source, selector window.Metric, labels ...string) bool {
-	names := append(selectorToken.FindAllString(string(selector), 1+2*window.MaxMatchers), labels...)
+	names := append(selectorToken().FindAllString(string(selector), 1+2*window.MaxMatchers), labels...)
 	return slices.ContainsFunc(names, func(name string) bool { return len(source.EscapedNames(name)) > 0 })
 }
 
@@ -52,7 +52,7 @@ func ResolveOldSpellings(ctx context.Context, source spelling.Source, q *window.
 		err = cmp.Or(err, labelErr)
 		return stored
 	}
-	conditions := selectorToken.ReplaceAllStringFunc(string(valid.Metric[len(valid.Metric.Name()):]), resolveLabel)
+	conditions := selectorToken().ReplaceAllStringFunc(string(valid.Metric[len(valid.Metric.Name()):]), resolveLabel)
 	groupBy := slices.Clone(q.GroupBy)
 	for i, label := range groupBy {
 		if stored := resolveLabel(label); !slices.Contains(groupBy, stored) {

@@ -6,7 +6,6 @@ import (
 	"html/template"
 	"net/http"
 	"net/url"
-	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -14,6 +13,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
@@ -36,7 +36,7 @@ const (
 var changesWindows = presetWindows[:5]
 
 // namePattern matches an element of a list of names. Commas and spaces separate them, except within braces.
-var namePattern = regexp.MustCompile(`(?:\{(?:"(?:\\.|[^"\\])*"|[^"}])*\}|[^, ])+`)
+var namePattern = lazy.Regexp(`(?:\{(?:"(?:\\.|[^"\\])*"|[^"}])*\}|[^, ])+`)
 
 // changesView is the template data for the ranked changes.
 type changesView struct {
@@ -125,7 +125,7 @@ func (ui *UI) changesPage(ctx context.Context, form url.Values) (*renderedPage, 
 
 // parseChangesQuery builds the query from the URL parameters. It is a stale read, as in queryFromForm.
 func parseChangesQuery(form url.Values) (window.ChangesQuery, error) {
-	q := window.ChangesQuery{Names: namePattern.FindAllString(form.Get("names"), -1), Top: maxPageChanges, Read: window.Stale}
+	q := window.ChangesQuery{Names: namePattern().FindAllString(form.Get("names"), -1), Top: maxPageChanges, Read: window.Stale}
 
 	length, err := window.ParseDuration(form.Get("last"))
 	if err != nil {

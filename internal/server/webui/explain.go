@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"html/template"
 	"net/url"
-	"regexp"
 	"strconv"
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/query/explain"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
@@ -230,7 +230,7 @@ func newCountRow(c window.Comparison) comparisonRow {
 }
 
 // unitGap matches the space between a number and its unit, at which a line must not break.
-var unitGap = regexp.MustCompile(`(\d) ([^t])`)
+var unitGap = lazy.Regexp(`(\d) ([^t])`)
 
 func newQuantileRow(name string, c window.Comparison, unit plot.Unit) comparisonRow {
 	row := comparisonRow{Name: name}
@@ -238,7 +238,7 @@ func newQuantileRow(name string, c window.Comparison, unit plot.Unit) comparison
 		row.Cells[i].Text = "-"
 		if p.Count > 0 {
 			row.Cells[i].Text = unit.Format(display.Value(p.Quantile))
-			row.Cells[i].Detail = "certainly " + unitGap.ReplaceAllString(unit.Format(display.Range(p.Quantile)), "$1\u00a0$2")
+			row.Cells[i].Detail = "certainly " + unitGap().ReplaceAllString(unit.Format(display.Range(p.Quantile)), "$1\u00a0$2")
 		}
 	}
 	return row

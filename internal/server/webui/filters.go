@@ -4,11 +4,11 @@ import (
 	"context"
 	"maps"
 	"net/url"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -54,13 +54,13 @@ type labelConditionWithText struct {
 }
 
 // conditionPattern matches one condition in the canonical text of a selector.
-var conditionPattern = regexp.MustCompile(`\w+(?:=~|!~|!=|=)"(?:[^"\\]|\\.)*"`)
+var conditionPattern = lazy.Regexp(`\w+(?:=~|!~|!=|=)"(?:[^"\\]|\\.)*"`)
 
 // conditionsOf returns the label conditions of sel. If sel names a single metric, each of its
 // labels is an equality condition.
 func conditionsOf(sel window.Selector) []labelConditionWithText {
 	var list []labelConditionWithText
-	for _, text := range conditionPattern.FindAllString(sel.String(), -1) {
+	for _, text := range conditionPattern().FindAllString(sel.String(), -1) {
 		if one, err := window.ParseSelector("m{" + text + ",*}"); err == nil {
 			list = append(list, labelConditionWithText{one.Conditions()[0], text})
 		}

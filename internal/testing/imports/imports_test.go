@@ -63,8 +63,12 @@ func TestImports_StayInTheirPackages(t *testing.T) {
 			}
 		}
 	}
+	allowedInPlot := []string{
+		module + "window", module + "window/sketch", module + "internal/render/display", module + "internal/base/lazy",
+		"github.com/guptarohit/asciigraph",
+	}
 	for _, i := range deps(t, "./internal/render/plot")["internal/render/plot"] {
-		if strings.Contains(i, ".") && !matches(i, []string{module + "window", module + "window/sketch", module + "internal/render/display", "github.com/guptarohit/asciigraph"}) {
+		if strings.Contains(i, ".") && !matches(i, allowedInPlot) {
 			t.Errorf("internal/render/plot imports %s; it must draw the results of package window, independently of their source", i)
 		}
 	}

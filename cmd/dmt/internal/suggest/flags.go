@@ -1,7 +1,6 @@
 package suggest
 
 import (
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -9,6 +8,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -86,11 +86,11 @@ func (l *commandLine) addCondition(f flagArg) bool {
 	return true
 }
 
-var percentileFlag = regexp.MustCompile(`^p[\d.]+$`)
+var percentileFlag = lazy.Regexp(`^p[\d.]+$`)
 
 // correctName returns f unchanged if it resembles no flag.
 func (l *commandLine) correctName(f flagArg) flagArg {
-	if percentileFlag.MatchString(f.name) && !f.hasValue {
+	if percentileFlag().MatchString(f.name) && !f.hasValue {
 		return flagArg{"quantile", f.name, true}
 	}
 	if _, err := window.ParseDuration(f.value); err != nil && f.name == "since" {
@@ -164,7 +164,7 @@ func (l *commandLine) addQuantiles(list string) {
 
 var (
 	quantileByWord = map[string]string{"median": "p50", "med": "p50", "min": "0", "max": "1"}
-	percentile     = regexp.MustCompile(`^[pq]?([\d.]+)(th|p)?$`)
+	percentile     = lazy.Regexp(`^[pq]?([\d.]+)(th|p)?$`)
 )
 
 // correctQuantile returns the quantile that an invalid text resembles, or else the text.
@@ -178,7 +178,7 @@ func correctQuantile(text string) string {
 		return q
 	}
 
-	m := percentile.FindStringSubmatch(word)
+	m := percentile().FindStringSubmatch(word)
 	if m == nil {
 		return text
 	}

@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -15,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/internal/hint"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
@@ -22,10 +22,10 @@ import (
 )
 
 // takesSelector matches the usage line of a command whose first argument is a selector.
-var takesSelector = regexp.MustCompile(`^\w+ \[?(METRIC|SELECTOR)`)
+var takesSelector = lazy.Regexp(`^\w+ \[?(METRIC|SELECTOR)`)
 
 // takesPatterns is takesSelector for patterns of names.
-var takesPatterns = regexp.MustCompile(`^\w+ \[?PATTERN`)
+var takesPatterns = lazy.Regexp(`^\w+ \[?PATTERN`)
 
 // Report prints a command to try after cmd has failed with err, if it finds one. words is the command line
 // without the program's name.
@@ -40,7 +40,7 @@ func Report(ctx context.Context, w io.Writer, cmd *cobra.Command, words []string
 		l.applyHints(hinted)
 	case l.takesSelector() && isUsage:
 		l.correctUsage(ctx)
-	case takesPatterns.MatchString(cmd.Use) && l.accepts("last") && isUsage:
+	case takesPatterns().MatchString(cmd.Use) && l.accepts("last") && isUsage:
 		l.correctFlags()
 	}
 	isFit := l.isCorrected && l.fitCommand()
@@ -179,7 +179,7 @@ func (l *commandLine) setQuery(i int, q translate.Query) {
 	}
 }
 
-func (l *commandLine) takesSelector() bool { return takesSelector.MatchString(l.cmd.Use) }
+func (l *commandLine) takesSelector() bool { return takesSelector().MatchString(l.cmd.Use) }
 
 func (l *commandLine) isReadOnly() bool { return cli.KindOf(l.cmd) == cli.ReadOnly }
 
