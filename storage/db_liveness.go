@@ -200,11 +200,15 @@ func usualInterval(spans []rows.LiveSpan) int64 {
 		return 0
 	}
 
+	isLong := func(s rows.LiveSpan) bool { return s.Last-s.First > maxLiveGapSeconds }
 	interval := int64(assumedIntervalSeconds)
 	// Examine two intervals, so that a single point between two gaps does not hide the second.
 	for i := len(spans) - 1; i >= max(0, len(spans)-2); i-- {
 		switch s := spans[i]; {
-		case s.Last-s.First > maxLiveGapSeconds, s.Signal == rows.SignalEnd, i == 0 && s.Last > s.First:
+		case isLong(s), s.Signal == rows.SignalEnd:
+			return 0
+		case s.Last > s.First && (i == 0 || isLong(spans[i-1])):
+			// Several slow streams also make a short run of points, but then the span before it is short too.
 			return 0
 		case i == 0:
 		case i == len(spans)-1:

@@ -140,6 +140,8 @@ func TestConfirmGaps_KeepsOnlyUnusualSilences(t *testing.T) {
 		{"idle slow sender", "v100 v400 r700", 405, 1000, 0},
 		{"slow sender misses a point", "v100 v400 v700", 705, 1300, 705},
 		{"one point between two gaps", "v100 v110 v1000", 1005, 1900, 1005},
+		{"two short runs between gaps", "v100 v200 v300 v600 v640 v7000 v7070", 7075, 7490, 7075},
+		{"two slow streams", "v100 v140 v700 v740 v1300 v1340", 1305, 1900, 0},
 		{"flapping target", "v100 e110 v500 e510 v900 e910", 905, 1300, 905},
 		{"another stream returned first", "v100 v110 v400", 115, 410, 115},
 		{"another stream stayed", "v100 v250 v400 v550 v700 v850", 105, 900, 105},
