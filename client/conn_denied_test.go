@@ -18,6 +18,7 @@ import (
 
 // No token problem loses or duplicates recorded values.
 func TestClient_KeepsItsValuesWithoutAToken(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	f := func(name, secret, refuse, reason string, spooled bool) {
 		t.Helper()

@@ -16,6 +16,7 @@ import (
 // Clients with the same addresses spread evenly over the members. The clients of a failed member
 // spread evenly over the others.
 func TestMemberList_SpreadsClientsEvenly(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	clients := testenv.Rounds(1200, 3000)
 	addrs := []string{"a:1", "b:1", "c:1", "d:1"}

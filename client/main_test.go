@@ -27,6 +27,7 @@ func TestMain(m *testing.M) {
 		}
 	}
 
+	testenv.ReduceGC()
 	m.Run()
 
 	if err := os.RemoveAll(serverDir); err != nil {

@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -51,6 +52,7 @@ func exactMedian(sorted []int64) float64 {
 func relativeError(got, want float64) float64 { return math.Abs(got-want) / math.Abs(want) }
 
 func TestMedianTracker_InMemoryWithinHalfAPercent(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	for seed := range uint64(5) {
 		tr := newStandaloneTracker(t)

@@ -81,6 +81,7 @@ func TestClient_OutageIsBoundedInMemory(t *testing.T) {
 
 // In an outage of over a day no value is lost, and newer buckets stay finer than older ones.
 func TestClient_OutageWidensBucketsBeforeItDrops(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const limit = 40 << 10
@@ -238,6 +239,7 @@ func TestClient_CloseReportsUnsentValues(t *testing.T) {
 // Coarsened values are sent with the width of their bucket, also when a later process sends them
 // from the spool.
 func TestClient_CoarseValuesCarryTheirWidth(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	for _, spooled := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
@@ -285,6 +287,7 @@ func TestClient_CoarseValuesCarryTheirWidth(t *testing.T) {
 // A day of data for many nodes, several times the memory limit, is imported at once. While the
 // cluster is available, no value is coarsened.
 func TestClient_LoadIsNotCoarsened(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const each = 400

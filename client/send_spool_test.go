@@ -101,6 +101,7 @@ func checkSpoolEmpty(t *testing.T, dir string) {
 // Clients are killed at random times under all kinds of network fault. In the end, every bucket
 // must hold exactly the added values.
 func TestSpool_IngestsExactlyOnce(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	seeds := uint64(testenv.Rounds(6, 25))
 	if testing.Short() {

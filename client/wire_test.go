@@ -46,6 +46,7 @@ var wireBounds = [4][5]int{ // one row per precision (5 to 8), one column per en
 
 // The test measures the request bodies, and logs them next to the raw size and the entropy bound.
 func TestWire_BytesAreAsDocumented(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	for k, line := range wireTable {
 		nodes := 100

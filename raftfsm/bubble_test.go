@@ -4,12 +4,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // Three members with production timeouts go through an election, a partition, a crash and an idle
 // hour in fake time. The test fails if a goroutine outlives the bubble.
 func TestBubble_AnHourOfThreeMembers(t *testing.T) {
+	testenv.Long(t)
 	bubble(t, func(t *testing.T) {
 		c := newInmemCluster(t, 3, func(o *Options) { o.TimeoutScale = 1; o.TrailingLogs = 1 })
 		began := time.Now()

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"log/slog"
 	"net"
@@ -27,13 +26,9 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	// The live heap is small, but opening a log allocates megabytes. Benchmarks
-	// keep the default, as a server does.
-	flag.Parse()
+	testenv.ReduceGC()
 	if seedRuntime != nil {
 		debug.SetGCPercent(-1) // the collector reorders goroutines by real time
-	} else if flag.Lookup("test.bench").Value.String() == "" {
-		debug.SetGCPercent(400)
 	}
 	goleak.VerifyTestMain(m)
 }

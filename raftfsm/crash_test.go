@@ -44,6 +44,7 @@ func crashRound(c *testCluster, l *load, rnd *rand.Rand) {
 // After every restart each member has every acknowledged batch exactly once, although entries are
 // applied during flushes. Unacknowledged batches are retried, and are ingested once too.
 func TestCrash_AllMembersUnderLoad(t *testing.T) {
+	testenv.Long(t)
 	bubble(t, func(t *testing.T) {
 		seed := testenv.Seed(t)
 		rnd := rand.New(rand.NewPCG(seed, 1))

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/logstore"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -299,6 +300,7 @@ func TestStall_SlowDiskKeepsLeadership(t *testing.T) {
 // A leader with a skewed clock raises the alarm, rejects writes and transfers leadership. The log
 // clock is unaffected.
 func TestSkew_LeaderTransfersLeadership(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	for _, skew := range []time.Duration{2 * time.Minute, -2 * time.Minute, 10 * 365 * 24 * time.Hour} {
 		synctest.Test(t, func(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/diskreserve"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -60,6 +61,7 @@ func (f *fullDiskTest) wantRejection(texts ...string) {
 }
 
 func TestFullDisk_DeleteResumesWritesAboveTheFloor(t *testing.T) {
+	testenv.Long(t)
 	runFullDiskTest(t, 3, func(t *testing.T, f *fullDiskTest) {
 		term := f.leader().running().Status().Term
 		f.disks.set(smallReserve*3/4, f.members...)
@@ -91,6 +93,7 @@ func TestFullDisk_DeleteResumesWritesAboveTheFloor(t *testing.T) {
 }
 
 func TestFullDisk_LeaderGivesWayOnlyToSpareSpace(t *testing.T) {
+	testenv.Long(t)
 	runFullDiskTest(t, 3, func(t *testing.T, f *fullDiskTest) {
 		leader := f.leader()
 		f.disks.set(smallReserve*3/2-1, f.followers()...)
@@ -128,6 +131,7 @@ func TestFullDisk_PinnedPagesDoNotCount(t *testing.T) {
 }
 
 func TestExport_EndsAtHalfOfTheDiskAboveTheReserve(t *testing.T) {
+	testenv.Long(t)
 	runFullDiskTest(t, 1, func(t *testing.T, f *fullDiskTest) {
 		n := f.leader().running()
 		resume, ended := make(chan struct{}), make(chan error)
@@ -162,6 +166,7 @@ func TestExport_EndsAtHalfOfTheDiskAboveTheReserve(t *testing.T) {
 }
 
 func TestFullDisk_SuspendedVoterReceivesADelete(t *testing.T) {
+	testenv.Long(t)
 	runFullDiskTest(t, 3, func(t *testing.T, f *fullDiskTest) {
 		short := f.followers()[0]
 		f.disks.set(smallReserve*3/4, short)
@@ -180,6 +185,7 @@ func TestFullDisk_SuspendedVoterReceivesADelete(t *testing.T) {
 }
 
 func TestFullDisk_VoterWithoutRoomForItsBacklogStaysSuspended(t *testing.T) {
+	testenv.Long(t)
 	runFullDiskTest(t, 3, func(t *testing.T, f *fullDiskTest) {
 		short := f.followers()[0]
 		f.disks.set(smallReserve*3/4, short)
@@ -228,6 +234,7 @@ func TestFullDisk_VoterBelowItsFloorDoesNotCatchUp(t *testing.T) {
 }
 
 func TestFullDisk_SnapshotMustFit(t *testing.T) {
+	testenv.Long(t)
 	runFullDiskTest(t, 3, func(t *testing.T, f *fullDiskTest) {
 		m, leader := f.followers()[0], f.leader().running()
 		f.disks.set(smallReserve+1, m)
@@ -272,6 +279,7 @@ func TestFullDisk_LogStaysWithinTheFloor(t *testing.T) {
 }
 
 func TestFullDisk_NamesTheDamagedFile(t *testing.T) {
+	testenv.Long(t)
 	runFullDiskTest(t, 3, func(t *testing.T, f *fullDiskTest) {
 		m := f.followers()[0]
 		if err := os.WriteFile(datadir.StatePath(m.dir)+".damaged", make([]byte, 1<<20), 0o600); err != nil {
@@ -289,6 +297,7 @@ func TestFullDisk_NamesTheDamagedFile(t *testing.T) {
 
 // A voter reports its reserve less its reusable pages, so the leader cannot compute its floor.
 func TestFullDisk_VoterWithALargerReserveKeepsItsFloor(t *testing.T) {
+	testenv.Long(t)
 	runFullDiskTest(t, 3, func(t *testing.T, f *fullDiskTest) {
 		const reserve = smallReserve * 3 / 2
 		m := f.followers()[0]
@@ -312,6 +321,7 @@ func TestFullDisk_VoterWithALargerReserveKeepsItsFloor(t *testing.T) {
 }
 
 func TestFullDisk_SnapshotLeavesTheFloorOfTheFullReserve(t *testing.T) {
+	testenv.Long(t)
 	runFullDiskTest(t, 3, func(t *testing.T, f *fullDiskTest) {
 		const freeBytes = smallReserve * 3 / 4
 		f.disks.set(freeBytes, f.members...)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -122,6 +123,7 @@ func hasAlarm(m *testMember, name string) bool {
 }
 
 func TestProgress_LeaderWithNarrowLinksYields(t *testing.T) {
+	testenv.Long(t)
 	runProgressTest(t, func(t *testing.T, p *progressTest) {
 		old := p.leader()
 		p.narrow(func(from, to string) bool { return from == old.id || to == old.id })
@@ -148,6 +150,7 @@ func TestProgress_LeaderWithNarrowLinksYields(t *testing.T) {
 }
 
 func TestProgress_AllLinksNarrowKeepsTheAlarmAndFewElections(t *testing.T) {
+	testenv.Long(t)
 	runProgressTest(t, func(t *testing.T, p *progressTest) {
 		first := p.leader().running().Status().Term
 		p.narrow(func(string, string) bool { return true })
@@ -251,6 +254,7 @@ func TestProgress_BusyFollowersCauseNoElection(t *testing.T) {
 }
 
 func TestProgress_SlowLinksCauseNoElection(t *testing.T) {
+	testenv.Long(t)
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 3, nil)
 		leader := c.leader().running()

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // alarmSummary lists a member's alarms, each followed by the first word of its texts, which is a
@@ -144,6 +146,7 @@ func TestVoters_OneLostItsDisk(t *testing.T) {
 // A member that responds but receives no entries raises the alarm "behind". A member under load
 // does not, however many entries it has yet to apply.
 func TestVoters_LagIsMeasuredInTime(t *testing.T) {
+	testenv.Long(t)
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		leader := c.leader()
 		for seq := uint64(1); seq <= 500; seq++ {

@@ -8,12 +8,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 // Leaders are repeatedly killed or shut down while they replicate. Shutdown must return regardless
 // of the followers' responses.
 func TestShutdown_EndsUnderLoad(t *testing.T) {
+	testenv.Long(t)
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 3, nil)
 		l := load{c: c}

@@ -162,6 +162,7 @@ func TestWithhold_OldMemberGetsItsSnapshotOnceUpgraded(t *testing.T) {
 }
 
 func TestWithhold_OldMemberIsNoUsableVoter(t *testing.T) {
+	testenv.Long(t)
 	bubble(t, func(t *testing.T) {
 		var disks testDisks
 		c := startMixedCluster(t, beforePacking, disks.tune)
@@ -217,6 +218,7 @@ func TestWithhold_UnknownFormatGetsNoSnapshot(t *testing.T) {
 }
 
 func TestWithhold_OldNewcomerWaitsWithoutAVote(t *testing.T) {
+	testenv.Long(t)
 	bubble(t, func(t *testing.T) {
 		c := startMixedCluster(t, beforePacking)
 		newcomer := c.add("d")

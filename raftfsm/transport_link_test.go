@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -84,6 +85,7 @@ func awaitCatchUp(t testing.TB, c *testCluster, n *Node) time.Duration {
 // A follower catches up even if sending its missing entries takes longer than Raft's request
 // timeout.
 func TestLink_LogOverASlowLink(t *testing.T) {
+	testenv.Long(t)
 	bubble(t, func(t *testing.T) {
 		c := newLinkedCluster(t, nil)
 		c.startAll()
@@ -102,6 +104,7 @@ func TestLink_LogOverASlowLink(t *testing.T) {
 // The log is truncated while a member is away, but held while it receives a slow snapshot, so one
 // snapshot suffices.
 func TestLink_SnapshotOverASlowLink(t *testing.T) {
+	testenv.Long(t)
 	bubble(t, func(t *testing.T) {
 		const most = 10
 		var free atomic.Int64

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftshim"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
@@ -60,6 +61,7 @@ func TestPacing_FewRequestsAndNoLateEntries(t *testing.T) {
 
 // A member catches up soon after its return, however long it was down.
 func TestPacing_MemberCatchesUpSoon(t *testing.T) {
+	testenv.Long(t)
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		for i, down := range []time.Duration{time.Second, 14 * time.Second, 25 * time.Second, time.Minute, 10 * time.Minute} {
 			m := c.followers()[0]

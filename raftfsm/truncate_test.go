@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 )
 
@@ -119,6 +120,7 @@ func TestHold_Ends(t *testing.T) {
 }
 
 func TestHold_SizeLimitEndsItAndTheFileShrinks(t *testing.T) {
+	testenv.Long(t)
 	tune := func(o *Options) { o.SnapshotBytes, o.TrailingLogs, o.SnapshotInterval = 128<<10, 2, time.Second }
 	inBubble(t, 3, tune, func(t *testing.T, c *testCluster) {
 		away, leader := c.followers()[0], c.leader().running()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -326,6 +327,7 @@ func TestClosed_EveryMethodReturnsErrClosed(t *testing.T) {
 
 // The log and a snapshot both reach a member over real sockets.
 func TestReplication_OverTCP(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	c := startTCPCluster(t, 2, oneTrailing)
 	c.ingestMany(1, 1, 10, "n", 1)

@@ -9,5 +9,6 @@ import (
 // TestMain shortens the model tests in a quick run, since each of their checks writes files.
 func TestMain(m *testing.M) {
 	testenv.ReduceRapidChecks()
+	testenv.ReduceGC()
 	m.Run()
 }

@@ -15,6 +15,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -290,6 +291,7 @@ func startStalledExport(t *testing.T, db *DB) (finish func() error) {
 }
 
 func TestBoundExports_AbortsOnlyTheReaderThatPinsThePages(t *testing.T) {
+	testenv.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		db := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manualFlush(t))
 		mustApply(t, db, initEntry())

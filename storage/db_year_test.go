@@ -4,10 +4,13 @@ import (
 	"maps"
 	"slices"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // Replaced pods leave nothing in the census, and only runs in the node sets of metrics.
 func TestRollouts_LeaveNothingInTheCensus(t *testing.T) {
+	testenv.Long(t)
 	f := newRollingFleet(t, 2)
 	f.runUntil(16)
 	for _, when := range []string{"running", "restarted"} {

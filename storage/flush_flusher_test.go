@@ -11,6 +11,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -24,6 +25,7 @@ func pagesWritten(t *testing.T, db *DB) int64 {
 }
 
 func TestFlush_DoesNotWriteAPagePerLabelSet(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	const labelSets, history = 250, 3600
 	db := newDB(t)

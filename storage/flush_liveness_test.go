@@ -10,6 +10,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -17,6 +18,7 @@ import (
 // Reading the series of some nodes equals a scan of all rows, whether the metrics and nodes are
 // resident or archived.
 func TestLivenessScan_FindsEverySeries(t *testing.T) {
+	testenv.Long(t)
 	db := newLiveDB(t, ClusterFormat7, window.ForeverTiers())
 	r := rand.New(rand.NewPCG(3, 4))
 	stepsByHasArchived := make(map[bool]int)

@@ -190,6 +190,7 @@ func randomMetric(t *testing.T, random *rand.Rand) string {
 // The tier model has few metrics and nodes. This test has enough for a label index and for node
 // sets of several words, and its nodes come and go.
 func TestListings_EqualBruteForce(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	for seed := range uint64(testenv.Rounds(1, 2)) {
 		random := rand.New(rand.NewPCG(seed, 27))

@@ -47,6 +47,7 @@ func compareNeededLiveGroups(ctx context.Context, db *DB, random *rand.Rand, f F
 }
 
 func TestLiveGroups_ReadsOnlyTheNeededPartOfTheArchive(t *testing.T) {
+	testenv.Long(t)
 	f := newAgedFleet(t, window.ForeverTiers(), testenv.Seed(t))
 	f.db.totalsPolicy = eagerTotals
 	for range 4 {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/query/usage"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -30,6 +31,7 @@ func (f *usageFleet) forecastGrowth(d time.Duration) float64 {
 }
 
 func TestUsage_ForecastNeedsSomeHistory(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	f := newUsageFleet(t, window.StandardTiers())
 	if r := f.report(defaultUsageBudget); r.Forecast != nil || len(r.Names) != 0 {
@@ -51,6 +53,7 @@ func TestUsage_ForecastNeedsSomeHistory(t *testing.T) {
 
 // The tiers reach their retention one after another, and then the file stops growing.
 func TestUsage_ForecastFollowsExpiry(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	const bucketsPerDay = 144
 	f := newUsageFleet(t, window.Tiers{
@@ -95,6 +98,7 @@ func TestUsage_ForecastFollowsExpiry(t *testing.T) {
 }
 
 func TestUsage_ForecastFollowsRetentionRules(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	f := newUsageFleet(t, window.Tiers{{Width: window.TenMinutes}, {Width: window.Hour}})
 	kept := steadyLoad

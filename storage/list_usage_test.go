@@ -17,6 +17,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
 	"github.com/distributed-median-tracker/dmt/internal/query/usage"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -275,6 +276,7 @@ func BenchmarkUsage(b *testing.B) {
 
 // The bytes of a name include its totals and its quarantined values.
 func TestUsage_BytesEqualThoseOfAFileWithOnlyThatName(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	loads := []usageLoad{{name: "wide", labelSets: 32, nodes: 1, values: 200}, {name: "deep", labelSets: 1, nodes: 50, values: 50}}
 	fill := func(loads ...usageLoad) *usageFleet {
@@ -336,6 +338,7 @@ func TestUsage_SelectsAndSortsNames(t *testing.T) {
 }
 
 func TestUsage_CountsLiveAndPastLabelSets(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	f := newUsageFleet(t, window.StandardTiers())
 	check := func(when, want string) {

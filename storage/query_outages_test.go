@@ -156,6 +156,7 @@ func TestOutages_AllowForRandomArrivals(t *testing.T) {
 }
 
 func TestOutages_MetricsShareBuffersButNotCounts(t *testing.T) {
+	testenv.Long(t)
 	const nodes, routes = 50, 20
 	db := newLiveDB(t, ClusterFormat7, window.ForeverTiers())
 	for node := range nodes {

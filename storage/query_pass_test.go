@@ -6,11 +6,13 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // Each window of a weighted query has a pass of its own, whose cover has a run for each span of the hours.
 func TestQuery_HoldsFewCoversAtOnce(t *testing.T) {
+	testenv.Long(t)
 	db := newDB(t)
 	end := window.Hour.Floor(epoch.Unix())
 	mustApply(t, db, batches(2, epoch.UnixMilli(), batch(1, 1, epoch.UnixMilli(), newDelta("m", "a", end-3600, 1))))

@@ -9,6 +9,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -152,6 +153,7 @@ func TestCoarseTotals_ReplaceOtherSetsOnlyOnceBuiltInFormat9(t *testing.T) {
 }
 
 func TestCoarseTotals_FollowTheFleet(t *testing.T) {
+	testenv.Long(t)
 	db := newFleetDB(t, manualFlush(t), ClusterFormat9, 0)
 	previous := ""
 	for i, c := range []struct {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -57,6 +58,7 @@ func labelsAcrossTargets(db *DB) (labels string) {
 }
 
 func TestTotals_OmitTheLabelsThatIdentifyTheTarget(t *testing.T) {
+	testenv.Long(t)
 	five := slices.Repeat([]int{5}, 6)
 	onHosts := func(hosts int) podFleet {
 		return podFleet{replicas: five, labels: func(s, p, _ int) string { return fmt.Sprintf(`host="%d",team="%d",`, p%hosts, s%2) }}

@@ -113,6 +113,7 @@ func readAll(path string) (a readResults, err error) {
 // child processes, because bbolt copies inline tables to the heap, where a corrupt offset can crash
 // the runtime. A crash is not a wrong result.
 func TestDamage_FlippedBitNeverChangesAResult(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	if text := os.Getenv("DMT_FLIP_SEED"); text != "" {
 		seed, err := strconv.ParseUint(text, 10, 64)

@@ -41,6 +41,7 @@ func newDBOfManyNodes(t *testing.T) *DB {
 
 // Page headers and element tables have no checksums, so bbolt fails on them in many ways.
 func TestHealth_AnyFlippedBitIsHarmlessOrRepairable(t *testing.T) {
+	testenv.Long(t)
 	source := newDBOfManyNodes(t)
 	image, err := os.ReadFile(streamTo(t, source))
 	if err != nil {

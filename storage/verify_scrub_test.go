@@ -135,6 +135,7 @@ func (c *scrubComparison) loseWrites(count, size int) {
 }
 
 func TestScrub_FindsWhatTheFullCheckFinds(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	random := rand.New(rand.NewPCG(testenv.Seed(t), 1))
 	f := func(name string, db *DB, write func(round int64)) {
@@ -167,6 +168,7 @@ func TestScrub_FindsWhatTheFullCheckFinds(t *testing.T) {
 }
 
 func TestScrub_FindsDamageInEveryTable(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	tested := make(map[string]bool)
 	path := filepath.Join(testenv.MemoryDir(t), "state.db")

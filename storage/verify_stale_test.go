@@ -11,6 +11,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -77,6 +78,7 @@ func overwrite(t *testing.T, path string, k storedKey, value []byte) {
 }
 
 func TestVerify_FindsAnOutdatedValueInEveryTable(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	db := newUpgradedDB(t, 3)
 	before := storedValues(t, streamTo(t, db))

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/client/internal/record"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -159,6 +160,7 @@ func TestOpen_ErrorNamesThePath(t *testing.T) {
 // The file is corrupted or truncated at random. Open must return no invented record, must report
 // missing records, and must leave a usable spool.
 func TestOpen_DamageIsContainedAndReported(t *testing.T) {
+	testenv.Long(t)
 	dir := t.TempDir()
 	path := filepath.Join(dir, FileName)
 	all := makeDeltas(60, 300)

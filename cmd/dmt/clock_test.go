@@ -13,6 +13,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/server"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -55,6 +56,7 @@ func runAt(t *testing.T, addr string, s cli.Streams, args ...string) (code int, 
 // While the wall clock is years ahead, expiry is suspended. After the operator resets the log
 // clock, all values from before and during the jump are still there.
 func TestClock_YearsAheadAndBack(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	addr, ahead := startSkewedServer(t)
 	want := func(code int, text string, args ...string) {
@@ -90,6 +92,7 @@ func TestClock_YearsAheadAndBack(t *testing.T) {
 }
 
 func TestClockAccept_ListsTheExpiryAndRaisesAnAlarm(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	addr, ahead := startSkewedServer(t)
 	want := func(code int, command string, patterns ...string) {

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // crashes maps the first word of the runtime's crash message to a function that causes that crash.
@@ -29,6 +31,7 @@ func mainWithCrash() {
 
 // The systemd units do not restart after exit code 2, the runtime's default for a crash.
 func TestMain_CrashEndsWithSIGABRT(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	for kind := range crashes {
 		for _, args := range []string{"serve --addr 127.0.0.1:0", "agent --statsd 127.0.0.1:0"} {

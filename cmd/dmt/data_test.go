@@ -12,6 +12,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv/dataset"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -34,6 +35,7 @@ type expected struct {
 }
 
 func TestLoad_RealDataAgainstExactAnswers(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	addrs := bulkCluster(t)
 	c, err := client.New(strings.Split(addrs, ","), client.Options{})

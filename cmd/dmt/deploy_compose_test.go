@@ -4,9 +4,12 @@ import (
 	"encoding/json"
 	"strings"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 func TestDeploy_Compose(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	type project struct {
 		Services map[string]struct {

@@ -7,10 +7,13 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // The gateway's clusters are the StatefulSet, and one member with another CA.
 func TestDeploy_KubernetesGateway(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	set := readYAML[kubeObject[kubeWorkload]](t, "kubernetes/statefulset.yaml")[0]
 	deployment := readYAML[kubeObject[kubeWorkload]](t, "kubernetes/gateway/deployment.yaml")[0]

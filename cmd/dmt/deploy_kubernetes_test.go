@@ -12,6 +12,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // These types hold the parts of the manifests that the test uses.
@@ -163,6 +165,7 @@ func checkReferences(t *testing.T, dir, workloadFile, servicesFile string) kubeW
 }
 
 func TestDeploy_Kubernetes(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	set := readYAML[kubeObject[kubeWorkload]](t, "kubernetes/statefulset.yaml")[0]
 	namespace := readYAML[struct{ Namespace string }](t, "kubernetes/kustomization.yaml")[0].Namespace

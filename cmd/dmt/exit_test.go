@@ -15,11 +15,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
 // A cluster that rejects writes because of a full disk is not reported as unavailable.
 func TestExit_FullDiskIsARejection(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	cluster := clustertest.Start(t, 1, clustertest.Options{Raft: raftfsm.Options{MinFreeDisk: 1 << 62}})
 	out, err := exec.Command("dmt", "add", "m", "1", "--node", "a", "--addr", cluster.Addr(0), "--timeout", "10s").CombinedOutput()

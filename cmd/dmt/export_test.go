@@ -30,6 +30,7 @@ func (w *largestWrite) Write(p []byte) (int, error) {
 // An export that is loaded into an empty cluster exports identically from there, and both clusters
 // return the same query results.
 func TestExport_RoundTrips(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	dir := t.TempDir()
 	old, empty := bulkCluster(t), bulkCluster(t)

@@ -7,11 +7,14 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // The sessions of docs/gateway.md need several clusters. Their blocks are therefore not "console" blocks,
 // which run against one.
 func TestDocs_GatewayCommandsDoWhatTheySay(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	var sessions []session
 	for _, b := range blocksOf(t, "../../docs/gateway.md") {

@@ -70,6 +70,7 @@ func TestDocs_GoGuide(t *testing.T) {
 }
 
 func TestDocs_ClientPackageOpensWithAProgram(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	file, err := parser.ParseFile(token.NewFileSet(), "../../client/doc.go", nil, parser.ParseComments)
 	if err != nil {

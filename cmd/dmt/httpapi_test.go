@@ -44,6 +44,7 @@ func bulkCluster(t *testing.T) string {
 // Runs every command in docs/http-api.md in order, and compares its output with the page, where "…"
 // matches anything. As the page explains, a first call may be reported as a duplicate.
 func TestHTTPAPI_DocumentedCommandsWork(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	if help, err := exec.Command("curl", "--help", "http").Output(); err != nil || !strings.Contains(string(help), "--json") {
 		t.Skip("needs curl with --json")
@@ -90,6 +91,7 @@ func TestHTTPAPI_DocumentedCommandsWork(t *testing.T) {
 // The page's Python and JavaScript clients count each value once, even though one of their members
 // drops every response.
 func TestHTTPAPI_TrackersCountOnce(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	members := localCluster(t)
 	var lost atomic.Int64

@@ -70,6 +70,7 @@ func (g *growingLog) load(rows string, count int, output string, flags ...string
 }
 
 func TestLoad_GrownFileCountsOnlyNewRows(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	addrs := bulkCluster(t)
 
@@ -120,6 +121,7 @@ func TestLoad_GrownFileCountsOnlyNewRows(t *testing.T) {
 }
 
 func TestLoad_WarnsOfOtherOverlaps(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	addrs := bulkCluster(t)
 	warning := func(g *growingLog) string { return "warning: " + g.name + ": the cluster already has " }
@@ -145,6 +147,7 @@ func TestLoad_WarnsOfOtherOverlaps(t *testing.T) {
 
 // The log grows after every load, and most loads are killed with SIGKILL at a random moment.
 func TestLoad_GrownAndKilledCountsOnce(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	seed := testenv.Seed(t)
 	random := rand.New(rand.NewPCG(seed, 0))

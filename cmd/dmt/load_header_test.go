@@ -15,6 +15,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // pandasRows returns a series as pandas saves it. Row i has the value 1000+i.
@@ -37,6 +38,7 @@ func (g *growingLog) loadUntimed(text string, values, skipped int, flags ...stri
 
 // With --no-header, a load has the rows and the IDs that it had in 0.5.0.
 func TestLoad_AdoptsALoadWithAnotherHeader(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	addrs := bulkCluster(t)
 
@@ -74,6 +76,7 @@ func TestLoad_AdoptsALoadWithAnotherHeader(t *testing.T) {
 }
 
 func TestLoad_SeeksNoOtherReadingInAnEmptyRange(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	addr, _, _ := strings.Cut(bulkCluster(t), ",")
 	member := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: addr})
@@ -95,6 +98,7 @@ func TestLoad_SeeksNoOtherReadingInAnEmptyRange(t *testing.T) {
 }
 
 func TestLoad_FinishesAnInterruptedLoadWithAnotherHeader(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	g := newGrowingLog(t, bulkCluster(t), "interrupted_header")
 	c, err := client.New(strings.Split(g.addrs, ","), client.Options{})

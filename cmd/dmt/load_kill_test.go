@@ -14,6 +14,7 @@ import (
 // command, while a member is killed too. The final per-node results must equal those of an
 // undisturbed load.
 func TestLoad_KilledCountsOnce(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	seed := testenv.Seed(t)
 	random := rand.New(rand.NewPCG(seed, 0))

@@ -13,6 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -33,6 +34,7 @@ func wantExit(t *testing.T, addrs string, code int, args []string, texts ...stri
 }
 
 func TestLoad_RefusedValuesAreAddedOnce(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	dir := t.TempDir()
 	addrs, stop, err := startCluster(dir, "--members", "1", "--max-nodes", "2")
@@ -104,6 +106,7 @@ func TestLoad_RefusedValuesAreAddedOnce(t *testing.T) {
 }
 
 func TestLoad_JudgeNewRowsIgnoresEarlierFaults(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	addr, _ := startSkewedServer(t)
 	g, rows := newGrowingLog(t, addr, "m"), ""
@@ -155,6 +158,7 @@ func TestLoad_AgainJudgesAllInvalidRows(t *testing.T) {
 
 // Earlier releases sent the same batches and done markers, but wrote no record.
 func TestLoad_AfterLoadWithoutRecord(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	addrs := localCluster(t, "--members", "1", "--max-nodes", "1")[0]
 	c, err := client.New([]string{addrs}, client.Options{})

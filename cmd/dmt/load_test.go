@@ -16,6 +16,7 @@ import (
 )
 
 func TestLoad_ResumesAfterInterrupt(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	addrs := bulkCluster(t)
 	rows := testenv.Rounds(80_000, 200_000)

@@ -10,11 +10,13 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // TestLoad_DocumentedTools runs the commands for common tools in docs/load.md. Every sample has
 // the same three measurements, which begin at 2026-11-23T10:00:00Z.
 func TestLoad_DocumentedTools(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	const samples = "../../docs/samples"
 	addrs := bulkCluster(t)

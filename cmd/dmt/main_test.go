@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -84,8 +85,15 @@ func scriptCondition(name string) (bool, error) {
 	return testenv.Full(), nil
 }
 
+// quickScripts are the scripts that are not long. They cover the main job, up to a demo that kills its leader.
+var quickScripts = []string{"add", "demo", "query", "version"}
+
 // setupScript sets generous timeouts for a script, and sets $GONE to an address with no listener.
 func setupScript(env *testscript.Env) error {
+	if name := strings.TrimPrefix(filepath.Base(env.WorkDir), "script-"); !slices.Contains(quickScripts, name) {
+		testenv.Long(env.T())
+	}
+
 	gone, err := loopback.FreeAddrs(1)
 	if err != nil {
 		return err
@@ -95,9 +103,6 @@ func setupScript(env *testscript.Env) error {
 	env.Setenv("DMT_MAX_ROUND_TRIP", testRoundTrip.String())
 	env.Setenv("DMT_TIMEOUT", testTimeout.String())
 	env.Setenv("TZ", "UTC")
-	if !testenv.Full() {
-		env.Setenv("GOGC", "400") // spares each command two collections while it starts
-	}
 	env.Values[otlpBegin{}] = time.Now().Add(-5 * time.Minute)
 	return nil
 }

@@ -52,6 +52,7 @@ func memberCommand(binary, dir string, more ...string) []string {
 // TestReadMemory_DeclaredSizeIsCloseToTheHeap draws reads of every kind, for a member and for a gateway. A read that
 // declares too little may kill the process, and one that declares too much is rejected without need.
 func TestReadMemory_DeclaredSizeIsCloseToTheHeap(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	rng := rand.New(rand.NewPCG(testenv.Seed(t), 0))
 	data := newReadData(*readScaleFlag)

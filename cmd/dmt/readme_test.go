@@ -109,6 +109,7 @@ func pages(t *testing.T) []string {
 // page by page against one cluster, and compares their output. For commands in text
 // blocks and in sentences, it only checks that the command and its flags exist.
 func TestDocs_CommandsDoWhatTheySay(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	members := localCluster(t)
 	for _, page := range pages(t) {
@@ -218,6 +219,7 @@ func TestDocs_FromSource(t *testing.T) {
 
 // TestExamples_Work runs every example of every command's help, as pasted.
 func TestExamples_Work(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	addrs := strings.Join(localCluster(t), ",")
 	dir := t.TempDir()

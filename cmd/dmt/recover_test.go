@@ -23,6 +23,7 @@ import (
 // keep running and retry their unacknowledged batches. Every value must be stored once, on the
 // survivor and on two new members.
 func TestRecover_ExactCountsAfterALostQuorum(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	seed := testenv.Seed(t)
 	members := newProcesses(t, 3)
@@ -120,6 +121,7 @@ func leaderOf(t *testing.T, members []*process) *process {
 
 // A member that cannot be queried with the given certificates is not assumed to be lost.
 func TestIsMemberRunning_WithOtherCertificates(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	dir := t.TempDir()
 	if err := errors.Join(certs.CreateCA(dir, "test"), certs.MakeClient(dir, "c", time.Hour)); err != nil {

@@ -24,6 +24,7 @@ import (
 // cluster raise an alarm. A salvage from the third member, itself killed and repeated, must clear
 // the alarm and leave every value stored once.
 func TestSalvage_ExactCountsAfterARollback(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	seed := testenv.Seed(t)
 	members := newProcesses(t, 3)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/testing/loopback"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 const tutorial = "../../docs/tutorial.md"
@@ -19,6 +20,7 @@ const tutorial = "../../docs/tutorial.md"
 // TestDocs_TutorialWorks follows the tutorial in an empty directory, on a cluster of its own. It
 // leaves out the steps with Prometheus unless that is on the PATH, as in ".ci/run stack".
 func TestDocs_TutorialWorks(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	if _, err := exec.LookPath("go"); err != nil {
 		t.Skip("no go command")

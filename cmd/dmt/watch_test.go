@@ -10,12 +10,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // Watch prints a new result after each write, and exits with code 0 on Ctrl-C.
 func TestWatch_FollowsNewValues(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	addrs := strings.Join(localCluster(t), ",")
 	ctx, interrupt := context.WithCancel(t.Context())

@@ -141,6 +141,7 @@ func unroundedQuantile(sorted []float64, q float64) *big.Float {
 
 // Most values lie on an edge or one float beside it, where a bound that has moved too far shows.
 func TestBounds_HoldForValuesOnEdges(t *testing.T) {
+	testenv.Long(t)
 	random := rand.New(rand.NewPCG(testenv.Seed(t), 5))
 	allEdges := []float64{-2, -1, -0.5, 0, 0.1, 0.5, 1, 2, 10}
 	s := newStore(t, window.ForeverTiers())

@@ -306,6 +306,7 @@ func TestEval_AgreesWithPrometheus(t *testing.T) {
 }
 
 func TestEval_AgreesWithItsUpstream(t *testing.T) {
+	testenv.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		s, p := scrapedShop(t)
 		s.upstream, s.coverage = p.query, coverage.NewCache(s.db, p.probe, remotewrite.Options{})

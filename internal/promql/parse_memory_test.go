@@ -5,6 +5,8 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 func liveHeapBytes() int {
@@ -16,6 +18,7 @@ func liveHeapBytes() int {
 }
 
 func TestRegexpBytes_IsCloseToTheHeap(t *testing.T) {
+	testenv.Long(t)
 	var optional strings.Builder
 	for r := rune(0x4e00); r < 0x4e00+800; r += 2 {
 		optional.WriteString(string(r) + "?")

@@ -388,6 +388,7 @@ func TestEval_IrateFollowsTheNewestValues(t *testing.T) {
 }
 
 func TestEval_MatchesThousandsOfHosts(t *testing.T) {
+	testenv.Long(t)
 	s := newStore(t, window.ForeverTiers())
 	var hosts []string
 	for i := range 5000 {

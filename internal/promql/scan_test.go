@@ -54,6 +54,7 @@ func (c *scanCounter) QueryNumbers(ctx context.Context, q storage.WindowsQuery, 
 }
 
 func TestScan_IsSharedWithoutChangingResults(t *testing.T) {
+	testenv.Long(t)
 	s, at := classicStore(t), graph(0, 600, 30)
 	parts := []string{
 		`sum by (job) (rate(x_count{code=~"0|1",job!="7"%s}[65s]))`,
@@ -85,6 +86,7 @@ func TestScan_IsSharedWithoutChangingResults(t *testing.T) {
 }
 
 func TestFoldArithmetic_EqualsTheEngine(t *testing.T) {
+	testenv.Long(t)
 	s, random := classicStore(t), rand.New(rand.NewPCG(3, 4))
 	leaves := []string{
 		`2`, `0`, `sum by (job) (rate(x_count[1m]))`, `sum by (job) (rate(x_sum{code="1",job!="0"}[30s] offset 1m))`, `rate(x_count[1m])`,

@@ -325,6 +325,7 @@ func TestSources_ExcludedValuesAreNoGap(t *testing.T) {
 }
 
 func TestSources_ExpiredTimeComesFromTheUpstream(t *testing.T) {
+	testenv.Long(t)
 	oneDay := window.ForeverTiers()
 	for i := range oneDay {
 		oneDay[i].KeepNode, oneDay[i].KeepFleet = 86400, 86400

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -25,6 +26,7 @@ func (s *testStore) wantSteady(expression string, at Instants, want float64) {
 }
 
 func TestSteadyRate_InEveryWindowOfTwoScrapes(t *testing.T) {
+	testenv.Long(t)
 	for _, interval := range []int64{5, 10, 15, 20, 30, 45, 60, 120, 300} {
 		t.Run(fmt.Sprint(interval), func(t *testing.T) {
 			s := newStore(t, window.ForeverTiers())

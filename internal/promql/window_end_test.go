@@ -95,6 +95,7 @@ func TestWindowEnd_OfOwnClientsDoesNotMove(t *testing.T) {
 
 // Each target has its own rate and phase, and each of its two series arrives up to 9 s after the scrape.
 func TestWindowEnd_SteadyRateNeverSags(t *testing.T) {
+	testenv.Long(t)
 	type delivery struct {
 		metric, node string
 		at, arrival  int64

@@ -13,6 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // hangTimeout ends a wait that would otherwise hang. Tests do not use it to assert speed.
@@ -22,9 +23,11 @@ const hangTimeout = 5 * time.Minute
 var httpClientsByBubbleTest sync.Map
 
 // inBubble runs test in a synctest bubble, with fake time. Helpers that receive the bubble's t use
-// the in-memory network; in other tests and in benchmarks they use loopback.
+// the in-memory network; in other tests and in benchmarks they use loopback. Such tests start whole members,
+// so they count as long.
 func inBubble(t *testing.T, test func(*testing.T)) {
 	t.Helper()
+	testenv.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		httpClientsByBubbleTest.Store(t, &http.Client{Transport: &http.Transport{DialContext: memnet.Shared.DialContext}})
 		t.Cleanup(func() {

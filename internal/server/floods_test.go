@@ -58,6 +58,7 @@ func TestFloods_EndlessRequestsAreDisconnected(t *testing.T) {
 
 // The test sends HTTP/2 frames that are valid individually, but in excessive numbers.
 func TestFloods_ExcessiveHTTP2Frames(t *testing.T) {
+	testenv.Long(t)
 	onEachPort(t, func(t *testing.T, p *portFixture) {
 		open := func(i int, flags byte) string {
 			return http2Frame(headersFrame, endHeaders|flags, uint32(2*i+1), p.postHeaderBlock("/dmt.v1.Tracker/AddValues", "application/json"))

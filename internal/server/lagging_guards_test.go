@@ -9,12 +9,14 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/server/parts"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // A gateway may call Begin at one member, and continue at another that has applied less.
 func TestLaggingFollower_PartsWaitOnlyForAHigherMinimumIndex(t *testing.T) {
+	testenv.Long(t)
 	withLaggingCluster(t, func(t *testing.T, c *laggingCluster) {
 		c.lagAndWrite()
 		begun := c.beginAtLeader()
@@ -50,6 +52,7 @@ func TestLaggingFollower_PartsWaitOnlyForAHigherMinimumIndex(t *testing.T) {
 }
 
 func TestLaggingFollower_ExplainHonoursTheReadLevel(t *testing.T) {
+	testenv.Long(t)
 	withLaggingCluster(t, func(t *testing.T, c *laggingCluster) {
 		explain := func(read window.Read, maxStaleness time.Duration) (count uint64, err error) {
 			q := window.Query{Metric: "lat{*}", Span: window.Last(time.Hour), Read: read, MaxStaleness: maxStaleness}

@@ -29,6 +29,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // Every reader of the local store must take the read barrier itself. These tests call each route of the route table
@@ -512,6 +513,7 @@ func TestLaggingFollower_ReadsFailOrWarnIfTheLagContinues(t *testing.T) {
 
 // This is the control: it shows that the follower does lag, and that nothing but the barrier holds the reads up.
 func TestLaggingFollower_StaleReadsReturnTheOldState(t *testing.T) {
+	testenv.Long(t)
 	withLaggingCluster(t, func(t *testing.T, c *laggingCluster) {
 		c.lagAndWrite()
 		c.endLagSoon()

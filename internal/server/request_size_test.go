@@ -9,6 +9,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // The cost of a request body or a query is bounded on every path. TestReject_JSON and
@@ -74,6 +76,7 @@ func (endlessSpaces) Read(p []byte) (int, error) {
 
 // Small bodies that decompress to the maximum request size are decompressed only a few at a time.
 func TestRequestSize_ManySmallBombs(t *testing.T) {
+	testenv.Long(t)
 	const most = 300 << 20 // decompressing all 100 at once would take 800 MiB
 	bomb := gzippedZeros(t, 8<<20-1<<10)
 	c := dial(t, startCluster(t, 1).Addr(0))

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -139,6 +140,7 @@ func TestSenders_ReportsRunsThatReplaceEachOther(t *testing.T) {
 
 // A sparse series, such as one of errors, may restart with about as many values as it had before.
 func TestSenders_OneRestartIsNoReplacedRun(t *testing.T) {
+	testenv.Long(t)
 	forEachForm(t, func(d *doubtfulTarget) {
 		idleAt := func(total uint64) {
 			for range 12 {

@@ -12,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -141,6 +142,7 @@ func TestTokens_AlwaysIncludeAValidAdmin(t *testing.T) {
 
 // The state machine ignores a token beyond the limit, so the leader must not report it as created.
 func TestSetToken_LimitsTheNumberOfTokens(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		srv, _ := startSingleMember(t)

@@ -209,6 +209,7 @@ func forEachHistory(t *testing.T, kinds []streamtest.Kind, forms []sampleForm, c
 }
 
 func TestBounds_HonestSenderIsCountedLikeInPrometheus(t *testing.T) {
+	testenv.Long(t)
 	forEachHistory(t, streamtest.Honest, sampleForms, func(h streamtest.History, form sampleForm, in *ingestion) error {
 		least, most := h.LeastCount(form.isClassic), h.NewValues()
 		if in.counted < least || in.counted > most {

@@ -17,6 +17,7 @@ const scoreboardPath = "testdata/scoreboard.txt"
 // Any change of the rules shows all its effects in the diff of the scoreboard. With other seeds,
 // the test only logs the table.
 func TestScoreboard_MatchesTheCommittedTable(t *testing.T) {
+	testenv.Long(t)
 	// A row needs all its histories, so the quick run compares only every sixth row, from a random start.
 	stride := uint64(testenv.Rounds(6, 1))
 	if *update || hasOtherSeeds() {

@@ -8,9 +8,12 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 func TestAccumulator_EqualsMerge(t *testing.T) {
+	testenv.Long(t)
 	// The accumulators are reused across iterations, so that state left over by Reset would fail
 	// the test.
 	a, part, copied := NewAccumulator(7), NewAccumulator(7), new(Sketch)

@@ -6,12 +6,15 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // TestConformance covers edge cases for which common libraries silently return wrong results. Each
 // median must be accurate to the precision. If the two middle values differ in sign, only the
 // interval must be correct.
 func TestConformance(t *testing.T) {
+	testenv.Long(t)
 	f := func(name string, median float64, ns []Number) {
 		t.Run(name, func(t *testing.T) {
 			forEachPrecision(func(precision int) {

@@ -5,6 +5,7 @@ import (
 	"sort"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv/dataset"
 )
 
@@ -12,6 +13,7 @@ import (
 // true median. If the two middle values have the same sign, each estimate must be within 0.55 %,
 // and the mean error of a file within 0.14 %.
 func TestRealData(t *testing.T) {
+	testenv.Long(t)
 	dataset.Each(t, checkDataSet)
 }
 

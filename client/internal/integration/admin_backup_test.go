@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -52,6 +53,7 @@ func (w failingWriter) Write([]byte) (int, error) { return 0, w.error }
 
 // A producer that sent batches after the backup keeps working after the restore.
 func TestBackup_ProducersContinueAfterRestore(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cluster := startCluster(t, 1)

@@ -8,11 +8,13 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // A delete sent to any member is visible on all members, and reports the deleted values.
 func TestClient_Delete(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)

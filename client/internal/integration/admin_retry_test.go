@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // responseDropper is an HTTP client that drops the next response if lose is set, and then calls
@@ -31,6 +32,7 @@ func (l *responseDropper) Do(r *http.Request) (*http.Response, error) {
 // When the response to an admin command is lost, the retry returns the result of the first attempt,
 // even after a change of leader.
 func TestClient_RetryReturnsResultOfFirstAttempt(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
@@ -105,6 +107,7 @@ func TestClient_RetryReturnsResultOfFirstAttempt(t *testing.T) {
 
 // A retry does not report the values of a similar command that has just preceded it.
 func TestClient_RetryCountsOnlyItsOwnAttempts(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -100,6 +101,7 @@ func skewedNode(rng *rand.Rand, nodes int) func() (string, int64) {
 }
 
 func TestClient_ExactlyOnceOverKillsAndPartitions(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)

@@ -13,6 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -37,6 +38,7 @@ func clientPreferring(t *testing.T, c *clustertest.Cluster, first int) *client.C
 // If the first member knows no leader or does not respond, Status uses a member that knows the
 // leader.
 func TestStatus_PrefersMembersThatKnowALeader(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)

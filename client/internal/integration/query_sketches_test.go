@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -30,6 +31,7 @@ func storedSketches(t *testing.T, c *client.Client, q window.Query) (lines []str
 }
 
 func TestSketches_ExportAndLoadRoundTrip(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		from := startCluster(t, 1).Client()

@@ -53,6 +53,7 @@ func clientAt(t *testing.T, addr string) *client.Client {
 }
 
 func TestQueryStream_EqualsQuery(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cluster := startClusterWithNodes(t, testenv.Rounds(2, 3), 300)

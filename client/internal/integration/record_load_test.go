@@ -52,6 +52,7 @@ func loadPrefix(ctx context.Context, c *client.Client, id byte, seed uint64, val
 }
 
 func TestLoad_IngestsOnceHoweverOftenItIsInterrupted(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)

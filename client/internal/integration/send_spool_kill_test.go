@@ -118,6 +118,7 @@ func TestChild_ProducesUntilKilled(t *testing.T) {
 // A producer process is killed at random times while the cluster is healthy, partitioned or losing
 // members. In the end, every member must hold exactly the values that were added.
 func TestSpool_SurvivesRepeatedSIGKILL(t *testing.T) {
+	testenv.Long(t)
 	// No step relies on a stable leader, so elections may be fast.
 	cluster := clustertest.Start(t, 3, clustertest.Options{Raft: raftfsm.Options{TimeoutScale: raftfsm.DefaultTimeoutScale}})
 	seed := testenv.Seed(t)

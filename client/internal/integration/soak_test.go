@@ -156,6 +156,7 @@ func soakTime(t *testing.T) (all, fault time.Duration) {
 //
 //	DMT_TEST_FULL=1 DMT_SOAK=10m go test -run Soak -timeout 30m ./client/internal/integration
 func TestSoak_EveryBucketOnEveryMember(t *testing.T) {
+	testenv.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		if testing.Short() {
 			t.Skip("too slow under the race detector")

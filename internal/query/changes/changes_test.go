@@ -6,6 +6,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -248,6 +249,7 @@ func TestDetect_FindsACollapseAfterABurst(t *testing.T) {
 }
 
 func TestDetect_AllowsForTheNumberOfGroups(t *testing.T) {
+	testenv.Long(t)
 	const groups = 8000
 	rng := rand.New(rand.NewPCG(9, 10))
 	pool := sampleSteps(rng, 2000, 5, 1)
@@ -302,6 +304,7 @@ func TestDetect_BaseAndFactor(t *testing.T) {
 }
 
 func TestDetect_ListsFewStationaryMetrics(t *testing.T) {
+	testenv.Long(t)
 	rng := rand.New(rand.NewPCG(3, 4))
 	var examined, listed, listedIfNew, withHistory int
 

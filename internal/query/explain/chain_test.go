@@ -5,6 +5,8 @@ import (
 	"math"
 	"math/rand/v2"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // chain simulates the client calls of 40 services. Each operation calls up to three of later services, and waits for them.
@@ -119,6 +121,7 @@ func selectsCallsTo(selector labels, service int, window []rawSeries) bool {
 }
 
 func TestMovers_CallChains(t *testing.T) {
+	testenv.Long(t)
 	faults := []fault{
 		func(work float64) float64 { return work + 300 },
 		func(work float64) float64 { return work * 20 },

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv/dataset"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -315,6 +316,7 @@ var incidents = flag.Int("dmt.incidents", 1, "number of incidents of each kind, 
 
 // With drifting pods, the quantile moves for real reasons that were not planted, so the test only logs their rates.
 func TestExplain_PlantedIncidents(t *testing.T) {
+	testenv.Long(t)
 	var mu sync.Mutex
 	var right, named tally
 	t.Cleanup(func() {

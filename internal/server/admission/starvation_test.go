@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // saturation describes clients that write as fast as they can, with the back-off of the Go client, to
@@ -80,6 +81,7 @@ func (s saturation) longestWaits(t *testing.T) []time.Duration {
 }
 
 func TestController_NoClientStarves(t *testing.T) {
+	testenv.Long(t)
 	const round = 10 * time.Second
 	f := func(name string, s saturation, want time.Duration) {
 		var longest time.Duration

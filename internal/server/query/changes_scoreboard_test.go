@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -355,6 +356,7 @@ func (s score) format(name string) string {
 // Any change of the rules shows all its effects in the diff of the scoreboard. With other seeds, the test only logs the
 // table and each mistake.
 func TestDisruptions_MatchTheScoreboard(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	var table strings.Builder
 	addClass := func(heading string, kinds []sceneKind) (total score) {

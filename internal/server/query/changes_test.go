@@ -15,6 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -152,6 +153,7 @@ func (s slowStepsSource) QueryNumbers(ctx context.Context, q storage.WindowsQuer
 }
 
 func TestChanges_FallsBackToWholeNamesBeforeItsDeadline(t *testing.T) {
+	testenv.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		node, forwarder := nodetest.Open(t)
 		reader := NewReader(node, forwarder, nodetest.NoOutcomes{}, func(window.Read, int, time.Duration) {})

@@ -2,15 +2,32 @@
 package testenv
 
 import (
+	"flag"
 	"os"
+	"runtime/debug"
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 )
 
-// Full reports whether long randomised tests should run all their rounds. This is requested with
-// DMT_TEST_FULL=1, which .ci/run sets.
+// Full reports whether all tests run, and at full size. This is requested with DMT_TEST_FULL=1, which .ci/run sets.
 func Full() bool { return os.Getenv("DMT_TEST_FULL") == "1" }
+
+// Long skips a slow test, unless the run is full or -run has selected it. Call it outside any synctest bubble.
+func Long(t interface{ Skip(...any) }) {
+	if !Full() && flag.Lookup("test.run").Value.String() == "" {
+		t.Skip("long; needs DMT_TEST_FULL=1 or -run")
+	}
+}
+
+// ReduceGC makes garbage collections rarer, which saves much time in tests that allocate freely on a small heap.
+// Benchmarks keep the default. It parses the flags, so call it last before m.Run.
+func ReduceGC() {
+	flag.Parse()
+	if flag.Lookup("test.bench").Value.String() == "" {
+		debug.SetGCPercent(400)
+	}
+}
 
 // Rounds returns the number of rounds for a long test: full if DMT_TEST_FULL=1, and otherwise
 // quick.

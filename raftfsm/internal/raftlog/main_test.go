@@ -8,5 +8,6 @@ import (
 
 func TestMain(m *testing.M) {
 	testenv.ReduceRapidChecks()
+	testenv.ReduceGC()
 	m.Run()
 }

@@ -29,6 +29,7 @@ func startDemo(t *testing.T, duration time.Duration) *demo {
 }
 
 func TestStream_RestartsTheLeaderAfterTheDuration(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	d := startDemo(t, 40*time.Millisecond) // the duration ends before the first tick
 	if err := d.runSimulation(t.Context()); err != nil {
@@ -40,6 +41,7 @@ func TestStream_RestartsTheLeaderAfterTheDuration(t *testing.T) {
 }
 
 func TestIncident_IsFoundForEverySeed(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	d := startDemo(t, time.Second)
 	began := time.Now()
@@ -61,6 +63,7 @@ func TestIncident_IsFoundForEverySeed(t *testing.T) {
 }
 
 func TestRestartMember_MovesIfThePortIsTaken(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	d := startDemo(t, time.Second)
 	d.servers[0].Kill()

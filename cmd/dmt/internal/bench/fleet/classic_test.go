@@ -8,6 +8,8 @@ import (
 
 	"github.com/klauspost/compress/snappy"
 	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // submessages returns the occurrences of a field in a message that has only length-delimited fields.
@@ -24,6 +26,7 @@ func submessages(b []byte, field protowire.Number) (list [][]byte) {
 }
 
 func TestFleet_SendsClassicHistogramsOverShards(t *testing.T) {
+	testenv.Long(t)
 	c := Config{Name: "m", Series: 2 * SeriesPerPod, Pods: 2, IntervalSeconds: 15, LifetimeSeconds: 120, Classic: true}
 	f, previous := New(c), make(map[[3]string]float64)
 	var got Totals
@@ -69,6 +72,7 @@ func TestFleet_SendsClassicHistogramsOverShards(t *testing.T) {
 }
 
 func TestFleet_ShardsAdvanceTogether(t *testing.T) {
+	testenv.Long(t)
 	f := New(Config{Name: "m", Series: 100 * SeriesPerPod, Pods: 5, IntervalSeconds: 15, LifetimeSeconds: secondsPerDay, Classic: true})
 	firstRequestByPod := make(map[string]int)
 	for i, request := range f.Scrape(0, 15) {

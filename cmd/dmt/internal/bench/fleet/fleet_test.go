@@ -12,6 +12,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite/writetest"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 func testConfig() Config {
@@ -19,6 +20,7 @@ func testConfig() Config {
 }
 
 func TestFleet_HasFewValuesInMostPoints(t *testing.T) {
+	testenv.Long(t)
 	c := testConfig()
 	f := New(c)
 	f.Scrape(c.Begin, c.Begin+15)

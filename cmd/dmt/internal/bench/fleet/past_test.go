@@ -4,9 +4,12 @@ import (
 	"testing"
 
 	"github.com/klauspost/compress/snappy"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 func TestPastDay_SharesNoNameWithOtherDaysOrTheLiveFleet(t *testing.T) {
+	testenv.Long(t)
 	for _, classic := range []bool{false, true} {
 		c := testConfig()
 		c.Series = 4 * SeriesPerPod
