@@ -31,7 +31,8 @@ type totalsBuilder struct {
 
 	rowsRead          int
 	residentSnapshots map[*metric]*metricSnapshot
-	totalSetQueue     []uint32 // numbers of the sets of totals that are waiting for their turn to be built
+	archivedSnapshots map[uint32]*metricSnapshot // by number
+	totalSetQueue     []uint32                   // numbers of the sets of totals that are waiting for their turn to be built
 	// the set of totals being built; nil once the transaction has finished building
 	currentTotalSet *totalSet
 
@@ -67,6 +68,7 @@ func (b *totalsBuilder) run(file *boltfile.File) error {
 
 func (b *totalsBuilder) build() error {
 	b.residentSnapshots = make(map[*metric]*metricSnapshot)
+	b.archivedSnapshots = make(map[uint32]*metricSnapshot)
 	for b.currentTotalSet = b.nextTotalSet(); b.currentTotalSet != nil; b.currentTotalSet = b.nextTotalSet() {
 		if err := b.rebuildNewestStaleSpan(); err != nil {
 			return err
@@ -228,7 +230,7 @@ func (b *totalsBuilder) findSources(metrics *familyReader, totals []unbuiltTotal
 
 func (b *totalsBuilder) sourceAt(sets labelSets, position uint32) (source, error) {
 	if chunk, ok := sets.(*archivedSets); ok {
-		return newArchivedSource(&chunk.Entries[position]), nil
+		return b.loadAhead(newArchivedSource(&chunk.Entries[position]))
 	}
 
 	m, err := sets.metricAt(position)
@@ -239,6 +241,20 @@ func (b *totalsBuilder) sourceAt(sets labelSets, position uint32) (source, error
 		return source{}, err
 	}
 	return newSource(b.residentSnapshots[m], ""), nil
+}
+
+// maxLoadedAhead bounds the archived metrics that a transaction keeps, at under 1 KiB each.
+const maxLoadedAhead = 1 << 15
+
+// loadAhead loads an archived source while its neighbours in the file are at hand. Otherwise each tier loads
+// it again, total by total, and decompresses a whole block for it.
+func (b *totalsBuilder) loadAhead(src source) (_ source, err error) {
+	src.snapshot = b.archivedSnapshots[src.number]
+	if src.snapshot == nil && len(b.archivedSnapshots) < maxLoadedAhead {
+		src.snapshot, err = b.view.load(src)
+		b.archivedSnapshots[src.number] = src.snapshot
+	}
+	return src, err
 }
 
 // bucketsStartingIn returns, for each tier, the buckets that start within a span. A tier may have
