@@ -148,6 +148,9 @@ type Marked struct {
 	FamilySize uint32
 	// Forget is true if this write deletes checkpoints to evict their streams, rather than to move
 	// them to another key. An eviction raises the time that DB.ForgottenMs returns.
+	//
+	// Without marks, it changes no replicated state. It then keeps series out of the Census, unless the
+	// write shows them live in the last hour.
 	Forget bool
 	// Reports take effect after Deltas.
 	Reports []SeriesReport

@@ -273,7 +273,7 @@ func (sm *stateMachine) applyBatch(b *Batch, index uint64) Outcome {
 	if status != dedup.Applied {
 		return Outcome{Status: Status(status), Refused: rejected, Index: index}
 	}
-	if !sm.ingestDeltas(b.Deltas, index, federation.SenderClient) {
+	if !sm.ingestDeltas(b.Deltas, index, writeOrigin{sender: federation.SenderClient}) {
 		return Outcome{Status: TotalOverflow, Index: index}
 	}
 	change := sm.producers.Record(b.header(), sm.appliedState.producerLastActiveMs(b), sm.appliedState.expiryClockMs)
@@ -293,10 +293,12 @@ func (sm *stateMachine) applyWriteWithMarks(m *Marked, index uint64) Outcome {
 	if !sm.preconditionsHold(m) {
 		return Outcome{Status: Moved, Index: index}
 	}
-	if !sm.ingestDeltas(m.Deltas, index, federation.SenderImport) {
+
+	origin := writeOrigin{sender: federation.SenderImport, isHistory: m.Forget && len(m.Marks) == 0}
+	if !sm.ingestDeltas(m.Deltas, index, origin) {
 		return Outcome{Status: TotalOverflow, Index: index}
 	}
-	sm.applyLivenessReports(m.Reports)
+	sm.applyLivenessReports(m.Reports, origin)
 	if s := m.Sender; s != nil {
 		sm.editMarks().SetSender(s.Key, s.Value)
 	}
@@ -344,7 +346,7 @@ func (sm *stateMachine) dropExpiredMarks() {
 
 // ingestDeltas adds deltas to the head. It adds none and returns false if the total number of
 // values would exceed MaxTotal.
-func (sm *stateMachine) ingestDeltas(deltas []Delta, index uint64, origin federation.SenderKind) bool {
+func (sm *stateMachine) ingestDeltas(deltas []Delta, index uint64, origin writeOrigin) bool {
 	total := sm.appliedState.ingestedValueCount
 	for i := range deltas {
 		if deltas[i].Count > MaxTotal-total {
@@ -363,7 +365,7 @@ func (sm *stateMachine) ingestDeltas(deltas []Delta, index uint64, origin federa
 
 // applyDelta appends one delta to the head and returns the delta's metric. m is the metric of the
 // previous delta, or nil; it usually saves a catalogue lookup.
-func (sm *stateMachine) applyDelta(d *Delta, m *metric, index uint64, origin federation.SenderKind) *metric {
+func (sm *stateMachine) applyDelta(d *Delta, m *metric, index uint64, origin writeOrigin) *metric {
 	if d.Count == 0 {
 		return m
 	}
@@ -433,7 +435,7 @@ func (sm *stateMachine) applyGap(m *metric, d *Delta) {
 }
 
 // applyLivenessReports applies the liveness reports of a log entry.
-func (sm *stateMachine) applyLivenessReports(list []SeriesReport) {
+func (sm *stateMachine) applyLivenessReports(list []SeriesReport, origin writeOrigin) {
 	if sm.cluster.Format < ClusterFormat2 {
 		return
 	}
@@ -447,13 +449,13 @@ func (sm *stateMachine) applyLivenessReports(list []SeriesReport) {
 		if m == nil || !ok {
 			continue
 		}
-		sm.applyLivenessSignal(m, node, sm.cluster.Tiers.Base().Floor(r.At), r.signal(), federation.SenderImport)
+		sm.applyLivenessSignal(m, node, sm.cluster.Tiers.Base().Floor(r.At), r.signal(), origin)
 	}
 }
 
 // applyLivenessSignal records a value, report or end of a series in the base bucket that starts at
 // the given time.
-func (sm *stateMachine) applyLivenessSignal(m *metric, node uint32, at int64, signal rows.Signal, origin federation.SenderKind) {
+func (sm *stateMachine) applyLivenessSignal(m *metric, node uint32, at int64, signal rows.Signal, origin writeOrigin) {
 	if m.holdsQuarantinedValues {
 		// A quarantined value counts as liveness of the original metric, not of the hidden metric
 		// that stores it.
@@ -469,7 +471,11 @@ func (sm *stateMachine) applyLivenessSignal(m *metric, node uint32, at int64, si
 	sm.useNode(node)
 	span := rows.LiveSpan{First: at, Last: at, Signal: signal}
 	sm.catalogue.extendLiveTimeBounds(m, node, span)
-	sm.catalogue.recentSeries.recordWrite(m, node, span, sm.appliedState.clockMs/60_000, origin)
+	if origin.addsSeries(at, sm.appliedState.clockMs) || m.recentSeries.find(node) != nil {
+		sm.catalogue.recentSeries.recordWrite(m, node, span, sm.appliedState.clockMs/60_000, origin.sender)
+	} else {
+		sm.catalogue.recentSeries.lastHistory = historyPosition{m.family.name, at, sm.appliedState.clockMs}
+	}
 	key := rows.LivenessKey{Group: node / rows.GroupSize, Metric: m.number}
 	sm.appendLivenessEvent(livenessEvent{key: key, bucketStartOrNodeMask: at, nodeIndexInGroup: uint8(node % rows.GroupSize), signal: signal})
 }

@@ -58,8 +58,12 @@ const (
 func (db *DB) archiveIfDue() error {
 	now := db.archiveScheduleNow()
 	last := db.lastArchiveSearch
+	db.mu.RLock()
+	isBehind := db.isArchivingBehind()
+	db.mu.RUnlock()
+
 	if since := now.minute - last.minute; 0 <= since && since < evictionIntervalMinutes &&
-		!db.archivePolicy.isWorthAPass(now.resident-last.resident, last.resident, true) {
+		!db.archivePolicy.isWorthAPass(now.resident-last.resident, last.resident, true) && !isBehind {
 		return nil
 	}
 
@@ -70,6 +74,14 @@ func (db *DB) archiveIfDue() error {
 		db.lastArchiveSearch = db.archiveScheduleNow()
 	}
 	return err
+}
+
+// isArchivingBehind reports whether more metrics are resident outside the census than two passes archive.
+// An import then waits, so the catalogue does not grow, and that must not postpone the next search.
+// DB.mu is held.
+func (db *DB) isArchivingBehind() bool {
+	c := db.catalogue
+	return len(c.metricsByNumber)-c.recentSeries.metricsWithSeries.Count > 2*db.archivePolicy.maxPerPass
 }
 
 func (db *DB) archiveScheduleNow() archiveSchedule {
@@ -197,11 +209,13 @@ func (db *DB) findIdle() (metrics []*metric, groups []uint32) {
 	currentFrom := db.oldestTimeOfCurrentSeries()
 
 	pending := metricsOfRemovals(db.flushedState.pendingRemovals)
+	hasRoom := !db.isArchivingBehind()
 	var busyGroups rows.NodeSet
 	for _, list := range c.listsByName {
 		for _, m := range list.metrics {
 			isBusy := m.lastUsedHead >= currentHead || m.hasCorruptSeries || pending.Has(m.number) ||
-				m.hasLowResolutionSpans && !db.flusher.cluster.Format.archivesLowResolution()
+				m.hasLowResolutionSpans && !db.flusher.cluster.Format.archivesLowResolution() ||
+				hasRoom && c.recentSeries.lastHistory.mayContinue(m, db.appliedState.clockMs)
 			for _, g := range m.recentSeries.seriesByNodeGroup {
 				if slices.ContainsFunc(g.series, func(s recentSeries) bool { return s.Last >= currentFrom }) {
 					isBusy = true
@@ -222,6 +236,19 @@ func (db *DB) findIdle() (metrics []*metric, groups []uint32) {
 		}
 	}
 	return metrics, groups
+}
+
+// historyPosition is how far an import has come, at a time of the log clock.
+type historyPosition struct {
+	name        string
+	at, clockMs int64
+}
+
+// mayContinue reports whether a running import has not yet moved past a metric. Archiving the metric between
+// two slices, which last up to a day, would cost more than their values.
+func (p historyPosition) mayContinue(m *metric, clockMs int64) bool {
+	isRunning := clockMs-p.clockMs <= time.Minute.Milliseconds()
+	return isRunning && m.family.name == p.name && m.liveness.Live.Overlaps(window.Span{From: p.at, To: p.at + int64(window.Day)})
 }
 
 // oldestTimeOfCurrentSeries returns a time before which the census no longer needs the series that were

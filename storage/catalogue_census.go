@@ -41,6 +41,18 @@ func isRecentlyWritten(written, now int64) bool { return now-written <= aliveSec
 // value or liveness report from then on. Both times are in Unix seconds.
 func AliveFrom(t int64) int64 { return t - aliveSeconds }
 
+// writeOrigin describes the write that a signal belongs to.
+type writeOrigin struct {
+	sender    federation.SenderKind
+	isHistory bool // the write comes from "dmt import"; see Marked.Forget
+}
+
+// addsSeries reports whether a signal in the bucket at may add a series to the index. History arrives
+// backwards in time, so all its series would count as live, and none could be archived.
+func (o writeOrigin) addsSeries(at, clockMs int64) bool {
+	return !o.isHistory || at >= AliveFrom(clockMs/1000)
+}
+
 // recentSeriesIndex is the index of recently written series.
 type recentSeriesIndex struct {
 	baseWidth                                                         window.Width
@@ -59,6 +71,8 @@ type recentSeriesIndex struct {
 	// more than an hour old. The minute field is the log clock at the arrival. The dataTime field
 	// is the newest timestamp that was backfilled in that minute.
 	lastBackfilledSeries struct{ minute, dataTime int64 }
+
+	lastHistory historyPosition // of the latest signal that was kept out of the index
 }
 
 // liveSeriesSummary summarises the series of a metric or node that count towards the census.

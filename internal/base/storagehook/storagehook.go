@@ -1,0 +1,43 @@
+// Package storagehook gives the server access to functions of package storage that are not part of its
+// API. Package storage sets the variable when it is initialised.
+package storagehook
+
+import (
+	"context"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// PastOf returns the Past of db, a *storage.DB.
+var PastOf func(db any) Past
+
+// Past answers the questions of "dmt import" from the applied state. It is safe for concurrent use.
+type Past interface {
+	// Seams returns the seam of each series. It waits for the deletes and quarantines of their names.
+	Seams(ctx context.Context, series []Series) ([]Seam, error)
+
+	// EachSeries visits the series of a name that have values in a span, or are live in it between two
+	// values. It also passes the time of the first value.
+	EachSeries(ctx context.Context, name string, span window.Span, visit func(s Series, first int64)) error
+
+	// Archiving reports whether past label sets can leave memory, and whether too many are waiting for that.
+	Archiving() (isPossible, isBehind bool)
+}
+
+// Series is one metric on one node.
+type Series struct {
+	Metric window.Metric
+	Node   string
+}
+
+// Seam describes where the stored data of a series begins.
+type Seam struct {
+	// At is the first base bucket with a value, also a quarantined one, or in a live span. It is
+	// window.MaxTime for an unknown series.
+	At int64
+	// HasValues is true if that bucket has values.
+	HasValues bool
+	// Deleted is the series' share of the history of deletes.
+	Deleted spanset.Set
+}

@@ -1,0 +1,97 @@
+package storage
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/storagehook"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+func TestPast_ImportedSeriesLeaveMemoryAndKeepTheirSeams(t *testing.T) {
+	f := newAgedFleet(t, window.ForeverTiers(), 1)
+	past := storagehook.PastOf(f.db)
+	at := f.now - day
+
+	var series []storagehook.Series
+	var writes []Marked
+	for pod := range 2*eagerArchive.maxPerPass + 1 {
+		metric, node := podMetric(0, pod, 0), podName(0, pod)
+		series = append(series, storagehook.Series{Metric: window.Metric(metric), Node: node})
+		writes = append(writes, Marked{Forget: true, Deltas: []Delta{newDelta(metric, node, at, 1)}})
+	}
+	writes[1].Reports = []SeriesReport{{podMetric(0, 1, 0), podName(0, 1), at - 60, false}}
+	series[2].Node = series[3].Node
+	f.apply(marked(0, 0, writes...))
+
+	check := func(state string, wantBehind bool) {
+		t.Helper()
+		if err := f.db.archiveIfDue(); err != nil {
+			t.Fatal(err)
+		}
+		if _, isBehind := past.Archiving(); isBehind != wantBehind || f.db.CensusAt(at).Series != 0 {
+			t.Errorf("%s: archiving is behind: %v, with the census %+v; want %v, and no series", state, isBehind, f.db.CensusAt(at), wantBehind)
+		}
+
+		got, err := past.Seams(ctx, series[:3])
+		want := []storagehook.Seam{{At: at, HasValues: true}, {At: at - 60}, {At: window.MaxTime}}
+		if err != nil || fmt.Sprint(got) != fmt.Sprint(want) {
+			t.Errorf("%s: Seams = %v, %v; want %v", state, got, err, want)
+		}
+	}
+	check("in the head", true)
+	mustFlush(t, f.db)
+	check("flushed", false)
+
+	wantResident := func(state string, want int) {
+		t.Helper()
+		f.settle()
+		if n := f.db.Stats().ResidentMetrics; n != want {
+			t.Errorf("%s: %d metrics are resident, want %d", state, n, want)
+		}
+	}
+	wantResident("between two slices", eagerArchive.maxPerPass+1)
+	f.apply(marked(0, 0, Marked{Forget: true, Deltas: []Delta{newDelta(podMetric(1, 0, 0), "a", at-2*day, 1)}}))
+	wantResident("two days further", 1)
+	f.now += 120
+	f.apply(&Entry{Kind: KindTick})
+	wantResident("after the import", 0)
+
+	if isPossible, isBehind := storagehook.PastOf(f.plain).Archiving(); isPossible || isBehind {
+		t.Errorf("Archiving under a held upgrade = %v, %v; want neither", isPossible, isBehind)
+	}
+}
+
+func TestPast_QuarantinedValuesHaveASeam(t *testing.T) {
+	f := newAgedFleet(t, window.ForeverTiers(), 1)
+	f.apply(marked(0, 0, Marked{Deltas: []Delta{newDelta("x", "a", f.now, 1)}}))
+	f.apply(&Entry{Kind: KindQuarantine, Quarantine: &Quarantine{Deletion: Deletion{Metric: "x{*}", Nodes: []string{"a"}, Span: allTime}}})
+	f.apply(marked(0, 0, Marked{Deltas: []Delta{newDelta(`x{code="500"}`, "a", f.now, 1)}}))
+
+	got, err := storagehook.PastOf(f.db).Seams(ctx, []storagehook.Series{{Metric: `x{code="500"}`, Node: "a"}})
+	if err != nil || got[0].At != f.now || got[0].Deleted != nil {
+		t.Errorf("Seams = %v, %v; want one at %d, without deletes", got, err, f.now)
+	}
+}
+
+func TestPast_EachSeriesOmitsAbsentOnes(t *testing.T) {
+	f := newAgedFleet(t, window.ForeverTiers(), 1)
+	at := f.now - day
+	w := Marked{Reports: []SeriesReport{{"x", "idle", at, false}, {"x", "empty", at, false}}}
+	for node, offsets := range map[string][]int64{"before": {-900}, "begins": {0, 900}, "absent": {-900, 900}, "idle": {-900, 900}} {
+		for _, offset := range offsets {
+			w.Deltas = append(w.Deltas, newDelta("x", node, at+offset, 1))
+		}
+	}
+	f.apply(marked(0, 0, w))
+
+	var got []string
+	err := storagehook.PastOf(f.db).EachSeries(ctx, "x", window.Span{From: at, To: at + 600}, func(s storagehook.Series, first int64) {
+		got = append(got, fmt.Sprint(s.Node, " ", first-at))
+	})
+	slices.Sort(got)
+	if want := []string{"begins 0", "idle -900"}; err != nil || !slices.Equal(got, want) {
+		t.Errorf("EachSeries = %q, %v; want %q", got, err, want)
+	}
+}
