@@ -34,7 +34,7 @@ func ChangesQueryFromProto(r *dmtv1.ChangesRequest, now time.Time) (q window.Cha
 	if err != nil {
 		return q, err
 	}
-	if q.Span, err = parseSpan(r.GetLast(), r.GetFrom(), r.GetTo(), now, zone); err != nil {
+	if q.Span, err = ParseSpan(r.GetLast(), r.GetFrom(), r.GetTo(), now, zone); err != nil {
 		return q, err
 	}
 	if r.GetPeriod() != "" {

@@ -63,7 +63,7 @@ func selectionFromProto(r selectionRequest, now time.Time) (d Deletion, all bool
 	if all, err = d.NodeSyntax.Check(d.Nodes); err != nil {
 		return Deletion{}, false, err
 	}
-	if d.Span, err = parseSpan(r.GetLast(), r.GetFrom(), r.GetTo(), now, time.UTC); err != nil {
+	if d.Span, err = ParseSpan(r.GetLast(), r.GetFrom(), r.GetTo(), now, time.UTC); err != nil {
 		return Deletion{}, false, err
 	}
 	_, relative := d.Span.Relative()

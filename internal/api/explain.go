@@ -33,7 +33,7 @@ func ExplainFromProto(r *dmtv1.ExplainRequest, now time.Time) (window.ExplainQue
 	q.BaseOffset, errs[1] = parsePositiveDuration("base_offset", r.GetBaseOffset())
 	if r.GetBaseFrom() != "" || r.GetBaseTo() != "" {
 		zone, _ := LoadZone(r.GetTz()) // errs[0] has the error
-		q.BaseSpan, errs[2] = parseSpan("", r.GetBaseFrom(), r.GetBaseTo(), now, zone)
+		q.BaseSpan, errs[2] = ParseSpan("", r.GetBaseFrom(), r.GetBaseTo(), now, zone)
 	}
 	_, errs[3] = q.Check(now, 1)
 	return q, cmp.Or(errs[0], errs[1], prefixField("base_", errs[2]), errs[3])

@@ -55,7 +55,7 @@ func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone
 		Quarantined: r.GetQuarantined(),
 	}
 	var errs [10]error
-	q.Span, errs[0] = parseSpan(r.GetLast(), r.GetFrom(), r.GetTo(), now, l)
+	q.Span, errs[0] = ParseSpan(r.GetLast(), r.GetFrom(), r.GetTo(), now, l)
 	q.ByNode, errs[1] = parseByNode(r.GetBy())
 	q.Step, q.CalendarStep, errs[2] = parseStep(r.GetStep())
 	q.Range, errs[3] = parsePositiveDuration("range", r.GetRange())
@@ -114,9 +114,9 @@ func ReadFromProto(read, maxStaleness string) (window.Read, time.Duration, error
 	return r, d, nil
 }
 
-// parseSpan parses the three time fields of a query. Times that specify no zone are interpreted
+// ParseSpan parses the three time fields of a query. Times that specify no zone are interpreted
 // in zone.
-func parseSpan(last, from, to string, now time.Time, zone *time.Location) (window.Span, error) {
+func ParseSpan(last, from, to string, now time.Time, zone *time.Location) (window.Span, error) {
 	if last != "" {
 		if from != "" || to != "" {
 			return window.Span{}, &window.InputError{

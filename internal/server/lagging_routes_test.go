@@ -87,6 +87,7 @@ var readProbes = map[string][]readProbe{
 
 	dmtv1connect.TrackerTokensProcedure:        {{leaderOnly, `{}`, "fresh-token"}},
 	dmtv1connect.TrackerClockProcedure:         {{leaderOnly, `{}`, ""}},
+	dmtv1connect.TrackerPlanImportProcedure:    {{leaderOnly, `{}`, ""}},
 	dmtv1connect.TrackerHandInStreamsProcedure: {{leaderOnly, `{"streams": [{"stream": "ZmZmZmZmZmZmZmZmZmZmZg=="}]}`, ""}},
 
 	dmtv1connect.FederationBeginProcedure: {
@@ -150,7 +151,7 @@ var writeRoutes = []string{
 	dmtv1connect.TrackerDeleteProcedure, dmtv1connect.TrackerQuarantineProcedure, dmtv1connect.TrackerSetRetentionProcedure, dmtv1connect.TrackerSetRetentionRuleProcedure,
 	dmtv1connect.TrackerAcceptClockProcedure, dmtv1connect.TrackerSetClockProcedure,
 	dmtv1connect.TrackerSetTokenProcedure, dmtv1connect.TrackerRevokeTokenProcedure,
-	dmtv1connect.TrackerVerifyProcedure, dmtv1connect.TrackerCompactProcedure,
+	dmtv1connect.TrackerVerifyProcedure, dmtv1connect.TrackerCompactProcedure, dmtv1connect.TrackerImportProcedure,
 }
 
 // statelessRoutes return nothing that the log replicates.

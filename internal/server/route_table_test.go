@@ -27,7 +27,8 @@ func TestRoutes_KindsMatchTheHandlers(t *testing.T) {
 			if got, want := rt.Kind == route.ServerStream, streams[strings.TrimPrefix(rt.Pattern, api.MemberPrefix)]; got != want {
 				t.Errorf("%s is listed as a stream: %v, want %v", rt.Pattern, got, want)
 			}
-			if rt.Permission == route.Member {
+			isImport := rt.Pattern == dmtv1connect.TrackerImportProcedure || rt.Pattern == dmtv1connect.TrackerPlanImportProcedure
+			if rt.Permission == route.Member || isImport {
 				continue
 			}
 			writes := rt.Permission == route.Write || rt.Permission == route.ReadOrWrite

@@ -69,6 +69,9 @@ func trackerRoutes(handler dmtv1connect.TrackerHandler, options connect.HandlerO
 		// Looking up stream checkpoints needs read or write permission. If the request also
 		// resubmits values, the handler itself requires write permission.
 		atLeader(dmtv1connect.TrackerHandInStreamsProcedure, route.ReadOrWrite, route.Ingest),
+		// An import has its own pace. It takes no place in the queue of live writes, nor in their latency.
+		atLeader(dmtv1connect.TrackerPlanImportProcedure, route.Write, route.Unary),
+		atLeader(dmtv1connect.TrackerImportProcedure, route.Write, route.Unary),
 		// any role may call Settled, because the caller must already know the random producer IDs
 		rpc(dmtv1connect.TrackerSettledProcedure, route.AnyRole, route.Unary),
 		{Pattern: dmtv1connect.TrackerStatusProcedure, Permission: route.AnyRole, Handler: tracker, AtLeader: true, Diagnostic: true},

@@ -21,6 +21,21 @@ func (s *Server) HandInStreams(ctx context.Context, req *dmtv1.HandInStreamsRequ
 	return s.ingester.IngestSalvagedStreams(ctx, req)
 }
 
+// PlanImport tells how the leader would import a histogram.
+func (s *Server) PlanImport(ctx context.Context, req *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error) {
+	return s.importer.Plan(ctx, req)
+}
+
+// Import stores past scrapes before the first data of their series.
+func (s *Server) Import(ctx context.Context, req *dmtv1.ImportRequest) (*dmtv1.ImportResponse, error) {
+	return s.importer.Import(ctx, req)
+}
+
+// ImportLoad tells the leader whether this member keeps up with an import.
+func (p peerService) ImportLoad(context.Context, *dmtv1.ImportLoadRequest) (*dmtv1.ImportLoadResponse, error) {
+	return p.importer.Load(), nil
+}
+
 // Ingest stores batches that a follower has coalesced.
 func (p peerService) Ingest(ctx context.Context, req *dmtv1.PeerIngestRequest) (*dmtv1.PeerIngestResponse, error) {
 	return p.ingester.IngestForwardedBatches(ctx, req)

@@ -91,3 +91,12 @@ func FiniteOrNil(v float64) *float64 {
 	}
 	return &v
 }
+
+// IsLivenessReport reports whether a point with the given verdict adds no values, but shows that its series
+// is live or has ended.
+func (p *Point) IsLivenessReport(verdict stream.Verdict) bool {
+	if p.End || p.Recheck {
+		return verdict == stream.Ended
+	}
+	return verdict == stream.Repeated || verdict == stream.Baseline || verdict == stream.Superseded
+}

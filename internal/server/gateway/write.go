@@ -213,6 +213,8 @@ var commandByProcedure = map[string]string{
 	dmtv1connect.TrackerMatchNodesProcedure:       "delete|quarantine",
 	dmtv1connect.TrackerQuarantineProcedure:       "quarantine|release",
 	dmtv1connect.TrackerHandInStreamsProcedure:    "salvage",
+	dmtv1connect.TrackerPlanImportProcedure:       "import",
+	dmtv1connect.TrackerImportProcedure:           "import",
 	dmtv1connect.TrackerRetentionProcedure:        "retention",
 	dmtv1connect.TrackerSetRetentionProcedure:     "retention",
 	dmtv1connect.TrackerRetentionRulesProcedure:   "retention",

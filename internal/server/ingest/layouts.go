@@ -28,6 +28,11 @@ type layoutCache struct {
 	hashes map[uint64]bool
 }
 
+// hasLayout reports whether p has bucket edges that a record can hold.
+func hasLayout(p *intake.Point) bool {
+	return p.Explicit != nil && len(p.Explicit.Edges) > 0 && len(p.Explicit.Edges) <= layout.MaxEdges
+}
+
 // hashLayout returns a hash of the series, the period and the edges of p.
 func hashLayout(p *intake.Point) uint64 {
 	h := maphash.Comparable(layoutSeed, [2]string{string(p.Metric), p.Node}) + uint64(layout.Period.Floor(p.At/int64(time.Second)))
@@ -65,8 +70,7 @@ func (in *Ingester) recordLayouts(ctx context.Context, updates []*streamUpdate) 
 	for _, u := range updates {
 		for i := range u.points {
 			p, o := &u.points[i], &u.outcomes[i]
-			if p.Explicit == nil || p.Provisional || u.batch.Rejected() || o.rejection != nil || o.err != nil ||
-				len(p.Explicit.Edges) == 0 || len(p.Explicit.Edges) > layout.MaxEdges || in.layouts.has(p) {
+			if !hasLayout(p) || p.Provisional || u.batch.Rejected() || o.rejection != nil || o.err != nil || in.layouts.has(p) {
 				continue
 			}
 			// Records do not expire, so only a metric that the limits have admitted gets one.
@@ -77,18 +81,18 @@ func (in *Ingester) recordLayouts(ctx context.Context, updates []*streamUpdate) 
 		}
 	}
 	for len(pending) > 0 {
-		if err := in.commitLayouts(ctx, pending); err != nil {
+		if err := in.commitLayouts(ctx, pending, &in.layouts); err != nil {
 			in.errMapper.Log.Debug("recording of bucket edges failed, will retry", "error", err)
 			return
 		}
 	}
 }
 
-// commitLayouts updates as many records as fit into one log entry, and removes their points from
-// pending. It leaves the points of a record that a concurrent request has changed.
-func (in *Ingester) commitLayouts(ctx context.Context, pending map[storage.MarkKey][]*intake.Point) error {
+// commitLayouts updates as many records as fit into one log entry, and moves their points from
+// pending to the cache. It leaves the points of a record that a concurrent request has changed.
+func (in *Ingester) commitLayouts(ctx context.Context, pending map[storage.MarkKey][]*intake.Point, cache *layoutCache) error {
 	finish := func(key storage.MarkKey) {
-		in.layouts.add(pending[key], in.raftNode.Now())
+		cache.add(pending[key], in.raftNode.Now())
 		delete(pending, key)
 	}
 	var writes []storage.Marked

@@ -88,7 +88,7 @@ func (u *streamUpdate) prepareBatch(in *Ingester, v *entryLimits, stored storage
 			continue
 		}
 		st.Accept(r)
-		if start := bucketStartOf(v.Validator, p); r.Invalid == nil && isLivenessReport(p, r.Verdict) && start >= v.OldestStart {
+		if start := bucketStartOf(v.Validator, p); r.Invalid == nil && p.IsLivenessReport(r.Verdict) && start >= v.OldestStart {
 			reports = append(reports, storage.SeriesReport{Metric: string(p.Metric), Node: p.Node, At: start, Ended: p.End})
 		}
 	}
@@ -102,15 +102,6 @@ func (u *streamUpdate) prepareBatch(in *Ingester, v *entryLimits, stored storage
 	}
 	u.setCheckpoints(stored, change.Writes...)
 	return nil
-}
-
-// isLivenessReport reports whether a point adds no values but shows that its series is live or has
-// ended.
-func isLivenessReport(p intake.Point, verdict stream.Verdict) bool {
-	if p.End || p.Recheck {
-		return verdict == stream.Ended
-	}
-	return verdict == stream.Repeated || verdict == stream.Baseline || verdict == stream.Superseded
 }
 
 func (u *streamUpdate) reset() {

@@ -270,6 +270,15 @@ func receiveBackup(ctx context.Context, tracker dmtv1connect.TrackerClient, w io
 	return cmp.Or(err, stream.Err(), stream.Close())
 }
 
+// ImportLoad asks a member whether it keeps up with an import.
+func (p *Pool) ImportLoad(ctx context.Context, address string) (*dmtv1.ImportLoadResponse, error) {
+	c, err := p.Clients(address)
+	if err != nil {
+		return nil, err
+	}
+	return c.Peer.ImportLoad(ctx, new(dmtv1.ImportLoadRequest))
+}
+
 // Senders returns rows of a member's table of outcomes.
 func (p *Pool) Senders(ctx context.Context, address string, req *dmtv1.PeerSendersRequest) (*dmtv1.PeerSendersResponse, error) {
 	c, err := p.Clients(address)

@@ -282,6 +282,13 @@ func (l *Limiter) SpareValues() uint64 {
 	return min(maxBatchValues/2, l.valueRateTokens-min(l.valueRateTokens, maxValueBurst/2))
 }
 
+// TakeValues counts n values towards the limit on their rate, for a write that does not pass them to Reserve.
+func (l *Limiter) TakeValues(n uint64) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.takeValueRateTokens(n)
+}
+
 // refillValueRateTokens adds the tokens for the time since the last call. The caller holds mu.
 func (l *Limiter) refillValueRateTokens() {
 	now := l.now()

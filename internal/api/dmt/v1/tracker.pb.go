@@ -1429,6 +1429,536 @@ func (x *AddValuesResponse) GetDuplicate() bool {
 	return false
 }
 
+type PlanImportRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of a histogram, as Prometheus spells it. Without it, the call only checks that the
+	// cluster can import.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// If set, the span in Unix seconds in which to look for other series of the name.
+	From int64 `protobuf:"varint,2,opt,name=from,proto3" json:"from,omitempty"`
+	To   int64 `protobuf:"varint,3,opt,name=to,proto3" json:"to,omitempty"`
+	// The series that the source has in the span. Each takes the first 8 bytes of the SHA-256 of its
+	// metric, a zero byte and its node.
+	SeriesHashes []byte `protobuf:"bytes,4,opt,name=series_hashes,json=seriesHashes,proto3" json:"series_hashes,omitempty"`
+	// As in ImportRequest.
+	Token         string `protobuf:"bytes,5,opt,name=token,proto3" json:"token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PlanImportRequest) Reset() {
+	*x = PlanImportRequest{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PlanImportRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PlanImportRequest) ProtoMessage() {}
+
+func (x *PlanImportRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PlanImportRequest.ProtoReflect.Descriptor instead.
+func (*PlanImportRequest) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *PlanImportRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *PlanImportRequest) GetFrom() int64 {
+	if x != nil {
+		return x.From
+	}
+	return 0
+}
+
+func (x *PlanImportRequest) GetTo() int64 {
+	if x != nil {
+		return x.To
+	}
+	return 0
+}
+
+func (x *PlanImportRequest) GetSeriesHashes() []byte {
+	if x != nil {
+		return x.SeriesHashes
+	}
+	return nil
+}
+
+func (x *PlanImportRequest) GetToken() string {
+	if x != nil {
+		return x.Token
+	}
+	return ""
+}
+
+type PlanImportResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The leader's settings for remote write.
+	NodeLabel      string   `protobuf:"bytes,1,opt,name=node_label,json=nodeLabel,proto3" json:"node_label,omitempty"`
+	ReplicaLabels  []string `protobuf:"bytes,2,rep,name=replica_labels,json=replicaLabels,proto3" json:"replica_labels,omitempty"`
+	MergedLabels   []string `protobuf:"bytes,3,rep,name=merged_labels,json=mergedLabels,proto3" json:"merged_labels,omitempty"`
+	IgnoresClassic bool     `protobuf:"varint,4,opt,name=ignores_classic,json=ignoresClassic,proto3" json:"ignores_classic,omitempty"`
+	// Set if nothing of the name would be stored.
+	Skipped    *ImportOutcome `protobuf:"bytes,5,opt,name=skipped,proto3" json:"skipped,omitempty"`
+	BaseWidthS int64          `protobuf:"varint,6,opt,name=base_width_s,json=baseWidthS,proto3" json:"base_width_s,omitempty"`
+	// The retention cutoff of the name, in Unix seconds.
+	KeptFrom int64 `protobuf:"varint,7,opt,name=kept_from,json=keptFrom,proto3" json:"kept_from,omitempty"`
+	// Whether series that the source lacks have values in the span, and the time of their first value.
+	HasOtherSeries  bool  `protobuf:"varint,8,opt,name=has_other_series,json=hasOtherSeries,proto3" json:"has_other_series,omitempty"`
+	OtherSeriesFrom int64 `protobuf:"varint,9,opt,name=other_series_from,json=otherSeriesFrom,proto3" json:"other_series_from,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *PlanImportResponse) Reset() {
+	*x = PlanImportResponse{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PlanImportResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PlanImportResponse) ProtoMessage() {}
+
+func (x *PlanImportResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PlanImportResponse.ProtoReflect.Descriptor instead.
+func (*PlanImportResponse) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *PlanImportResponse) GetNodeLabel() string {
+	if x != nil {
+		return x.NodeLabel
+	}
+	return ""
+}
+
+func (x *PlanImportResponse) GetReplicaLabels() []string {
+	if x != nil {
+		return x.ReplicaLabels
+	}
+	return nil
+}
+
+func (x *PlanImportResponse) GetMergedLabels() []string {
+	if x != nil {
+		return x.MergedLabels
+	}
+	return nil
+}
+
+func (x *PlanImportResponse) GetIgnoresClassic() bool {
+	if x != nil {
+		return x.IgnoresClassic
+	}
+	return false
+}
+
+func (x *PlanImportResponse) GetSkipped() *ImportOutcome {
+	if x != nil {
+		return x.Skipped
+	}
+	return nil
+}
+
+func (x *PlanImportResponse) GetBaseWidthS() int64 {
+	if x != nil {
+		return x.BaseWidthS
+	}
+	return 0
+}
+
+func (x *PlanImportResponse) GetKeptFrom() int64 {
+	if x != nil {
+		return x.KeptFrom
+	}
+	return 0
+}
+
+func (x *PlanImportResponse) GetHasOtherSeries() bool {
+	if x != nil {
+		return x.HasOtherSeries
+	}
+	return false
+}
+
+func (x *PlanImportResponse) GetOtherSeriesFrom() int64 {
+	if x != nil {
+		return x.OtherSeriesFrom
+	}
+	return 0
+}
+
+type ImportRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The whole base buckets to fill, in Unix seconds. Points outside them only inform the counting rules.
+	From int64 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`
+	To   int64 `protobuf:"varint,2,opt,name=to,proto3" json:"to,omitempty"`
+	// A request of remote write 1.0, compressed with Snappy. It must have all streams of its series.
+	// Classic histograms are sent as native ones with custom buckets.
+	WriteRequest []byte `protobuf:"bytes,3,opt,name=write_request,json=writeRequest,proto3" json:"write_request,omitempty"`
+	DryRun       bool   `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// Also fill the spans in the history of deletes.
+	IncludeDeleted bool `protobuf:"varint,5,opt,name=include_deleted,json=includeDeleted,proto3" json:"include_deleted,omitempty"`
+	// The name of a token whose limits apply. The receiving member sets it for a caller with limits.
+	Token         string `protobuf:"bytes,6,opt,name=token,proto3" json:"token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImportRequest) Reset() {
+	*x = ImportRequest{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImportRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImportRequest) ProtoMessage() {}
+
+func (x *ImportRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportRequest.ProtoReflect.Descriptor instead.
+func (*ImportRequest) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *ImportRequest) GetFrom() int64 {
+	if x != nil {
+		return x.From
+	}
+	return 0
+}
+
+func (x *ImportRequest) GetTo() int64 {
+	if x != nil {
+		return x.To
+	}
+	return 0
+}
+
+func (x *ImportRequest) GetWriteRequest() []byte {
+	if x != nil {
+		return x.WriteRequest
+	}
+	return nil
+}
+
+func (x *ImportRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *ImportRequest) GetIncludeDeleted() bool {
+	if x != nil {
+		return x.IncludeDeleted
+	}
+	return false
+}
+
+func (x *ImportRequest) GetToken() string {
+	if x != nil {
+		return x.Token
+	}
+	return ""
+}
+
+type ImportResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// If set, the reason why nothing was done. Send the request again shortly.
+	Busy string `protobuf:"bytes,1,opt,name=busy,proto3" json:"busy,omitempty"`
+	// What was stored, or would be in a dry run.
+	Points uint64 `protobuf:"varint,2,opt,name=points,proto3" json:"points,omitempty"`
+	Values uint64 `protobuf:"varint,3,opt,name=values,proto3" json:"values,omitempty"`
+	// In a dry run, the estimated growth of one member's state file.
+	DiskBytes uint64 `protobuf:"varint,4,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`
+	// The points that were left out or are in doubt.
+	Outcomes      []*ImportOutcome `protobuf:"bytes,5,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImportResponse) Reset() {
+	*x = ImportResponse{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImportResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImportResponse) ProtoMessage() {}
+
+func (x *ImportResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportResponse.ProtoReflect.Descriptor instead.
+func (*ImportResponse) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *ImportResponse) GetBusy() string {
+	if x != nil {
+		return x.Busy
+	}
+	return ""
+}
+
+func (x *ImportResponse) GetPoints() uint64 {
+	if x != nil {
+		return x.Points
+	}
+	return 0
+}
+
+func (x *ImportResponse) GetValues() uint64 {
+	if x != nil {
+		return x.Values
+	}
+	return 0
+}
+
+func (x *ImportResponse) GetDiskBytes() uint64 {
+	if x != nil {
+		return x.DiskBytes
+	}
+	return 0
+}
+
+func (x *ImportResponse) GetOutcomes() []*ImportOutcome {
+	if x != nil {
+		return x.Outcomes
+	}
+	return nil
+}
+
+type ImportOutcome struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// "counted", "duplicate", "baseline", "ignored" or "rejected".
+	Outcome       string `protobuf:"bytes,1,opt,name=outcome,proto3" json:"outcome,omitempty"`
+	Reason        string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	Remedy        string `protobuf:"bytes,3,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	Points        uint64 `protobuf:"varint,4,opt,name=points,proto3" json:"points,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImportOutcome) Reset() {
+	*x = ImportOutcome{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImportOutcome) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImportOutcome) ProtoMessage() {}
+
+func (x *ImportOutcome) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportOutcome.ProtoReflect.Descriptor instead.
+func (*ImportOutcome) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *ImportOutcome) GetOutcome() string {
+	if x != nil {
+		return x.Outcome
+	}
+	return ""
+}
+
+func (x *ImportOutcome) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *ImportOutcome) GetRemedy() string {
+	if x != nil {
+		return x.Remedy
+	}
+	return ""
+}
+
+func (x *ImportOutcome) GetPoints() uint64 {
+	if x != nil {
+		return x.Points
+	}
+	return 0
+}
+
+type ImportLoadRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImportLoadRequest) Reset() {
+	*x = ImportLoadRequest{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImportLoadRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImportLoadRequest) ProtoMessage() {}
+
+func (x *ImportLoadRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportLoadRequest.ProtoReflect.Descriptor instead.
+func (*ImportLoadRequest) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{25}
+}
+
+type ImportLoadResponse struct {
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	AppliedIndex uint64                 `protobuf:"varint,1,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
+	// The member must first flush or archive what it has.
+	Busy bool `protobuf:"varint,2,opt,name=busy,proto3" json:"busy,omitempty"`
+	// Imported label sets can leave the member's memory.
+	Archives      bool `protobuf:"varint,3,opt,name=archives,proto3" json:"archives,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImportLoadResponse) Reset() {
+	*x = ImportLoadResponse{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImportLoadResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImportLoadResponse) ProtoMessage() {}
+
+func (x *ImportLoadResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportLoadResponse.ProtoReflect.Descriptor instead.
+func (*ImportLoadResponse) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *ImportLoadResponse) GetAppliedIndex() uint64 {
+	if x != nil {
+		return x.AppliedIndex
+	}
+	return 0
+}
+
+func (x *ImportLoadResponse) GetBusy() bool {
+	if x != nil {
+		return x.Busy
+	}
+	return false
+}
+
+func (x *ImportLoadResponse) GetArchives() bool {
+	if x != nil {
+		return x.Archives
+	}
+	return false
+}
+
 // QueryRequest accepts times and durations in the syntax of the command line. Without any time
 // field, the query covers all time.
 type QueryRequest struct {
@@ -1532,7 +2062,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[20]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1544,7 +2074,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[20]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1557,7 +2087,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{20}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *QueryRequest) GetMetric() string {
@@ -1868,7 +2398,7 @@ type QueryResponse struct {
 
 func (x *QueryResponse) Reset() {
 	*x = QueryResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[21]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1880,7 +2410,7 @@ func (x *QueryResponse) String() string {
 func (*QueryResponse) ProtoMessage() {}
 
 func (x *QueryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[21]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1893,7 +2423,7 @@ func (x *QueryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryResponse.ProtoReflect.Descriptor instead.
 func (*QueryResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{21}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *QueryResponse) GetMetric() string {
@@ -2077,7 +2607,7 @@ type Calendar struct {
 
 func (x *Calendar) Reset() {
 	*x = Calendar{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2089,7 +2619,7 @@ func (x *Calendar) String() string {
 func (*Calendar) ProtoMessage() {}
 
 func (x *Calendar) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2102,7 +2632,7 @@ func (x *Calendar) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Calendar.ProtoReflect.Descriptor instead.
 func (*Calendar) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{22}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Calendar) GetPeriod() string {
@@ -2156,7 +2686,7 @@ type NodeMatches struct {
 
 func (x *NodeMatches) Reset() {
 	*x = NodeMatches{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2168,7 +2698,7 @@ func (x *NodeMatches) String() string {
 func (*NodeMatches) ProtoMessage() {}
 
 func (x *NodeMatches) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2181,7 +2711,7 @@ func (x *NodeMatches) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeMatches.ProtoReflect.Descriptor instead.
 func (*NodeMatches) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{23}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *NodeMatches) GetList() []*NodeMatch {
@@ -2212,7 +2742,7 @@ type NodeMatch struct {
 
 func (x *NodeMatch) Reset() {
 	*x = NodeMatch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2224,7 +2754,7 @@ func (x *NodeMatch) String() string {
 func (*NodeMatch) ProtoMessage() {}
 
 func (x *NodeMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2237,7 +2767,7 @@ func (x *NodeMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeMatch.ProtoReflect.Descriptor instead.
 func (*NodeMatch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{24}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *NodeMatch) GetText() string {
@@ -2295,7 +2825,7 @@ type MatchNodesRequest struct {
 
 func (x *MatchNodesRequest) Reset() {
 	*x = MatchNodesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2307,7 +2837,7 @@ func (x *MatchNodesRequest) String() string {
 func (*MatchNodesRequest) ProtoMessage() {}
 
 func (x *MatchNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2320,7 +2850,7 @@ func (x *MatchNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MatchNodesRequest.ProtoReflect.Descriptor instead.
 func (*MatchNodesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{25}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *MatchNodesRequest) GetMetric() string {
@@ -2354,7 +2884,7 @@ type MatchNodesResponse struct {
 
 func (x *MatchNodesResponse) Reset() {
 	*x = MatchNodesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2366,7 +2896,7 @@ func (x *MatchNodesResponse) String() string {
 func (*MatchNodesResponse) ProtoMessage() {}
 
 func (x *MatchNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2379,7 +2909,7 @@ func (x *MatchNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MatchNodesResponse.ProtoReflect.Descriptor instead.
 func (*MatchNodesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{26}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *MatchNodesResponse) GetMatches() *NodeMatches {
@@ -2404,7 +2934,7 @@ type QueryStreamResponse struct {
 
 func (x *QueryStreamResponse) Reset() {
 	*x = QueryStreamResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2416,7 +2946,7 @@ func (x *QueryStreamResponse) String() string {
 func (*QueryStreamResponse) ProtoMessage() {}
 
 func (x *QueryStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2429,7 +2959,7 @@ func (x *QueryStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryStreamResponse.ProtoReflect.Descriptor instead.
 func (*QueryStreamResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{27}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *QueryStreamResponse) GetHead() *QueryResponse {
@@ -2463,7 +2993,7 @@ type QueryStreamEnd struct {
 
 func (x *QueryStreamEnd) Reset() {
 	*x = QueryStreamEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2475,7 +3005,7 @@ func (x *QueryStreamEnd) String() string {
 func (*QueryStreamEnd) ProtoMessage() {}
 
 func (x *QueryStreamEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2488,7 +3018,7 @@ func (x *QueryStreamEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryStreamEnd.ProtoReflect.Descriptor instead.
 func (*QueryStreamEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{28}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *QueryStreamEnd) GetResults() uint64 {
@@ -2532,7 +3062,7 @@ type Completeness struct {
 
 func (x *Completeness) Reset() {
 	*x = Completeness{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2544,7 +3074,7 @@ func (x *Completeness) String() string {
 func (*Completeness) ProtoMessage() {}
 
 func (x *Completeness) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2557,7 +3087,7 @@ func (x *Completeness) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Completeness.ProtoReflect.Descriptor instead.
 func (*Completeness) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{29}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Completeness) GetExpectedFrom() *timestamppb.Timestamp {
@@ -2664,7 +3194,7 @@ type ReplacedNodes struct {
 
 func (x *ReplacedNodes) Reset() {
 	*x = ReplacedNodes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2676,7 +3206,7 @@ func (x *ReplacedNodes) String() string {
 func (*ReplacedNodes) ProtoMessage() {}
 
 func (x *ReplacedNodes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2689,7 +3219,7 @@ func (x *ReplacedNodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacedNodes.ProtoReflect.Descriptor instead.
 func (*ReplacedNodes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{30}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ReplacedNodes) GetCount() int32 {
@@ -2717,7 +3247,7 @@ type MissingNode struct {
 
 func (x *MissingNode) Reset() {
 	*x = MissingNode{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2729,7 +3259,7 @@ func (x *MissingNode) String() string {
 func (*MissingNode) ProtoMessage() {}
 
 func (x *MissingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2742,7 +3272,7 @@ func (x *MissingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingNode.ProtoReflect.Descriptor instead.
 func (*MissingNode) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{31}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *MissingNode) GetNode() string {
@@ -2796,7 +3326,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2808,7 +3338,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2821,7 +3351,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{32}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Result) GetNode() string {
@@ -2947,7 +3477,7 @@ type Extremes struct {
 
 func (x *Extremes) Reset() {
 	*x = Extremes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2959,7 +3489,7 @@ func (x *Extremes) String() string {
 func (*Extremes) ProtoMessage() {}
 
 func (x *Extremes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2972,7 +3502,7 @@ func (x *Extremes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Extremes.ProtoReflect.Descriptor instead.
 func (*Extremes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{33}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Extremes) GetMin() *QuantileEstimate {
@@ -3000,7 +3530,7 @@ type Resolutions struct {
 
 func (x *Resolutions) Reset() {
 	*x = Resolutions{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3012,7 +3542,7 @@ func (x *Resolutions) String() string {
 func (*Resolutions) ProtoMessage() {}
 
 func (x *Resolutions) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3025,7 +3555,7 @@ func (x *Resolutions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolutions.ProtoReflect.Descriptor instead.
 func (*Resolutions) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{34}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Resolutions) GetParts() []*Resolution {
@@ -3050,7 +3580,7 @@ type Resolution struct {
 
 func (x *Resolution) Reset() {
 	*x = Resolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3062,7 +3592,7 @@ func (x *Resolution) String() string {
 func (*Resolution) ProtoMessage() {}
 
 func (x *Resolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3075,7 +3605,7 @@ func (x *Resolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolution.ProtoReflect.Descriptor instead.
 func (*Resolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{35}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Resolution) GetExplicit() bool {
@@ -3124,7 +3654,7 @@ type Votes struct {
 
 func (x *Votes) Reset() {
 	*x = Votes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3136,7 +3666,7 @@ func (x *Votes) String() string {
 func (*Votes) ProtoMessage() {}
 
 func (x *Votes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3149,7 +3679,7 @@ func (x *Votes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Votes.ProtoReflect.Descriptor instead.
 func (*Votes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Votes) GetNode() string {
@@ -3200,7 +3730,7 @@ type Shape struct {
 
 func (x *Shape) Reset() {
 	*x = Shape{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3212,7 +3742,7 @@ func (x *Shape) String() string {
 func (*Shape) ProtoMessage() {}
 
 func (x *Shape) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3225,7 +3755,7 @@ func (x *Shape) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shape.ProtoReflect.Descriptor instead.
 func (*Shape) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Shape) GetCounts() []*RangeCount {
@@ -3269,7 +3799,7 @@ type RangeCount struct {
 
 func (x *RangeCount) Reset() {
 	*x = RangeCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3281,7 +3811,7 @@ func (x *RangeCount) String() string {
 func (*RangeCount) ProtoMessage() {}
 
 func (x *RangeCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3294,7 +3824,7 @@ func (x *RangeCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeCount.ProtoReflect.Descriptor instead.
 func (*RangeCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RangeCount) GetRange() string {
@@ -3376,7 +3906,7 @@ type StatEstimate struct {
 
 func (x *StatEstimate) Reset() {
 	*x = StatEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3388,7 +3918,7 @@ func (x *StatEstimate) String() string {
 func (*StatEstimate) ProtoMessage() {}
 
 func (x *StatEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3401,7 +3931,7 @@ func (x *StatEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatEstimate.ProtoReflect.Descriptor instead.
 func (*StatEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *StatEstimate) GetStat() string {
@@ -3480,7 +4010,7 @@ type Histogram struct {
 
 func (x *Histogram) Reset() {
 	*x = Histogram{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3492,7 +4022,7 @@ func (x *Histogram) String() string {
 func (*Histogram) ProtoMessage() {}
 
 func (x *Histogram) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3505,7 +4035,7 @@ func (x *Histogram) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Histogram.ProtoReflect.Descriptor instead.
 func (*Histogram) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Histogram) GetEdges() []*structpb.Value {
@@ -3548,7 +4078,7 @@ type BinCount struct {
 
 func (x *BinCount) Reset() {
 	*x = BinCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3560,7 +4090,7 @@ func (x *BinCount) String() string {
 func (*BinCount) ProtoMessage() {}
 
 func (x *BinCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3573,7 +4103,7 @@ func (x *BinCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BinCount.ProtoReflect.Descriptor instead.
 func (*BinCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *BinCount) GetCount() uint64 {
@@ -3622,7 +4152,7 @@ type QuantileEstimate struct {
 
 func (x *QuantileEstimate) Reset() {
 	*x = QuantileEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3634,7 +4164,7 @@ func (x *QuantileEstimate) String() string {
 func (*QuantileEstimate) ProtoMessage() {}
 
 func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3647,7 +4177,7 @@ func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileEstimate.ProtoReflect.Descriptor instead.
 func (*QuantileEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *QuantileEstimate) GetQ() float64 {
@@ -3728,7 +4258,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3740,7 +4270,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3753,7 +4283,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *WatchRequest) GetQuery() *QueryRequest {
@@ -3790,7 +4320,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3802,7 +4332,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3815,7 +4345,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *WatchResponse) GetAnswer() *QueryResponse {
@@ -3855,7 +4385,7 @@ type MetricsRequest struct {
 
 func (x *MetricsRequest) Reset() {
 	*x = MetricsRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3867,7 +4397,7 @@ func (x *MetricsRequest) String() string {
 func (*MetricsRequest) ProtoMessage() {}
 
 func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3880,7 +4410,7 @@ func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsRequest.ProtoReflect.Descriptor instead.
 func (*MetricsRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *MetricsRequest) GetRead() string {
@@ -3949,7 +4479,7 @@ type MetricsResponse struct {
 
 func (x *MetricsResponse) Reset() {
 	*x = MetricsResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3961,7 +4491,7 @@ func (x *MetricsResponse) String() string {
 func (*MetricsResponse) ProtoMessage() {}
 
 func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3974,7 +4504,7 @@ func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsResponse.ProtoReflect.Descriptor instead.
 func (*MetricsResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *MetricsResponse) GetMetrics() []*MetricInfo {
@@ -4026,7 +4556,7 @@ type LabelSetMatch struct {
 
 func (x *LabelSetMatch) Reset() {
 	*x = LabelSetMatch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4038,7 +4568,7 @@ func (x *LabelSetMatch) String() string {
 func (*LabelSetMatch) ProtoMessage() {}
 
 func (x *LabelSetMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4051,7 +4581,7 @@ func (x *LabelSetMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LabelSetMatch.ProtoReflect.Descriptor instead.
 func (*LabelSetMatch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *LabelSetMatch) GetVisible() *LabelSetCount {
@@ -4087,7 +4617,7 @@ type LabelSetCount struct {
 
 func (x *LabelSetCount) Reset() {
 	*x = LabelSetCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4099,7 +4629,7 @@ func (x *LabelSetCount) String() string {
 func (*LabelSetCount) ProtoMessage() {}
 
 func (x *LabelSetCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4112,7 +4642,7 @@ func (x *LabelSetCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LabelSetCount.ProtoReflect.Descriptor instead.
 func (*LabelSetCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *LabelSetCount) GetMatched() uint32 {
@@ -4153,7 +4683,7 @@ type MetricInfo struct {
 
 func (x *MetricInfo) Reset() {
 	*x = MetricInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4165,7 +4695,7 @@ func (x *MetricInfo) String() string {
 func (*MetricInfo) ProtoMessage() {}
 
 func (x *MetricInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4178,7 +4708,7 @@ func (x *MetricInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricInfo.ProtoReflect.Descriptor instead.
 func (*MetricInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *MetricInfo) GetMetric() string {
@@ -4245,7 +4775,7 @@ type NodesRequest struct {
 
 func (x *NodesRequest) Reset() {
 	*x = NodesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4257,7 +4787,7 @@ func (x *NodesRequest) String() string {
 func (*NodesRequest) ProtoMessage() {}
 
 func (x *NodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4270,7 +4800,7 @@ func (x *NodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesRequest.ProtoReflect.Descriptor instead.
 func (*NodesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *NodesRequest) GetMetric() string {
@@ -4315,7 +4845,7 @@ type NodesResponse struct {
 
 func (x *NodesResponse) Reset() {
 	*x = NodesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4327,7 +4857,7 @@ func (x *NodesResponse) String() string {
 func (*NodesResponse) ProtoMessage() {}
 
 func (x *NodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4340,7 +4870,7 @@ func (x *NodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesResponse.ProtoReflect.Descriptor instead.
 func (*NodesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *NodesResponse) GetNodes() []*NodeInfo {
@@ -4385,7 +4915,7 @@ type NodeInfo struct {
 
 func (x *NodeInfo) Reset() {
 	*x = NodeInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4397,7 +4927,7 @@ func (x *NodeInfo) String() string {
 func (*NodeInfo) ProtoMessage() {}
 
 func (x *NodeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4410,7 +4940,7 @@ func (x *NodeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeInfo.ProtoReflect.Descriptor instead.
 func (*NodeInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *NodeInfo) GetNode() string {
@@ -4476,7 +5006,7 @@ type SketchesRequest struct {
 
 func (x *SketchesRequest) Reset() {
 	*x = SketchesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4488,7 +5018,7 @@ func (x *SketchesRequest) String() string {
 func (*SketchesRequest) ProtoMessage() {}
 
 func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4501,7 +5031,7 @@ func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesRequest.ProtoReflect.Descriptor instead.
 func (*SketchesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *SketchesRequest) GetMetric() string {
@@ -4620,7 +5150,7 @@ type SketchesResponse struct {
 
 func (x *SketchesResponse) Reset() {
 	*x = SketchesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4632,7 +5162,7 @@ func (x *SketchesResponse) String() string {
 func (*SketchesResponse) ProtoMessage() {}
 
 func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4645,7 +5175,7 @@ func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesResponse.ProtoReflect.Descriptor instead.
 func (*SketchesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SketchesResponse) GetSketches() []*BucketSketch {
@@ -4705,7 +5235,7 @@ type BucketSketch struct {
 
 func (x *BucketSketch) Reset() {
 	*x = BucketSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4717,7 +5247,7 @@ func (x *BucketSketch) String() string {
 func (*BucketSketch) ProtoMessage() {}
 
 func (x *BucketSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4730,7 +5260,7 @@ func (x *BucketSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketSketch.ProtoReflect.Descriptor instead.
 func (*BucketSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *BucketSketch) GetMetric() string {
@@ -4795,7 +5325,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4807,7 +5337,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4820,7 +5350,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DeleteRequest) GetMetric() string {
@@ -4908,7 +5438,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4920,7 +5450,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4933,7 +5463,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DeleteResponse) GetFrom() *timestamppb.Timestamp {
@@ -5018,7 +5548,7 @@ type LostResolution struct {
 
 func (x *LostResolution) Reset() {
 	*x = LostResolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5030,7 +5560,7 @@ func (x *LostResolution) String() string {
 func (*LostResolution) ProtoMessage() {}
 
 func (x *LostResolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5043,7 +5573,7 @@ func (x *LostResolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostResolution.ProtoReflect.Descriptor instead.
 func (*LostResolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *LostResolution) GetFrom() *timestamppb.Timestamp {
@@ -5091,7 +5621,7 @@ type QuarantineRequest struct {
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5103,7 +5633,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5116,7 +5646,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *QuarantineRequest) GetMetric() string {
@@ -5210,7 +5740,7 @@ type QuarantineResponse struct {
 
 func (x *QuarantineResponse) Reset() {
 	*x = QuarantineResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5222,7 +5752,7 @@ func (x *QuarantineResponse) String() string {
 func (*QuarantineResponse) ProtoMessage() {}
 
 func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5235,7 +5765,7 @@ func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineResponse.ProtoReflect.Descriptor instead.
 func (*QuarantineResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *QuarantineResponse) GetFrom() *timestamppb.Timestamp {
@@ -5321,7 +5851,7 @@ type QuarantinesRequest struct {
 
 func (x *QuarantinesRequest) Reset() {
 	*x = QuarantinesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5333,7 +5863,7 @@ func (x *QuarantinesRequest) String() string {
 func (*QuarantinesRequest) ProtoMessage() {}
 
 func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5346,7 +5876,7 @@ func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesRequest.ProtoReflect.Descriptor instead.
 func (*QuarantinesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *QuarantinesRequest) GetRead() string {
@@ -5383,7 +5913,7 @@ type QuarantinesResponse struct {
 
 func (x *QuarantinesResponse) Reset() {
 	*x = QuarantinesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5395,7 +5925,7 @@ func (x *QuarantinesResponse) String() string {
 func (*QuarantinesResponse) ProtoMessage() {}
 
 func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5408,7 +5938,7 @@ func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesResponse.ProtoReflect.Descriptor instead.
 func (*QuarantinesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *QuarantinesResponse) GetQuarantines() []*QuarantineInfo {
@@ -5457,7 +5987,7 @@ type QuarantineInfo struct {
 
 func (x *QuarantineInfo) Reset() {
 	*x = QuarantineInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5469,7 +5999,7 @@ func (x *QuarantineInfo) String() string {
 func (*QuarantineInfo) ProtoMessage() {}
 
 func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5482,7 +6012,7 @@ func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineInfo.ProtoReflect.Descriptor instead.
 func (*QuarantineInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *QuarantineInfo) GetMetric() string {
@@ -5594,7 +6124,7 @@ type OutliersRequest struct {
 
 func (x *OutliersRequest) Reset() {
 	*x = OutliersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5606,7 +6136,7 @@ func (x *OutliersRequest) String() string {
 func (*OutliersRequest) ProtoMessage() {}
 
 func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5619,7 +6149,7 @@ func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersRequest.ProtoReflect.Descriptor instead.
 func (*OutliersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *OutliersRequest) GetMetric() string {
@@ -5778,7 +6308,7 @@ type OutliersResponse struct {
 
 func (x *OutliersResponse) Reset() {
 	*x = OutliersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5790,7 +6320,7 @@ func (x *OutliersResponse) String() string {
 func (*OutliersResponse) ProtoMessage() {}
 
 func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5803,7 +6333,7 @@ func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersResponse.ProtoReflect.Descriptor instead.
 func (*OutliersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *OutliersResponse) GetMetric() string {
@@ -5988,7 +6518,7 @@ type Outlier struct {
 
 func (x *Outlier) Reset() {
 	*x = Outlier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6000,7 +6530,7 @@ func (x *Outlier) String() string {
 func (*Outlier) ProtoMessage() {}
 
 func (x *Outlier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6013,7 +6543,7 @@ func (x *Outlier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outlier.ProtoReflect.Descriptor instead.
 func (*Outlier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Outlier) GetNode() string {
@@ -6082,7 +6612,7 @@ type Interval struct {
 
 func (x *Interval) Reset() {
 	*x = Interval{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6094,7 +6624,7 @@ func (x *Interval) String() string {
 func (*Interval) ProtoMessage() {}
 
 func (x *Interval) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6107,7 +6637,7 @@ func (x *Interval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interval.ProtoReflect.Descriptor instead.
 func (*Interval) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Interval) GetValue() *structpb.Value {
@@ -6179,7 +6709,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6191,7 +6721,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6204,7 +6734,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ExplainRequest) GetMetric() string {
@@ -6389,7 +6919,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6401,7 +6931,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6414,7 +6944,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ExplainResponse) GetVerdict() string {
@@ -6573,7 +7103,7 @@ type ComparedWindow struct {
 
 func (x *ComparedWindow) Reset() {
 	*x = ComparedWindow{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6585,7 +7115,7 @@ func (x *ComparedWindow) String() string {
 func (*ComparedWindow) ProtoMessage() {}
 
 func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6598,7 +7128,7 @@ func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ComparedWindow.ProtoReflect.Descriptor instead.
 func (*ComparedWindow) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ComparedWindow) GetMetric() string {
@@ -6673,7 +7203,7 @@ type Cause struct {
 
 func (x *Cause) Reset() {
 	*x = Cause{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6685,7 +7215,7 @@ func (x *Cause) String() string {
 func (*Cause) ProtoMessage() {}
 
 func (x *Cause) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6698,7 +7228,7 @@ func (x *Cause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cause.ProtoReflect.Descriptor instead.
 func (*Cause) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Cause) GetLabels() map[string]string {
@@ -6777,7 +7307,7 @@ type Mover struct {
 
 func (x *Mover) Reset() {
 	*x = Mover{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6789,7 +7319,7 @@ func (x *Mover) String() string {
 func (*Mover) ProtoMessage() {}
 
 func (x *Mover) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6802,7 +7332,7 @@ func (x *Mover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mover.ProtoReflect.Descriptor instead.
 func (*Mover) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Mover) GetLabels() map[string]string {
@@ -6872,7 +7402,7 @@ type QuantileChange struct {
 
 func (x *QuantileChange) Reset() {
 	*x = QuantileChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6884,7 +7414,7 @@ func (x *QuantileChange) String() string {
 func (*QuantileChange) ProtoMessage() {}
 
 func (x *QuantileChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6897,7 +7427,7 @@ func (x *QuantileChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileChange.ProtoReflect.Descriptor instead.
 func (*QuantileChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *QuantileChange) GetQ() float64 {
@@ -6925,7 +7455,7 @@ type Comparison struct {
 
 func (x *Comparison) Reset() {
 	*x = Comparison{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6937,7 +7467,7 @@ func (x *Comparison) String() string {
 func (*Comparison) ProtoMessage() {}
 
 func (x *Comparison) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6950,7 +7480,7 @@ func (x *Comparison) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Comparison.ProtoReflect.Descriptor instead.
 func (*Comparison) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Comparison) GetBase() *Portion {
@@ -6980,7 +7510,7 @@ type Portion struct {
 
 func (x *Portion) Reset() {
 	*x = Portion{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6992,7 +7522,7 @@ func (x *Portion) String() string {
 func (*Portion) ProtoMessage() {}
 
 func (x *Portion) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7005,7 +7535,7 @@ func (x *Portion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Portion.ProtoReflect.Descriptor instead.
 func (*Portion) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *Portion) GetCount() uint64 {
@@ -7040,7 +7570,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7052,7 +7582,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7065,7 +7595,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *StatusRequest) GetClusters() string {
@@ -7143,7 +7673,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7155,7 +7685,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7168,7 +7698,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -7398,7 +7928,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7410,7 +7940,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7423,7 +7953,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *GatewayStatus) GetClusters() []*ClusterStatus {
@@ -7453,7 +7983,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7465,7 +7995,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7478,7 +8008,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ClusterStatus) GetName() string {
@@ -7531,7 +8061,7 @@ type SharedSeriesRequest struct {
 
 func (x *SharedSeriesRequest) Reset() {
 	*x = SharedSeriesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7543,7 +8073,7 @@ func (x *SharedSeriesRequest) String() string {
 func (*SharedSeriesRequest) ProtoMessage() {}
 
 func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7556,7 +8086,7 @@ func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesRequest.ProtoReflect.Descriptor instead.
 func (*SharedSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
 }
 
 type SharedSeriesResponse struct {
@@ -7573,7 +8103,7 @@ type SharedSeriesResponse struct {
 
 func (x *SharedSeriesResponse) Reset() {
 	*x = SharedSeriesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7585,7 +8115,7 @@ func (x *SharedSeriesResponse) String() string {
 func (*SharedSeriesResponse) ProtoMessage() {}
 
 func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7598,7 +8128,7 @@ func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesResponse.ProtoReflect.Descriptor instead.
 func (*SharedSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *SharedSeriesResponse) GetSeries() []*SharedSeries {
@@ -7634,7 +8164,7 @@ type SharedSeries struct {
 
 func (x *SharedSeries) Reset() {
 	*x = SharedSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7646,7 +8176,7 @@ func (x *SharedSeries) String() string {
 func (*SharedSeries) ProtoMessage() {}
 
 func (x *SharedSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7659,7 +8189,7 @@ func (x *SharedSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeries.ProtoReflect.Descriptor instead.
 func (*SharedSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *SharedSeries) GetMetric() string {
@@ -7696,7 +8226,7 @@ type LogHold struct {
 
 func (x *LogHold) Reset() {
 	*x = LogHold{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7708,7 +8238,7 @@ func (x *LogHold) String() string {
 func (*LogHold) ProtoMessage() {}
 
 func (x *LogHold) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7721,7 +8251,7 @@ func (x *LogHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogHold.ProtoReflect.Descriptor instead.
 func (*LogHold) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *LogHold) GetMember() string {
@@ -7756,7 +8286,7 @@ type AlarmDetail struct {
 
 func (x *AlarmDetail) Reset() {
 	*x = AlarmDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7768,7 +8298,7 @@ func (x *AlarmDetail) String() string {
 func (*AlarmDetail) ProtoMessage() {}
 
 func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7781,7 +8311,7 @@ func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlarmDetail.ProtoReflect.Descriptor instead.
 func (*AlarmDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *AlarmDetail) GetAlarm() string {
@@ -7810,7 +8340,7 @@ type HeldBack struct {
 
 func (x *HeldBack) Reset() {
 	*x = HeldBack{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7822,7 +8352,7 @@ func (x *HeldBack) String() string {
 func (*HeldBack) ProtoMessage() {}
 
 func (x *HeldBack) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7835,7 +8365,7 @@ func (x *HeldBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldBack.ProtoReflect.Descriptor instead.
 func (*HeldBack) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *HeldBack) GetEntry() string {
@@ -7865,7 +8395,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7877,7 +8407,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7890,7 +8420,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *Limit) GetName() string {
@@ -7926,7 +8456,7 @@ type Tier struct {
 
 func (x *Tier) Reset() {
 	*x = Tier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7938,7 +8468,7 @@ func (x *Tier) String() string {
 func (*Tier) ProtoMessage() {}
 
 func (x *Tier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7951,7 +8481,7 @@ func (x *Tier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tier.ProtoReflect.Descriptor instead.
 func (*Tier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *Tier) GetWidth() string {
@@ -7996,7 +8526,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8008,7 +8538,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8021,7 +8551,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Member) GetId() string {
@@ -8116,7 +8646,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8128,7 +8658,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8141,7 +8671,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *JoinRequest) GetId() string {
@@ -8213,7 +8743,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8225,7 +8755,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8238,7 +8768,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -8278,7 +8808,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8290,7 +8820,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8303,7 +8833,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *RemoveRequest) GetId() string {
@@ -8321,7 +8851,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8333,7 +8863,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8346,7 +8876,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
 }
 
 type TransferRequest struct {
@@ -8359,7 +8889,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8371,7 +8901,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8384,7 +8914,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *TransferRequest) GetId() string {
@@ -8403,7 +8933,7 @@ type TransferResponse struct {
 
 func (x *TransferResponse) Reset() {
 	*x = TransferResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8415,7 +8945,7 @@ func (x *TransferResponse) String() string {
 func (*TransferResponse) ProtoMessage() {}
 
 func (x *TransferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8428,7 +8958,7 @@ func (x *TransferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferResponse.ProtoReflect.Descriptor instead.
 func (*TransferResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *TransferResponse) GetLeaderId() string {
@@ -8446,7 +8976,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8458,7 +8988,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8471,7 +9001,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
 }
 
 type TokensResponse struct {
@@ -8484,7 +9014,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8496,7 +9026,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8509,7 +9039,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *TokensResponse) GetTokens() []*Token {
@@ -8542,7 +9072,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8554,7 +9084,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8567,7 +9097,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *Token) GetName() string {
@@ -8635,7 +9165,7 @@ type SetTokenRequest struct {
 
 func (x *SetTokenRequest) Reset() {
 	*x = SetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8647,7 +9177,7 @@ func (x *SetTokenRequest) String() string {
 func (*SetTokenRequest) ProtoMessage() {}
 
 func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8660,7 +9190,7 @@ func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTokenRequest.ProtoReflect.Descriptor instead.
 func (*SetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *SetTokenRequest) GetToken() *Token {
@@ -8702,7 +9232,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8714,7 +9244,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8727,7 +9257,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *RevokeTokenRequest) GetName() string {
@@ -8752,7 +9282,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8764,7 +9294,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8777,7 +9307,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
 }
 
 type PeerExportRequest struct {
@@ -8800,7 +9330,7 @@ type PeerExportRequest struct {
 
 func (x *PeerExportRequest) Reset() {
 	*x = PeerExportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8812,7 +9342,7 @@ func (x *PeerExportRequest) String() string {
 func (*PeerExportRequest) ProtoMessage() {}
 
 func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8825,7 +9355,7 @@ func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportRequest.ProtoReflect.Descriptor instead.
 func (*PeerExportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *PeerExportRequest) GetBody() []byte {
@@ -8883,7 +9413,7 @@ type PeerExportResponse struct {
 
 func (x *PeerExportResponse) Reset() {
 	*x = PeerExportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8895,7 +9425,7 @@ func (x *PeerExportResponse) String() string {
 func (*PeerExportResponse) ProtoMessage() {}
 
 func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8908,7 +9438,7 @@ func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportResponse.ProtoReflect.Descriptor instead.
 func (*PeerExportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *PeerExportResponse) GetBody() []byte {
@@ -8939,7 +9469,7 @@ type PeerRefusal struct {
 
 func (x *PeerRefusal) Reset() {
 	*x = PeerRefusal{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8951,7 +9481,7 @@ func (x *PeerRefusal) String() string {
 func (*PeerRefusal) ProtoMessage() {}
 
 func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8964,7 +9494,7 @@ func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerRefusal.ProtoReflect.Descriptor instead.
 func (*PeerRefusal) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *PeerRefusal) GetReason() string {
@@ -9005,7 +9535,7 @@ type PeerResetTokenRequest struct {
 
 func (x *PeerResetTokenRequest) Reset() {
 	*x = PeerResetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9017,7 +9547,7 @@ func (x *PeerResetTokenRequest) String() string {
 func (*PeerResetTokenRequest) ProtoMessage() {}
 
 func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9030,7 +9560,7 @@ func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenRequest.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *PeerResetTokenRequest) GetName() string {
@@ -9055,7 +9585,7 @@ type PeerResetTokenResponse struct {
 
 func (x *PeerResetTokenResponse) Reset() {
 	*x = PeerResetTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9067,7 +9597,7 @@ func (x *PeerResetTokenResponse) String() string {
 func (*PeerResetTokenResponse) ProtoMessage() {}
 
 func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9080,7 +9610,7 @@ func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenResponse.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
 }
 
 type RetentionRequest struct {
@@ -9094,7 +9624,7 @@ type RetentionRequest struct {
 
 func (x *RetentionRequest) Reset() {
 	*x = RetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9106,7 +9636,7 @@ func (x *RetentionRequest) String() string {
 func (*RetentionRequest) ProtoMessage() {}
 
 func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9119,7 +9649,7 @@ func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *RetentionRequest) GetRetention() string {
@@ -9139,7 +9669,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9151,7 +9681,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9164,7 +9694,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *SetRetentionRequest) GetRetention() string {
@@ -9184,7 +9714,7 @@ type RetentionResponse struct {
 
 func (x *RetentionResponse) Reset() {
 	*x = RetentionResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9196,7 +9726,7 @@ func (x *RetentionResponse) String() string {
 func (*RetentionResponse) ProtoMessage() {}
 
 func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9209,7 +9739,7 @@ func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionResponse.ProtoReflect.Descriptor instead.
 func (*RetentionResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *RetentionResponse) GetTiers() []*KeptTier {
@@ -9233,7 +9763,7 @@ type RetentionRule struct {
 
 func (x *RetentionRule) Reset() {
 	*x = RetentionRule{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9245,7 +9775,7 @@ func (x *RetentionRule) String() string {
 func (*RetentionRule) ProtoMessage() {}
 
 func (x *RetentionRule) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9258,7 +9788,7 @@ func (x *RetentionRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRule.ProtoReflect.Descriptor instead.
 func (*RetentionRule) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *RetentionRule) GetPattern() string {
@@ -9285,7 +9815,7 @@ type RetentionRulesRequest struct {
 
 func (x *RetentionRulesRequest) Reset() {
 	*x = RetentionRulesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9297,7 +9827,7 @@ func (x *RetentionRulesRequest) String() string {
 func (*RetentionRulesRequest) ProtoMessage() {}
 
 func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9310,7 +9840,7 @@ func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRulesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *RetentionRulesRequest) GetPreview() *RetentionRule {
@@ -9329,7 +9859,7 @@ type SetRetentionRuleRequest struct {
 
 func (x *SetRetentionRuleRequest) Reset() {
 	*x = SetRetentionRuleRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9341,7 +9871,7 @@ func (x *SetRetentionRuleRequest) String() string {
 func (*SetRetentionRuleRequest) ProtoMessage() {}
 
 func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9354,7 +9884,7 @@ func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRuleRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRuleRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *SetRetentionRuleRequest) GetRule() *RetentionRule {
@@ -9378,7 +9908,7 @@ type RetentionRulesResponse struct {
 
 func (x *RetentionRulesResponse) Reset() {
 	*x = RetentionRulesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9390,7 +9920,7 @@ func (x *RetentionRulesResponse) String() string {
 func (*RetentionRulesResponse) ProtoMessage() {}
 
 func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9403,7 +9933,7 @@ func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesResponse.ProtoReflect.Descriptor instead.
 func (*RetentionRulesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *RetentionRulesResponse) GetRules() []*RetentionRule {
@@ -9444,7 +9974,7 @@ type NameRetention struct {
 
 func (x *NameRetention) Reset() {
 	*x = NameRetention{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9456,7 +9986,7 @@ func (x *NameRetention) String() string {
 func (*NameRetention) ProtoMessage() {}
 
 func (x *NameRetention) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9469,7 +9999,7 @@ func (x *NameRetention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameRetention.ProtoReflect.Descriptor instead.
 func (*NameRetention) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *NameRetention) GetName() string {
@@ -9528,7 +10058,7 @@ type KeptTier struct {
 
 func (x *KeptTier) Reset() {
 	*x = KeptTier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9540,7 +10070,7 @@ func (x *KeptTier) String() string {
 func (*KeptTier) ProtoMessage() {}
 
 func (x *KeptTier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9553,7 +10083,7 @@ func (x *KeptTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptTier.ProtoReflect.Descriptor instead.
 func (*KeptTier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *KeptTier) GetWidth() string {
@@ -9627,7 +10157,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9639,7 +10169,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9652,7 +10182,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
 }
 
 type ClockResponse struct {
@@ -9674,7 +10204,7 @@ type ClockResponse struct {
 
 func (x *ClockResponse) Reset() {
 	*x = ClockResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9686,7 +10216,7 @@ func (x *ClockResponse) String() string {
 func (*ClockResponse) ProtoMessage() {}
 
 func (x *ClockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9699,7 +10229,7 @@ func (x *ClockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockResponse.ProtoReflect.Descriptor instead.
 func (*ClockResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *ClockResponse) GetClock() *timestamppb.Timestamp {
@@ -9745,7 +10275,7 @@ type AcceptClockRequest struct {
 
 func (x *AcceptClockRequest) Reset() {
 	*x = AcceptClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9757,7 +10287,7 @@ func (x *AcceptClockRequest) String() string {
 func (*AcceptClockRequest) ProtoMessage() {}
 
 func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9770,7 +10300,7 @@ func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
 }
 
 type SetClockRequest struct {
@@ -9783,7 +10313,7 @@ type SetClockRequest struct {
 
 func (x *SetClockRequest) Reset() {
 	*x = SetClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9795,7 +10325,7 @@ func (x *SetClockRequest) String() string {
 func (*SetClockRequest) ProtoMessage() {}
 
 func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9808,7 +10338,7 @@ func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClockRequest.ProtoReflect.Descriptor instead.
 func (*SetClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *SetClockRequest) GetTime() string {
@@ -9826,7 +10356,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9838,7 +10368,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9851,7 +10381,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
 }
 
 type VerifyResponse struct {
@@ -9866,7 +10396,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9878,7 +10408,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9891,7 +10421,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *VerifyResponse) GetId() string {
@@ -9917,7 +10447,7 @@ type VerificationRequest struct {
 
 func (x *VerificationRequest) Reset() {
 	*x = VerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9929,7 +10459,7 @@ func (x *VerificationRequest) String() string {
 func (*VerificationRequest) ProtoMessage() {}
 
 func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9942,7 +10472,7 @@ func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationRequest.ProtoReflect.Descriptor instead.
 func (*VerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *VerificationRequest) GetId() string {
@@ -9967,7 +10497,7 @@ type VerificationResponse struct {
 
 func (x *VerificationResponse) Reset() {
 	*x = VerificationResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9979,7 +10509,7 @@ func (x *VerificationResponse) String() string {
 func (*VerificationResponse) ProtoMessage() {}
 
 func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9992,7 +10522,7 @@ func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationResponse.ProtoReflect.Descriptor instead.
 func (*VerificationResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *VerificationResponse) GetId() string {
@@ -10055,7 +10585,7 @@ type MemberVerification struct {
 
 func (x *MemberVerification) Reset() {
 	*x = MemberVerification{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10067,7 +10597,7 @@ func (x *MemberVerification) String() string {
 func (*MemberVerification) ProtoMessage() {}
 
 func (x *MemberVerification) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10080,7 +10610,7 @@ func (x *MemberVerification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberVerification.ProtoReflect.Descriptor instead.
 func (*MemberVerification) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *MemberVerification) GetId() string {
@@ -10193,7 +10723,7 @@ type DamagedRecord struct {
 
 func (x *DamagedRecord) Reset() {
 	*x = DamagedRecord{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10205,7 +10735,7 @@ func (x *DamagedRecord) String() string {
 func (*DamagedRecord) ProtoMessage() {}
 
 func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10218,7 +10748,7 @@ func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRecord.ProtoReflect.Descriptor instead.
 func (*DamagedRecord) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *DamagedRecord) GetTable() string {
@@ -10253,7 +10783,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10265,7 +10795,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10278,7 +10808,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *CompactRequest) GetRun() uint64 {
@@ -10311,7 +10841,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10323,7 +10853,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10336,7 +10866,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *CompactResponse) GetId() string {
@@ -10405,7 +10935,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10417,7 +10947,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10430,7 +10960,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *BackupRequest) GetRead() string {
@@ -10453,7 +10983,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10465,7 +10995,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10478,7 +11008,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *BackupResponse) GetHead() *BackupHead {
@@ -10519,7 +11049,7 @@ type BackupHead struct {
 
 func (x *BackupHead) Reset() {
 	*x = BackupHead{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10531,7 +11061,7 @@ func (x *BackupHead) String() string {
 func (*BackupHead) ProtoMessage() {}
 
 func (x *BackupHead) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10544,7 +11074,7 @@ func (x *BackupHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHead.ProtoReflect.Descriptor instead.
 func (*BackupHead) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *BackupHead) GetId() string {
@@ -10592,7 +11122,7 @@ type BackupEnd struct {
 
 func (x *BackupEnd) Reset() {
 	*x = BackupEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10604,7 +11134,7 @@ func (x *BackupEnd) String() string {
 func (*BackupEnd) ProtoMessage() {}
 
 func (x *BackupEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10617,7 +11147,7 @@ func (x *BackupEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupEnd.ProtoReflect.Descriptor instead.
 func (*BackupEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *BackupEnd) GetSha256() []byte {
@@ -10639,7 +11169,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10651,7 +11181,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10664,7 +11194,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *UsageRequest) GetPattern() string {
@@ -10697,7 +11227,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10709,7 +11239,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10722,7 +11252,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *UsageResponse) GetId() string {
@@ -10776,7 +11306,7 @@ type NameUsage struct {
 
 func (x *NameUsage) Reset() {
 	*x = NameUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10788,7 +11318,7 @@ func (x *NameUsage) String() string {
 func (*NameUsage) ProtoMessage() {}
 
 func (x *NameUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10801,7 +11331,7 @@ func (x *NameUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameUsage.ProtoReflect.Descriptor instead.
 func (*NameUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *NameUsage) GetName() string {
@@ -10893,7 +11423,7 @@ type MemberUsage struct {
 
 func (x *MemberUsage) Reset() {
 	*x = MemberUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10905,7 +11435,7 @@ func (x *MemberUsage) String() string {
 func (*MemberUsage) ProtoMessage() {}
 
 func (x *MemberUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10918,7 +11448,7 @@ func (x *MemberUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberUsage.ProtoReflect.Descriptor instead.
 func (*MemberUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *MemberUsage) GetFileBytes() int64 {
@@ -11006,7 +11536,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11018,7 +11548,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11031,7 +11561,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -11137,7 +11667,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11149,7 +11679,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11162,7 +11692,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -11285,7 +11815,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11297,7 +11827,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11310,7 +11840,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -11358,7 +11888,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11370,7 +11900,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11383,7 +11913,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -11429,7 +11959,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11441,7 +11971,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11454,7 +11984,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -11586,7 +12116,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11598,7 +12128,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11611,7 +12141,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -11742,7 +12272,7 @@ type LaterEpoch struct {
 
 func (x *LaterEpoch) Reset() {
 	*x = LaterEpoch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11754,7 +12284,7 @@ func (x *LaterEpoch) String() string {
 func (*LaterEpoch) ProtoMessage() {}
 
 func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11767,7 +12297,7 @@ func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LaterEpoch.ProtoReflect.Descriptor instead.
 func (*LaterEpoch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *LaterEpoch) GetHistory() string {
@@ -11832,7 +12362,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11844,7 +12374,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11857,7 +12387,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -11896,7 +12426,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11908,7 +12438,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11921,7 +12451,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -11984,7 +12514,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11996,7 +12526,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12009,7 +12539,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -12126,7 +12656,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12138,7 +12668,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12151,7 +12681,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -12175,7 +12705,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12187,7 +12717,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12200,7 +12730,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -12263,7 +12793,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12275,7 +12805,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12288,7 +12818,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -12377,7 +12907,7 @@ type Hint struct {
 
 func (x *Hint) Reset() {
 	*x = Hint{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12389,7 +12919,7 @@ func (x *Hint) String() string {
 func (*Hint) ProtoMessage() {}
 
 func (x *Hint) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12402,7 +12932,7 @@ func (x *Hint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hint.ProtoReflect.Descriptor instead.
 func (*Hint) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *Hint) GetGiven() string {
@@ -12522,7 +13052,7 @@ type HintCondition struct {
 
 func (x *HintCondition) Reset() {
 	*x = HintCondition{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12534,7 +13064,7 @@ func (x *HintCondition) String() string {
 func (*HintCondition) ProtoMessage() {}
 
 func (x *HintCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12547,7 +13077,7 @@ func (x *HintCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintCondition.ProtoReflect.Descriptor instead.
 func (*HintCondition) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *HintCondition) GetLabel() string {
@@ -12583,7 +13113,7 @@ type SendersRequest struct {
 
 func (x *SendersRequest) Reset() {
 	*x = SendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12595,7 +13125,7 @@ func (x *SendersRequest) String() string {
 func (*SendersRequest) ProtoMessage() {}
 
 func (x *SendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12608,7 +13138,7 @@ func (x *SendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersRequest.ProtoReflect.Descriptor instead.
 func (*SendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *SendersRequest) GetName() string {
@@ -12639,7 +13169,7 @@ type SendersResponse struct {
 
 func (x *SendersResponse) Reset() {
 	*x = SendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12651,7 +13181,7 @@ func (x *SendersResponse) String() string {
 func (*SendersResponse) ProtoMessage() {}
 
 func (x *SendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12664,7 +13194,7 @@ func (x *SendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersResponse.ProtoReflect.Descriptor instead.
 func (*SendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
@@ -12723,7 +13253,7 @@ type SenderOutcome struct {
 
 func (x *SenderOutcome) Reset() {
 	*x = SenderOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12735,7 +13265,7 @@ func (x *SenderOutcome) String() string {
 func (*SenderOutcome) ProtoMessage() {}
 
 func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12748,7 +13278,7 @@ func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SenderOutcome.ProtoReflect.Descriptor instead.
 func (*SenderOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *SenderOutcome) GetName() string {
@@ -12863,7 +13393,7 @@ type SendersMember struct {
 
 func (x *SendersMember) Reset() {
 	*x = SendersMember{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12875,7 +13405,7 @@ func (x *SendersMember) String() string {
 func (*SendersMember) ProtoMessage() {}
 
 func (x *SendersMember) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12888,7 +13418,7 @@ func (x *SendersMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersMember.ProtoReflect.Descriptor instead.
 func (*SendersMember) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *SendersMember) GetId() string {
@@ -12925,7 +13455,7 @@ type PeerSendersRequest struct {
 
 func (x *PeerSendersRequest) Reset() {
 	*x = PeerSendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12937,7 +13467,7 @@ func (x *PeerSendersRequest) String() string {
 func (*PeerSendersRequest) ProtoMessage() {}
 
 func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12950,7 +13480,7 @@ func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersRequest.ProtoReflect.Descriptor instead.
 func (*PeerSendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *PeerSendersRequest) GetClusterId() string {
@@ -12984,7 +13514,7 @@ type PeerSendersResponse struct {
 
 func (x *PeerSendersResponse) Reset() {
 	*x = PeerSendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12996,7 +13526,7 @@ func (x *PeerSendersResponse) String() string {
 func (*PeerSendersResponse) ProtoMessage() {}
 
 func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13009,7 +13539,7 @@ func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersResponse.ProtoReflect.Descriptor instead.
 func (*PeerSendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *PeerSendersResponse) GetOutcomes() []*SenderOutcome {
@@ -13059,7 +13589,7 @@ type ChangesRequest struct {
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13071,7 +13601,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13084,7 +13614,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *ChangesRequest) GetNames() []string {
@@ -13214,7 +13744,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13226,7 +13756,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13239,7 +13769,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *ChangesResponse) GetChanges() []*MetricChange {
@@ -13376,7 +13906,7 @@ type Disruption struct {
 
 func (x *Disruption) Reset() {
 	*x = Disruption{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13388,7 +13918,7 @@ func (x *Disruption) String() string {
 func (*Disruption) ProtoMessage() {}
 
 func (x *Disruption) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13401,7 +13931,7 @@ func (x *Disruption) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disruption.ProtoReflect.Descriptor instead.
 func (*Disruption) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *Disruption) GetName() string {
@@ -13495,7 +14025,7 @@ type Requests struct {
 
 func (x *Requests) Reset() {
 	*x = Requests{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13507,7 +14037,7 @@ func (x *Requests) String() string {
 func (*Requests) ProtoMessage() {}
 
 func (x *Requests) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13520,7 +14050,7 @@ func (x *Requests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requests.ProtoReflect.Descriptor instead.
 func (*Requests) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *Requests) GetFrom() *timestamppb.Timestamp {
@@ -13585,7 +14115,7 @@ type MetricChange struct {
 
 func (x *MetricChange) Reset() {
 	*x = MetricChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13597,7 +14127,7 @@ func (x *MetricChange) String() string {
 func (*MetricChange) ProtoMessage() {}
 
 func (x *MetricChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13610,7 +14140,7 @@ func (x *MetricChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricChange.ProtoReflect.Descriptor instead.
 func (*MetricChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *MetricChange) GetName() string {
@@ -13725,7 +14255,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13737,7 +14267,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13750,7 +14280,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *Period) GetFrom() *timestamppb.Timestamp {
@@ -13893,7 +14423,49 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x06number\x18\v \x01(\x04R\x06number\"G\n" +
 	"\x11AddValuesResponse\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x04R\x05count\x12\x1c\n" +
-	"\tduplicate\x18\x02 \x01(\bR\tduplicate\"\xde\a\n" +
+	"\tduplicate\x18\x02 \x01(\bR\tduplicate\"\x86\x01\n" +
+	"\x11PlanImportRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04from\x18\x02 \x01(\x03R\x04from\x12\x0e\n" +
+	"\x02to\x18\x03 \x01(\x03R\x02to\x12#\n" +
+	"\rseries_hashes\x18\x04 \x01(\fR\fseriesHashes\x12\x14\n" +
+	"\x05token\x18\x05 \x01(\tR\x05token\"\xee\x02\n" +
+	"\x12PlanImportResponse\x12\x1d\n" +
+	"\n" +
+	"node_label\x18\x01 \x01(\tR\tnodeLabel\x12%\n" +
+	"\x0ereplica_labels\x18\x02 \x03(\tR\rreplicaLabels\x12#\n" +
+	"\rmerged_labels\x18\x03 \x03(\tR\fmergedLabels\x12'\n" +
+	"\x0fignores_classic\x18\x04 \x01(\bR\x0eignoresClassic\x12/\n" +
+	"\askipped\x18\x05 \x01(\v2\x15.dmt.v1.ImportOutcomeR\askipped\x12 \n" +
+	"\fbase_width_s\x18\x06 \x01(\x03R\n" +
+	"baseWidthS\x12\x1b\n" +
+	"\tkept_from\x18\a \x01(\x03R\bkeptFrom\x12(\n" +
+	"\x10has_other_series\x18\b \x01(\bR\x0ehasOtherSeries\x12*\n" +
+	"\x11other_series_from\x18\t \x01(\x03R\x0fotherSeriesFrom\"\xb0\x01\n" +
+	"\rImportRequest\x12\x12\n" +
+	"\x04from\x18\x01 \x01(\x03R\x04from\x12\x0e\n" +
+	"\x02to\x18\x02 \x01(\x03R\x02to\x12#\n" +
+	"\rwrite_request\x18\x03 \x01(\fR\fwriteRequest\x12\x17\n" +
+	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12'\n" +
+	"\x0finclude_deleted\x18\x05 \x01(\bR\x0eincludeDeleted\x12\x14\n" +
+	"\x05token\x18\x06 \x01(\tR\x05token\"\xa6\x01\n" +
+	"\x0eImportResponse\x12\x12\n" +
+	"\x04busy\x18\x01 \x01(\tR\x04busy\x12\x16\n" +
+	"\x06points\x18\x02 \x01(\x04R\x06points\x12\x16\n" +
+	"\x06values\x18\x03 \x01(\x04R\x06values\x12\x1d\n" +
+	"\n" +
+	"disk_bytes\x18\x04 \x01(\x04R\tdiskBytes\x121\n" +
+	"\boutcomes\x18\x05 \x03(\v2\x15.dmt.v1.ImportOutcomeR\boutcomes\"q\n" +
+	"\rImportOutcome\x12\x18\n" +
+	"\aoutcome\x18\x01 \x01(\tR\aoutcome\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x16\n" +
+	"\x06remedy\x18\x03 \x01(\tR\x06remedy\x12\x16\n" +
+	"\x06points\x18\x04 \x01(\x04R\x06points\"\x13\n" +
+	"\x11ImportLoadRequest\"i\n" +
+	"\x12ImportLoadResponse\x12#\n" +
+	"\rapplied_index\x18\x01 \x01(\x04R\fappliedIndex\x12\x12\n" +
+	"\x04busy\x18\x02 \x01(\bR\x04busy\x12\x1a\n" +
+	"\barchives\x18\x03 \x01(\bR\barchives\"\xde\a\n" +
 	"\fQueryRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -15077,7 +15649,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x02to\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02to\x12\x14\n" +
 	"\x05count\x18\x03 \x01(\x04R\x05count\x120\n" +
 	"\x06median\x18\x04 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x06median\x12*\n" +
-	"\x03p99\x18\x05 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x03p992\x9b\x14\n" +
+	"\x03p99\x18\x05 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x03p992\x99\x15\n" +
 	"\aTracker\x127\n" +
 	"\x06Ingest\x12\x15.dmt.v1.IngestRequest\x1a\x16.dmt.v1.IngestResponse\x12@\n" +
 	"\tAddValues\x12\x18.dmt.v1.AddValuesRequest\x1a\x19.dmt.v1.AddValuesResponse\x129\n" +
@@ -15096,7 +15668,10 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\vQuarantines\x12\x1a.dmt.v1.QuarantinesRequest\x1a\x1b.dmt.v1.QuarantinesResponse\"\x03\x90\x02\x01\x12?\n" +
 	"\aSenders\x12\x16.dmt.v1.SendersRequest\x1a\x17.dmt.v1.SendersResponse\"\x03\x90\x02\x01\x12?\n" +
 	"\aSettled\x12\x16.dmt.v1.SettledRequest\x1a\x17.dmt.v1.SettledResponse\"\x03\x90\x02\x01\x12L\n" +
-	"\rHandInStreams\x12\x1c.dmt.v1.HandInStreamsRequest\x1a\x1d.dmt.v1.HandInStreamsResponse\x12B\n" +
+	"\rHandInStreams\x12\x1c.dmt.v1.HandInStreamsRequest\x1a\x1d.dmt.v1.HandInStreamsResponse\x12C\n" +
+	"\n" +
+	"PlanImport\x12\x19.dmt.v1.PlanImportRequest\x1a\x1a.dmt.v1.PlanImportResponse\x127\n" +
+	"\x06Import\x12\x15.dmt.v1.ImportRequest\x1a\x16.dmt.v1.ImportResponse\x12B\n" +
 	"\bOutliers\x12\x17.dmt.v1.OutliersRequest\x1a\x18.dmt.v1.OutliersResponse\"\x03\x90\x02\x01\x12?\n" +
 	"\aExplain\x12\x16.dmt.v1.ExplainRequest\x1a\x17.dmt.v1.ExplainResponse\"\x03\x90\x02\x01\x12?\n" +
 	"\aChanges\x12\x16.dmt.v1.ChangesRequest\x1a\x17.dmt.v1.ChangesResponse\"\x03\x90\x02\x01\x12<\n" +
@@ -15119,7 +15694,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fSharedSeries\x12\x1b.dmt.v1.SharedSeriesRequest\x1a\x1c.dmt.v1.SharedSeriesResponse\"\x03\x90\x02\x01\x129\n" +
 	"\x05Usage\x12\x14.dmt.v1.UsageRequest\x1a\x15.dmt.v1.UsageResponse\"\x03\x90\x02\x01\x12:\n" +
 	"\aCompact\x12\x16.dmt.v1.CompactRequest\x1a\x17.dmt.v1.CompactResponse\x12>\n" +
-	"\x06Backup\x12\x15.dmt.v1.BackupRequest\x1a\x16.dmt.v1.BackupResponse\"\x03\x90\x02\x010\x012\xa0\x04\n" +
+	"\x06Backup\x12\x15.dmt.v1.BackupRequest\x1a\x16.dmt.v1.BackupResponse\"\x03\x90\x02\x010\x012\xe5\x04\n" +
 	"\x04Peer\x124\n" +
 	"\x05Hello\x12\x14.dmt.v1.HelloRequest\x1a\x15.dmt.v1.HelloResponse\x12@\n" +
 	"\tHeartbeat\x12\x18.dmt.v1.HeartbeatRequest\x1a\x19.dmt.v1.HeartbeatResponse\x12@\n" +
@@ -15129,7 +15704,9 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x06Export\x12\x19.dmt.v1.PeerExportRequest\x1a\x1a.dmt.v1.PeerExportResponse\x12K\n" +
 	"\n" +
 	"ResetToken\x12\x1d.dmt.v1.PeerResetTokenRequest\x1a\x1e.dmt.v1.PeerResetTokenResponse\x12B\n" +
-	"\aSenders\x12\x1a.dmt.v1.PeerSendersRequest\x1a\x1b.dmt.v1.PeerSendersResponseBEZCgithub.com/distributed-median-tracker/dmt/internal/api/dmt/v1;dmtv1b\x06proto3"
+	"\aSenders\x12\x1a.dmt.v1.PeerSendersRequest\x1a\x1b.dmt.v1.PeerSendersResponse\x12C\n" +
+	"\n" +
+	"ImportLoad\x12\x19.dmt.v1.ImportLoadRequest\x1a\x1a.dmt.v1.ImportLoadResponseBEZCgithub.com/distributed-median-tracker/dmt/internal/api/dmt/v1;dmtv1b\x06proto3"
 
 var (
 	file_dmt_v1_tracker_proto_rawDescOnce sync.Once
@@ -15144,7 +15721,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 169)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 176)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -15167,165 +15744,172 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*StreamMemory)(nil),            // 18: dmt.v1.StreamMemory
 	(*AddValuesRequest)(nil),        // 19: dmt.v1.AddValuesRequest
 	(*AddValuesResponse)(nil),       // 20: dmt.v1.AddValuesResponse
-	(*QueryRequest)(nil),            // 21: dmt.v1.QueryRequest
-	(*QueryResponse)(nil),           // 22: dmt.v1.QueryResponse
-	(*Calendar)(nil),                // 23: dmt.v1.Calendar
-	(*NodeMatches)(nil),             // 24: dmt.v1.NodeMatches
-	(*NodeMatch)(nil),               // 25: dmt.v1.NodeMatch
-	(*MatchNodesRequest)(nil),       // 26: dmt.v1.MatchNodesRequest
-	(*MatchNodesResponse)(nil),      // 27: dmt.v1.MatchNodesResponse
-	(*QueryStreamResponse)(nil),     // 28: dmt.v1.QueryStreamResponse
-	(*QueryStreamEnd)(nil),          // 29: dmt.v1.QueryStreamEnd
-	(*Completeness)(nil),            // 30: dmt.v1.Completeness
-	(*ReplacedNodes)(nil),           // 31: dmt.v1.ReplacedNodes
-	(*MissingNode)(nil),             // 32: dmt.v1.MissingNode
-	(*Result)(nil),                  // 33: dmt.v1.Result
-	(*Extremes)(nil),                // 34: dmt.v1.Extremes
-	(*Resolutions)(nil),             // 35: dmt.v1.Resolutions
-	(*Resolution)(nil),              // 36: dmt.v1.Resolution
-	(*Votes)(nil),                   // 37: dmt.v1.Votes
-	(*Shape)(nil),                   // 38: dmt.v1.Shape
-	(*RangeCount)(nil),              // 39: dmt.v1.RangeCount
-	(*StatEstimate)(nil),            // 40: dmt.v1.StatEstimate
-	(*Histogram)(nil),               // 41: dmt.v1.Histogram
-	(*BinCount)(nil),                // 42: dmt.v1.BinCount
-	(*QuantileEstimate)(nil),        // 43: dmt.v1.QuantileEstimate
-	(*WatchRequest)(nil),            // 44: dmt.v1.WatchRequest
-	(*WatchResponse)(nil),           // 45: dmt.v1.WatchResponse
-	(*MetricsRequest)(nil),          // 46: dmt.v1.MetricsRequest
-	(*MetricsResponse)(nil),         // 47: dmt.v1.MetricsResponse
-	(*LabelSetMatch)(nil),           // 48: dmt.v1.LabelSetMatch
-	(*LabelSetCount)(nil),           // 49: dmt.v1.LabelSetCount
-	(*MetricInfo)(nil),              // 50: dmt.v1.MetricInfo
-	(*NodesRequest)(nil),            // 51: dmt.v1.NodesRequest
-	(*NodesResponse)(nil),           // 52: dmt.v1.NodesResponse
-	(*NodeInfo)(nil),                // 53: dmt.v1.NodeInfo
-	(*SketchesRequest)(nil),         // 54: dmt.v1.SketchesRequest
-	(*SketchesResponse)(nil),        // 55: dmt.v1.SketchesResponse
-	(*BucketSketch)(nil),            // 56: dmt.v1.BucketSketch
-	(*DeleteRequest)(nil),           // 57: dmt.v1.DeleteRequest
-	(*DeleteResponse)(nil),          // 58: dmt.v1.DeleteResponse
-	(*LostResolution)(nil),          // 59: dmt.v1.LostResolution
-	(*QuarantineRequest)(nil),       // 60: dmt.v1.QuarantineRequest
-	(*QuarantineResponse)(nil),      // 61: dmt.v1.QuarantineResponse
-	(*QuarantinesRequest)(nil),      // 62: dmt.v1.QuarantinesRequest
-	(*QuarantinesResponse)(nil),     // 63: dmt.v1.QuarantinesResponse
-	(*QuarantineInfo)(nil),          // 64: dmt.v1.QuarantineInfo
-	(*OutliersRequest)(nil),         // 65: dmt.v1.OutliersRequest
-	(*OutliersResponse)(nil),        // 66: dmt.v1.OutliersResponse
-	(*Outlier)(nil),                 // 67: dmt.v1.Outlier
-	(*Interval)(nil),                // 68: dmt.v1.Interval
-	(*ExplainRequest)(nil),          // 69: dmt.v1.ExplainRequest
-	(*ExplainResponse)(nil),         // 70: dmt.v1.ExplainResponse
-	(*ComparedWindow)(nil),          // 71: dmt.v1.ComparedWindow
-	(*Cause)(nil),                   // 72: dmt.v1.Cause
-	(*Mover)(nil),                   // 73: dmt.v1.Mover
-	(*QuantileChange)(nil),          // 74: dmt.v1.QuantileChange
-	(*Comparison)(nil),              // 75: dmt.v1.Comparison
-	(*Portion)(nil),                 // 76: dmt.v1.Portion
-	(*StatusRequest)(nil),           // 77: dmt.v1.StatusRequest
-	(*StatusResponse)(nil),          // 78: dmt.v1.StatusResponse
-	(*GatewayStatus)(nil),           // 79: dmt.v1.GatewayStatus
-	(*ClusterStatus)(nil),           // 80: dmt.v1.ClusterStatus
-	(*SharedSeriesRequest)(nil),     // 81: dmt.v1.SharedSeriesRequest
-	(*SharedSeriesResponse)(nil),    // 82: dmt.v1.SharedSeriesResponse
-	(*SharedSeries)(nil),            // 83: dmt.v1.SharedSeries
-	(*LogHold)(nil),                 // 84: dmt.v1.LogHold
-	(*AlarmDetail)(nil),             // 85: dmt.v1.AlarmDetail
-	(*HeldBack)(nil),                // 86: dmt.v1.HeldBack
-	(*Limit)(nil),                   // 87: dmt.v1.Limit
-	(*Tier)(nil),                    // 88: dmt.v1.Tier
-	(*Member)(nil),                  // 89: dmt.v1.Member
-	(*JoinRequest)(nil),             // 90: dmt.v1.JoinRequest
-	(*JoinResponse)(nil),            // 91: dmt.v1.JoinResponse
-	(*RemoveRequest)(nil),           // 92: dmt.v1.RemoveRequest
-	(*RemoveResponse)(nil),          // 93: dmt.v1.RemoveResponse
-	(*TransferRequest)(nil),         // 94: dmt.v1.TransferRequest
-	(*TransferResponse)(nil),        // 95: dmt.v1.TransferResponse
-	(*TokensRequest)(nil),           // 96: dmt.v1.TokensRequest
-	(*TokensResponse)(nil),          // 97: dmt.v1.TokensResponse
-	(*Token)(nil),                   // 98: dmt.v1.Token
-	(*SetTokenRequest)(nil),         // 99: dmt.v1.SetTokenRequest
-	(*RevokeTokenRequest)(nil),      // 100: dmt.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),     // 101: dmt.v1.RevokeTokenResponse
-	(*PeerExportRequest)(nil),       // 102: dmt.v1.PeerExportRequest
-	(*PeerExportResponse)(nil),      // 103: dmt.v1.PeerExportResponse
-	(*PeerRefusal)(nil),             // 104: dmt.v1.PeerRefusal
-	(*PeerResetTokenRequest)(nil),   // 105: dmt.v1.PeerResetTokenRequest
-	(*PeerResetTokenResponse)(nil),  // 106: dmt.v1.PeerResetTokenResponse
-	(*RetentionRequest)(nil),        // 107: dmt.v1.RetentionRequest
-	(*SetRetentionRequest)(nil),     // 108: dmt.v1.SetRetentionRequest
-	(*RetentionResponse)(nil),       // 109: dmt.v1.RetentionResponse
-	(*RetentionRule)(nil),           // 110: dmt.v1.RetentionRule
-	(*RetentionRulesRequest)(nil),   // 111: dmt.v1.RetentionRulesRequest
-	(*SetRetentionRuleRequest)(nil), // 112: dmt.v1.SetRetentionRuleRequest
-	(*RetentionRulesResponse)(nil),  // 113: dmt.v1.RetentionRulesResponse
-	(*NameRetention)(nil),           // 114: dmt.v1.NameRetention
-	(*KeptTier)(nil),                // 115: dmt.v1.KeptTier
-	(*ClockRequest)(nil),            // 116: dmt.v1.ClockRequest
-	(*ClockResponse)(nil),           // 117: dmt.v1.ClockResponse
-	(*AcceptClockRequest)(nil),      // 118: dmt.v1.AcceptClockRequest
-	(*SetClockRequest)(nil),         // 119: dmt.v1.SetClockRequest
-	(*VerifyRequest)(nil),           // 120: dmt.v1.VerifyRequest
-	(*VerifyResponse)(nil),          // 121: dmt.v1.VerifyResponse
-	(*VerificationRequest)(nil),     // 122: dmt.v1.VerificationRequest
-	(*VerificationResponse)(nil),    // 123: dmt.v1.VerificationResponse
-	(*MemberVerification)(nil),      // 124: dmt.v1.MemberVerification
-	(*DamagedRecord)(nil),           // 125: dmt.v1.DamagedRecord
-	(*CompactRequest)(nil),          // 126: dmt.v1.CompactRequest
-	(*CompactResponse)(nil),         // 127: dmt.v1.CompactResponse
-	(*BackupRequest)(nil),           // 128: dmt.v1.BackupRequest
-	(*BackupResponse)(nil),          // 129: dmt.v1.BackupResponse
-	(*BackupHead)(nil),              // 130: dmt.v1.BackupHead
-	(*BackupEnd)(nil),               // 131: dmt.v1.BackupEnd
-	(*UsageRequest)(nil),            // 132: dmt.v1.UsageRequest
-	(*UsageResponse)(nil),           // 133: dmt.v1.UsageResponse
-	(*NameUsage)(nil),               // 134: dmt.v1.NameUsage
-	(*MemberUsage)(nil),             // 135: dmt.v1.MemberUsage
-	(*StoredFile)(nil),              // 136: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 137: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 138: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 139: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 140: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 141: dmt.v1.HelloResponse
-	(*LaterEpoch)(nil),              // 142: dmt.v1.LaterEpoch
-	(*EntryMark)(nil),               // 143: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 144: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 145: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 146: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 147: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 148: dmt.v1.ErrorDetail
-	(*Hint)(nil),                    // 149: dmt.v1.Hint
-	(*HintCondition)(nil),           // 150: dmt.v1.HintCondition
-	(*SendersRequest)(nil),          // 151: dmt.v1.SendersRequest
-	(*SendersResponse)(nil),         // 152: dmt.v1.SendersResponse
-	(*SenderOutcome)(nil),           // 153: dmt.v1.SenderOutcome
-	(*SendersMember)(nil),           // 154: dmt.v1.SendersMember
-	(*PeerSendersRequest)(nil),      // 155: dmt.v1.PeerSendersRequest
-	(*PeerSendersResponse)(nil),     // 156: dmt.v1.PeerSendersResponse
-	(*ChangesRequest)(nil),          // 157: dmt.v1.ChangesRequest
-	(*ChangesResponse)(nil),         // 158: dmt.v1.ChangesResponse
-	(*Disruption)(nil),              // 159: dmt.v1.Disruption
-	(*Requests)(nil),                // 160: dmt.v1.Requests
-	(*MetricChange)(nil),            // 161: dmt.v1.MetricChange
-	(*Period)(nil),                  // 162: dmt.v1.Period
-	nil,                             // 163: dmt.v1.Cause.LabelsEntry
-	nil,                             // 164: dmt.v1.Cause.AliasesEntry
-	nil,                             // 165: dmt.v1.Mover.LabelsEntry
-	nil,                             // 166: dmt.v1.Mover.AliasesEntry
-	nil,                             // 167: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 168: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	nil,                             // 169: dmt.v1.Disruption.FailedLabelsEntry
-	(*timestamppb.Timestamp)(nil),   // 170: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 171: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 172: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 173: google.protobuf.Struct
+	(*PlanImportRequest)(nil),       // 21: dmt.v1.PlanImportRequest
+	(*PlanImportResponse)(nil),      // 22: dmt.v1.PlanImportResponse
+	(*ImportRequest)(nil),           // 23: dmt.v1.ImportRequest
+	(*ImportResponse)(nil),          // 24: dmt.v1.ImportResponse
+	(*ImportOutcome)(nil),           // 25: dmt.v1.ImportOutcome
+	(*ImportLoadRequest)(nil),       // 26: dmt.v1.ImportLoadRequest
+	(*ImportLoadResponse)(nil),      // 27: dmt.v1.ImportLoadResponse
+	(*QueryRequest)(nil),            // 28: dmt.v1.QueryRequest
+	(*QueryResponse)(nil),           // 29: dmt.v1.QueryResponse
+	(*Calendar)(nil),                // 30: dmt.v1.Calendar
+	(*NodeMatches)(nil),             // 31: dmt.v1.NodeMatches
+	(*NodeMatch)(nil),               // 32: dmt.v1.NodeMatch
+	(*MatchNodesRequest)(nil),       // 33: dmt.v1.MatchNodesRequest
+	(*MatchNodesResponse)(nil),      // 34: dmt.v1.MatchNodesResponse
+	(*QueryStreamResponse)(nil),     // 35: dmt.v1.QueryStreamResponse
+	(*QueryStreamEnd)(nil),          // 36: dmt.v1.QueryStreamEnd
+	(*Completeness)(nil),            // 37: dmt.v1.Completeness
+	(*ReplacedNodes)(nil),           // 38: dmt.v1.ReplacedNodes
+	(*MissingNode)(nil),             // 39: dmt.v1.MissingNode
+	(*Result)(nil),                  // 40: dmt.v1.Result
+	(*Extremes)(nil),                // 41: dmt.v1.Extremes
+	(*Resolutions)(nil),             // 42: dmt.v1.Resolutions
+	(*Resolution)(nil),              // 43: dmt.v1.Resolution
+	(*Votes)(nil),                   // 44: dmt.v1.Votes
+	(*Shape)(nil),                   // 45: dmt.v1.Shape
+	(*RangeCount)(nil),              // 46: dmt.v1.RangeCount
+	(*StatEstimate)(nil),            // 47: dmt.v1.StatEstimate
+	(*Histogram)(nil),               // 48: dmt.v1.Histogram
+	(*BinCount)(nil),                // 49: dmt.v1.BinCount
+	(*QuantileEstimate)(nil),        // 50: dmt.v1.QuantileEstimate
+	(*WatchRequest)(nil),            // 51: dmt.v1.WatchRequest
+	(*WatchResponse)(nil),           // 52: dmt.v1.WatchResponse
+	(*MetricsRequest)(nil),          // 53: dmt.v1.MetricsRequest
+	(*MetricsResponse)(nil),         // 54: dmt.v1.MetricsResponse
+	(*LabelSetMatch)(nil),           // 55: dmt.v1.LabelSetMatch
+	(*LabelSetCount)(nil),           // 56: dmt.v1.LabelSetCount
+	(*MetricInfo)(nil),              // 57: dmt.v1.MetricInfo
+	(*NodesRequest)(nil),            // 58: dmt.v1.NodesRequest
+	(*NodesResponse)(nil),           // 59: dmt.v1.NodesResponse
+	(*NodeInfo)(nil),                // 60: dmt.v1.NodeInfo
+	(*SketchesRequest)(nil),         // 61: dmt.v1.SketchesRequest
+	(*SketchesResponse)(nil),        // 62: dmt.v1.SketchesResponse
+	(*BucketSketch)(nil),            // 63: dmt.v1.BucketSketch
+	(*DeleteRequest)(nil),           // 64: dmt.v1.DeleteRequest
+	(*DeleteResponse)(nil),          // 65: dmt.v1.DeleteResponse
+	(*LostResolution)(nil),          // 66: dmt.v1.LostResolution
+	(*QuarantineRequest)(nil),       // 67: dmt.v1.QuarantineRequest
+	(*QuarantineResponse)(nil),      // 68: dmt.v1.QuarantineResponse
+	(*QuarantinesRequest)(nil),      // 69: dmt.v1.QuarantinesRequest
+	(*QuarantinesResponse)(nil),     // 70: dmt.v1.QuarantinesResponse
+	(*QuarantineInfo)(nil),          // 71: dmt.v1.QuarantineInfo
+	(*OutliersRequest)(nil),         // 72: dmt.v1.OutliersRequest
+	(*OutliersResponse)(nil),        // 73: dmt.v1.OutliersResponse
+	(*Outlier)(nil),                 // 74: dmt.v1.Outlier
+	(*Interval)(nil),                // 75: dmt.v1.Interval
+	(*ExplainRequest)(nil),          // 76: dmt.v1.ExplainRequest
+	(*ExplainResponse)(nil),         // 77: dmt.v1.ExplainResponse
+	(*ComparedWindow)(nil),          // 78: dmt.v1.ComparedWindow
+	(*Cause)(nil),                   // 79: dmt.v1.Cause
+	(*Mover)(nil),                   // 80: dmt.v1.Mover
+	(*QuantileChange)(nil),          // 81: dmt.v1.QuantileChange
+	(*Comparison)(nil),              // 82: dmt.v1.Comparison
+	(*Portion)(nil),                 // 83: dmt.v1.Portion
+	(*StatusRequest)(nil),           // 84: dmt.v1.StatusRequest
+	(*StatusResponse)(nil),          // 85: dmt.v1.StatusResponse
+	(*GatewayStatus)(nil),           // 86: dmt.v1.GatewayStatus
+	(*ClusterStatus)(nil),           // 87: dmt.v1.ClusterStatus
+	(*SharedSeriesRequest)(nil),     // 88: dmt.v1.SharedSeriesRequest
+	(*SharedSeriesResponse)(nil),    // 89: dmt.v1.SharedSeriesResponse
+	(*SharedSeries)(nil),            // 90: dmt.v1.SharedSeries
+	(*LogHold)(nil),                 // 91: dmt.v1.LogHold
+	(*AlarmDetail)(nil),             // 92: dmt.v1.AlarmDetail
+	(*HeldBack)(nil),                // 93: dmt.v1.HeldBack
+	(*Limit)(nil),                   // 94: dmt.v1.Limit
+	(*Tier)(nil),                    // 95: dmt.v1.Tier
+	(*Member)(nil),                  // 96: dmt.v1.Member
+	(*JoinRequest)(nil),             // 97: dmt.v1.JoinRequest
+	(*JoinResponse)(nil),            // 98: dmt.v1.JoinResponse
+	(*RemoveRequest)(nil),           // 99: dmt.v1.RemoveRequest
+	(*RemoveResponse)(nil),          // 100: dmt.v1.RemoveResponse
+	(*TransferRequest)(nil),         // 101: dmt.v1.TransferRequest
+	(*TransferResponse)(nil),        // 102: dmt.v1.TransferResponse
+	(*TokensRequest)(nil),           // 103: dmt.v1.TokensRequest
+	(*TokensResponse)(nil),          // 104: dmt.v1.TokensResponse
+	(*Token)(nil),                   // 105: dmt.v1.Token
+	(*SetTokenRequest)(nil),         // 106: dmt.v1.SetTokenRequest
+	(*RevokeTokenRequest)(nil),      // 107: dmt.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),     // 108: dmt.v1.RevokeTokenResponse
+	(*PeerExportRequest)(nil),       // 109: dmt.v1.PeerExportRequest
+	(*PeerExportResponse)(nil),      // 110: dmt.v1.PeerExportResponse
+	(*PeerRefusal)(nil),             // 111: dmt.v1.PeerRefusal
+	(*PeerResetTokenRequest)(nil),   // 112: dmt.v1.PeerResetTokenRequest
+	(*PeerResetTokenResponse)(nil),  // 113: dmt.v1.PeerResetTokenResponse
+	(*RetentionRequest)(nil),        // 114: dmt.v1.RetentionRequest
+	(*SetRetentionRequest)(nil),     // 115: dmt.v1.SetRetentionRequest
+	(*RetentionResponse)(nil),       // 116: dmt.v1.RetentionResponse
+	(*RetentionRule)(nil),           // 117: dmt.v1.RetentionRule
+	(*RetentionRulesRequest)(nil),   // 118: dmt.v1.RetentionRulesRequest
+	(*SetRetentionRuleRequest)(nil), // 119: dmt.v1.SetRetentionRuleRequest
+	(*RetentionRulesResponse)(nil),  // 120: dmt.v1.RetentionRulesResponse
+	(*NameRetention)(nil),           // 121: dmt.v1.NameRetention
+	(*KeptTier)(nil),                // 122: dmt.v1.KeptTier
+	(*ClockRequest)(nil),            // 123: dmt.v1.ClockRequest
+	(*ClockResponse)(nil),           // 124: dmt.v1.ClockResponse
+	(*AcceptClockRequest)(nil),      // 125: dmt.v1.AcceptClockRequest
+	(*SetClockRequest)(nil),         // 126: dmt.v1.SetClockRequest
+	(*VerifyRequest)(nil),           // 127: dmt.v1.VerifyRequest
+	(*VerifyResponse)(nil),          // 128: dmt.v1.VerifyResponse
+	(*VerificationRequest)(nil),     // 129: dmt.v1.VerificationRequest
+	(*VerificationResponse)(nil),    // 130: dmt.v1.VerificationResponse
+	(*MemberVerification)(nil),      // 131: dmt.v1.MemberVerification
+	(*DamagedRecord)(nil),           // 132: dmt.v1.DamagedRecord
+	(*CompactRequest)(nil),          // 133: dmt.v1.CompactRequest
+	(*CompactResponse)(nil),         // 134: dmt.v1.CompactResponse
+	(*BackupRequest)(nil),           // 135: dmt.v1.BackupRequest
+	(*BackupResponse)(nil),          // 136: dmt.v1.BackupResponse
+	(*BackupHead)(nil),              // 137: dmt.v1.BackupHead
+	(*BackupEnd)(nil),               // 138: dmt.v1.BackupEnd
+	(*UsageRequest)(nil),            // 139: dmt.v1.UsageRequest
+	(*UsageResponse)(nil),           // 140: dmt.v1.UsageResponse
+	(*NameUsage)(nil),               // 141: dmt.v1.NameUsage
+	(*MemberUsage)(nil),             // 142: dmt.v1.MemberUsage
+	(*StoredFile)(nil),              // 143: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 144: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 145: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 146: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 147: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 148: dmt.v1.HelloResponse
+	(*LaterEpoch)(nil),              // 149: dmt.v1.LaterEpoch
+	(*EntryMark)(nil),               // 150: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 151: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 152: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 153: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 154: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 155: dmt.v1.ErrorDetail
+	(*Hint)(nil),                    // 156: dmt.v1.Hint
+	(*HintCondition)(nil),           // 157: dmt.v1.HintCondition
+	(*SendersRequest)(nil),          // 158: dmt.v1.SendersRequest
+	(*SendersResponse)(nil),         // 159: dmt.v1.SendersResponse
+	(*SenderOutcome)(nil),           // 160: dmt.v1.SenderOutcome
+	(*SendersMember)(nil),           // 161: dmt.v1.SendersMember
+	(*PeerSendersRequest)(nil),      // 162: dmt.v1.PeerSendersRequest
+	(*PeerSendersResponse)(nil),     // 163: dmt.v1.PeerSendersResponse
+	(*ChangesRequest)(nil),          // 164: dmt.v1.ChangesRequest
+	(*ChangesResponse)(nil),         // 165: dmt.v1.ChangesResponse
+	(*Disruption)(nil),              // 166: dmt.v1.Disruption
+	(*Requests)(nil),                // 167: dmt.v1.Requests
+	(*MetricChange)(nil),            // 168: dmt.v1.MetricChange
+	(*Period)(nil),                  // 169: dmt.v1.Period
+	nil,                             // 170: dmt.v1.Cause.LabelsEntry
+	nil,                             // 171: dmt.v1.Cause.AliasesEntry
+	nil,                             // 172: dmt.v1.Mover.LabelsEntry
+	nil,                             // 173: dmt.v1.Mover.AliasesEntry
+	nil,                             // 174: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 175: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	nil,                             // 176: dmt.v1.Disruption.FailedLabelsEntry
+	(*timestamppb.Timestamp)(nil),   // 177: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 178: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 179: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 180: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	5,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
 	1,   // 1: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	4,   // 2: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	148, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	155, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	9,   // 4: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	8,   // 5: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	7,   // 6: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -15338,344 +15922,352 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	8,   // 13: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
 	18,  // 14: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
 	11,  // 15: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
-	170, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	170, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	170, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	170, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
-	33,  // 20: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
-	30,  // 21: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
-	23,  // 22: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
-	170, // 23: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	171, // 24: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
-	24,  // 25: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	171, // 26: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	171, // 27: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	170, // 28: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
-	149, // 29: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
-	25,  // 30: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
-	24,  // 31: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
-	22,  // 32: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
-	33,  // 33: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
-	29,  // 34: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	170, // 35: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	170, // 36: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
-	32,  // 37: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	172, // 38: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	172, // 39: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	172, // 40: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	31,  // 41: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
-	32,  // 42: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
-	170, // 43: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	170, // 44: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	170, // 45: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	172, // 46: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	172, // 47: dmt.v1.Result.max:type_name -> google.protobuf.Value
-	43,  // 48: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	173, // 49: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
-	38,  // 50: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
-	37,  // 51: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
-	34,  // 52: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
-	35,  // 53: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	171, // 54: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
-	43,  // 55: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
-	43,  // 56: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
-	36,  // 57: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
-	43,  // 58: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
-	39,  // 59: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
-	40,  // 60: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
-	41,  // 61: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	172, // 62: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	172, // 63: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	172, // 64: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	172, // 65: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	172, // 66: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
-	42,  // 67: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
-	42,  // 68: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	172, // 69: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	172, // 70: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	172, // 71: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	172, // 72: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
-	21,  // 73: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
-	22,  // 74: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
-	50,  // 75: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	171, // 76: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	149, // 77: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
-	48,  // 78: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
-	49,  // 79: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
-	49,  // 80: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
-	170, // 81: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	170, // 82: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
-	53,  // 83: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	171, // 84: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
-	171, // 85: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	170, // 86: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	170, // 87: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
-	56,  // 88: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
-	24,  // 89: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	171, // 90: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	149, // 91: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
-	170, // 92: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
-	170, // 93: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	170, // 94: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	59,  // 95: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	24,  // 96: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	170, // 97: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	170, // 98: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	170, // 99: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	170, // 100: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	59,  // 101: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	24,  // 102: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
-	64,  // 103: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	171, // 104: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	170, // 105: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	170, // 106: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	170, // 107: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	170, // 108: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	170, // 109: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	170, // 110: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	170, // 111: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	170, // 112: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	43,  // 113: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	68,  // 114: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	68,  // 115: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	67,  // 116: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	35,  // 117: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	24,  // 118: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	171, // 119: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	171, // 120: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	171, // 121: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	170, // 122: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
-	171, // 123: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
-	149, // 124: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
-	43,  // 125: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	43,  // 126: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	68,  // 127: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	172, // 128: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	172, // 129: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	172, // 130: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	172, // 131: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	72,  // 132: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
-	71,  // 133: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
-	71,  // 134: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
-	75,  // 135: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
-	75,  // 136: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	171, // 137: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	171, // 138: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
-	171, // 139: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	73,  // 140: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
-	74,  // 141: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	171, // 142: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
-	149, // 143: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
-	170, // 144: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	170, // 145: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	170, // 146: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	170, // 147: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
-	24,  // 148: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	170, // 149: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
-	163, // 150: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	164, // 151: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
-	75,  // 152: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
-	75,  // 153: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	165, // 154: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	166, // 155: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
-	75,  // 156: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
-	75,  // 157: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
-	76,  // 158: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
-	76,  // 159: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
-	43,  // 160: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	170, // 161: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	88,  // 162: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	89,  // 163: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	86,  // 164: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	87,  // 165: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	85,  // 166: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	170, // 167: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	84,  // 168: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	79,  // 169: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	80,  // 170: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	78,  // 171: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	83,  // 172: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	170, // 173: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	167, // 174: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	89,  // 175: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	98,  // 176: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	170, // 177: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	170, // 178: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	170, // 179: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	98,  // 180: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	104, // 181: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	115, // 182: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	110, // 183: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	110, // 184: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	110, // 185: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	114, // 186: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	170, // 187: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	170, // 188: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	170, // 189: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	170, // 190: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	170, // 191: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	170, // 192: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	170, // 193: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	170, // 194: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	89,  // 195: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	124, // 196: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	125, // 197: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	130, // 198: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	131, // 199: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	170, // 200: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	134, // 201: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	135, // 202: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	170, // 203: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	88,  // 204: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	50,  // 205: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	170, // 206: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	170, // 207: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	172, // 208: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	172, // 209: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	138, // 210: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	34,  // 211: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	35,  // 212: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	172, // 213: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	172, // 214: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	143, // 215: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	142, // 216: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	143, // 217: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	142, // 218: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	168, // 219: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	143, // 220: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	85,  // 221: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	143, // 222: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	149, // 223: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
-	150, // 224: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
-	153, // 225: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	154, // 226: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	171, // 227: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	170, // 228: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	170, // 229: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	153, // 230: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	170, // 231: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	161, // 232: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	170, // 233: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	170, // 234: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	171, // 235: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	171, // 236: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	171, // 237: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
-	159, // 238: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
-	171, // 239: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
-	170, // 240: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
-	160, // 241: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
-	160, // 242: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
-	169, // 243: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
-	170, // 244: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
-	170, // 245: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
-	170, // 246: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	162, // 247: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	162, // 248: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	72,  // 249: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	73,  // 250: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	170, // 251: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	170, // 252: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	43,  // 253: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	43,  // 254: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 255: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 256: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 257: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 258: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	44,  // 259: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	46,  // 260: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	51,  // 261: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	51,  // 262: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	54,  // 263: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	57,  // 264: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	60,  // 265: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	26,  // 266: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	62,  // 267: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	151, // 268: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	12,  // 269: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 270: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	65,  // 271: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	69,  // 272: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	157, // 273: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	77,  // 274: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	90,  // 275: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	92,  // 276: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	94,  // 277: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	107, // 278: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	108, // 279: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	111, // 280: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	112, // 281: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	116, // 282: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	118, // 283: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	119, // 284: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	96,  // 285: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	99,  // 286: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	100, // 287: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	120, // 288: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	122, // 289: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	81,  // 290: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	132, // 291: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	126, // 292: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	128, // 293: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	140, // 294: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	144, // 295: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	146, // 296: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 297: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	139, // 298: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	102, // 299: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	105, // 300: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	155, // 301: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	9,   // 302: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 303: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 304: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	28,  // 305: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	45,  // 306: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	47,  // 307: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	52,  // 308: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	52,  // 309: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	55,  // 310: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	58,  // 311: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	61,  // 312: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	27,  // 313: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	63,  // 314: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	152, // 315: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	13,  // 316: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 317: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	66,  // 318: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	70,  // 319: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	158, // 320: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	78,  // 321: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	91,  // 322: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	93,  // 323: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	95,  // 324: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	109, // 325: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	109, // 326: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	113, // 327: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	113, // 328: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	117, // 329: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	117, // 330: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	117, // 331: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	97,  // 332: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	98,  // 333: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	101, // 334: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	121, // 335: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	123, // 336: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	82,  // 337: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	133, // 338: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	127, // 339: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	129, // 340: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	141, // 341: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	145, // 342: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	147, // 343: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 344: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	124, // 345: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	103, // 346: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	106, // 347: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	156, // 348: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	302, // [302:349] is the sub-list for method output_type
-	255, // [255:302] is the sub-list for method input_type
-	255, // [255:255] is the sub-list for extension type_name
-	255, // [255:255] is the sub-list for extension extendee
-	0,   // [0:255] is the sub-list for field type_name
+	25,  // 16: dmt.v1.PlanImportResponse.skipped:type_name -> dmt.v1.ImportOutcome
+	25,  // 17: dmt.v1.ImportResponse.outcomes:type_name -> dmt.v1.ImportOutcome
+	177, // 18: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	177, // 19: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	177, // 20: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	177, // 21: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	40,  // 22: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
+	37,  // 23: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
+	30,  // 24: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
+	177, // 25: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	178, // 26: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	31,  // 27: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	178, // 28: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	178, // 29: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	177, // 30: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
+	156, // 31: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
+	32,  // 32: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
+	31,  // 33: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
+	29,  // 34: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
+	40,  // 35: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
+	36,  // 36: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
+	177, // 37: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	177, // 38: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	39,  // 39: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
+	179, // 40: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	179, // 41: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	179, // 42: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	38,  // 43: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
+	39,  // 44: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
+	177, // 45: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	177, // 46: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	177, // 47: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	179, // 48: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	179, // 49: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	50,  // 50: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
+	180, // 51: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	45,  // 52: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
+	44,  // 53: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
+	41,  // 54: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
+	42,  // 55: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
+	178, // 56: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
+	50,  // 57: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
+	50,  // 58: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
+	43,  // 59: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
+	50,  // 60: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
+	46,  // 61: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
+	47,  // 62: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
+	48,  // 63: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
+	179, // 64: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	179, // 65: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	179, // 66: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	179, // 67: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	179, // 68: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	49,  // 69: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
+	49,  // 70: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
+	179, // 71: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	179, // 72: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	179, // 73: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	179, // 74: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	28,  // 75: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
+	29,  // 76: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
+	57,  // 77: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
+	178, // 78: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	156, // 79: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
+	55,  // 80: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
+	56,  // 81: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
+	56,  // 82: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
+	177, // 83: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	177, // 84: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	60,  // 85: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
+	178, // 86: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
+	178, // 87: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	177, // 88: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	177, // 89: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	63,  // 90: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
+	31,  // 91: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	178, // 92: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	156, // 93: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
+	177, // 94: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
+	177, // 95: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	177, // 96: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	66,  // 97: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	31,  // 98: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
+	177, // 99: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	177, // 100: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	177, // 101: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	177, // 102: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	66,  // 103: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	31,  // 104: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
+	71,  // 105: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	178, // 106: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	177, // 107: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	177, // 108: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	177, // 109: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	177, // 110: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	177, // 111: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	177, // 112: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	177, // 113: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	177, // 114: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	50,  // 115: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	75,  // 116: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	75,  // 117: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	74,  // 118: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	42,  // 119: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	31,  // 120: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	178, // 121: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	178, // 122: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	178, // 123: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	177, // 124: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	178, // 125: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	156, // 126: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
+	50,  // 127: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	50,  // 128: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	75,  // 129: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	179, // 130: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	179, // 131: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	179, // 132: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	179, // 133: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	79,  // 134: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
+	78,  // 135: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
+	78,  // 136: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
+	82,  // 137: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	82,  // 138: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	178, // 139: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	178, // 140: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
+	178, // 141: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	80,  // 142: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
+	81,  // 143: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
+	178, // 144: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	156, // 145: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
+	177, // 146: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	177, // 147: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	177, // 148: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	177, // 149: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	31,  // 150: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	177, // 151: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	170, // 152: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	171, // 153: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	82,  // 154: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	82,  // 155: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	172, // 156: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	173, // 157: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	82,  // 158: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
+	82,  // 159: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
+	83,  // 160: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	83,  // 161: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	50,  // 162: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	177, // 163: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	95,  // 164: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	96,  // 165: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	93,  // 166: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	94,  // 167: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	92,  // 168: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	177, // 169: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	91,  // 170: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	86,  // 171: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	87,  // 172: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	85,  // 173: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	90,  // 174: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	177, // 175: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	174, // 176: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	96,  // 177: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	105, // 178: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	177, // 179: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	177, // 180: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	177, // 181: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	105, // 182: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	111, // 183: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	122, // 184: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	117, // 185: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	117, // 186: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	117, // 187: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	121, // 188: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	177, // 189: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	177, // 190: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	177, // 191: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	177, // 192: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	177, // 193: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	177, // 194: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	177, // 195: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	177, // 196: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	96,  // 197: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	131, // 198: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	132, // 199: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	137, // 200: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	138, // 201: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	177, // 202: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	141, // 203: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	142, // 204: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	177, // 205: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	95,  // 206: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	57,  // 207: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	177, // 208: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	177, // 209: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	179, // 210: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	179, // 211: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	145, // 212: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	41,  // 213: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	42,  // 214: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	179, // 215: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	179, // 216: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	150, // 217: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	149, // 218: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	150, // 219: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	149, // 220: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	175, // 221: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	150, // 222: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	92,  // 223: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	150, // 224: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	156, // 225: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
+	157, // 226: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
+	160, // 227: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	161, // 228: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	178, // 229: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	177, // 230: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	177, // 231: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	160, // 232: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	177, // 233: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	168, // 234: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	177, // 235: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	177, // 236: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	178, // 237: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	178, // 238: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	178, // 239: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
+	166, // 240: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
+	178, // 241: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
+	177, // 242: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
+	167, // 243: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
+	167, // 244: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
+	176, // 245: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
+	177, // 246: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
+	177, // 247: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
+	177, // 248: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	169, // 249: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	169, // 250: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	79,  // 251: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	80,  // 252: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	177, // 253: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	177, // 254: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	50,  // 255: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	50,  // 256: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 257: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 258: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	28,  // 259: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	28,  // 260: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	51,  // 261: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	53,  // 262: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	58,  // 263: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	58,  // 264: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	61,  // 265: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	64,  // 266: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	67,  // 267: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	33,  // 268: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	69,  // 269: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	158, // 270: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	12,  // 271: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 272: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	21,  // 273: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
+	23,  // 274: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
+	72,  // 275: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	76,  // 276: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	164, // 277: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	84,  // 278: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	97,  // 279: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	99,  // 280: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	101, // 281: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	114, // 282: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	115, // 283: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	118, // 284: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	119, // 285: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	123, // 286: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	125, // 287: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	126, // 288: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	103, // 289: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	106, // 290: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	107, // 291: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	127, // 292: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	129, // 293: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	88,  // 294: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	139, // 295: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	133, // 296: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	135, // 297: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	147, // 298: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	151, // 299: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	153, // 300: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 301: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	146, // 302: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	109, // 303: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	112, // 304: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	162, // 305: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	26,  // 306: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
+	9,   // 307: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 308: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	29,  // 309: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	35,  // 310: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	52,  // 311: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	54,  // 312: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	59,  // 313: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	59,  // 314: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	62,  // 315: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	65,  // 316: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	68,  // 317: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	34,  // 318: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	70,  // 319: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	159, // 320: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	13,  // 321: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 322: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	22,  // 323: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
+	24,  // 324: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
+	73,  // 325: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	77,  // 326: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	165, // 327: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	85,  // 328: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	98,  // 329: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	100, // 330: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	102, // 331: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	116, // 332: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	116, // 333: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	120, // 334: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	120, // 335: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	124, // 336: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	124, // 337: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	124, // 338: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	104, // 339: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	105, // 340: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	108, // 341: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	128, // 342: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	130, // 343: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	89,  // 344: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	140, // 345: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	134, // 346: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	136, // 347: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	148, // 348: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	152, // 349: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	154, // 350: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 351: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	131, // 352: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	110, // 353: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	113, // 354: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	163, // 355: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	27,  // 356: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
+	307, // [307:357] is the sub-list for method output_type
+	257, // [257:307] is the sub-list for method input_type
+	257, // [257:257] is the sub-list for extension type_name
+	257, // [257:257] is the sub-list for extension extendee
+	0,   // [0:257] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -15683,58 +16275,58 @@ func file_dmt_v1_tracker_proto_init() {
 	if File_dmt_v1_tracker_proto != nil {
 		return
 	}
-	file_dmt_v1_tracker_proto_msgTypes[20].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[21].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[22].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[24].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[25].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[27].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[28].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[29].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[31].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[32].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[35].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[36].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[39].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[40].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[42].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[45].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[46].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[47].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[49].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[50].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[52].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[53].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[56].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[57].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[59].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[61].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[60].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[63].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[64].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[67].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[66].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[68].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[69].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[70].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[71].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[72].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[74].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[75].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[76].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[77].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[123].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[126].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[78].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[79].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[83].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[84].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[130].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[133].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[134].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[136].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[137].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[140].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[141].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[143].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[144].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[147].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[148].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[150].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[152].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[156].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[151].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[154].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[155].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[157].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[159].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[160].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[163].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[164].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[166].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[167].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   169,
+			NumMessages:   176,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -75,6 +75,10 @@ const (
 	TrackerSettledProcedure = "/dmt.v1.Tracker/Settled"
 	// TrackerHandInStreamsProcedure is the fully-qualified name of the Tracker's HandInStreams RPC.
 	TrackerHandInStreamsProcedure = "/dmt.v1.Tracker/HandInStreams"
+	// TrackerPlanImportProcedure is the fully-qualified name of the Tracker's PlanImport RPC.
+	TrackerPlanImportProcedure = "/dmt.v1.Tracker/PlanImport"
+	// TrackerImportProcedure is the fully-qualified name of the Tracker's Import RPC.
+	TrackerImportProcedure = "/dmt.v1.Tracker/Import"
 	// TrackerOutliersProcedure is the fully-qualified name of the Tracker's Outliers RPC.
 	TrackerOutliersProcedure = "/dmt.v1.Tracker/Outliers"
 	// TrackerExplainProcedure is the fully-qualified name of the Tracker's Explain RPC.
@@ -138,6 +142,8 @@ const (
 	PeerResetTokenProcedure = "/dmt.v1.Peer/ResetToken"
 	// PeerSendersProcedure is the fully-qualified name of the Peer's Senders RPC.
 	PeerSendersProcedure = "/dmt.v1.Peer/Senders"
+	// PeerImportLoadProcedure is the fully-qualified name of the Peer's ImportLoad RPC.
+	PeerImportLoadProcedure = "/dmt.v1.Peer/ImportLoad"
 )
 
 // TrackerClient is a client for the dmt.v1.Tracker service.
@@ -182,6 +188,11 @@ type TrackerClient interface {
 	// HandInStreams returns the checkpoints of metric streams, and ingests points that the cluster
 	// has lost. Only "dmt salvage" calls it.
 	HandInStreams(context.Context, *v1.HandInStreamsRequest) (*v1.HandInStreamsResponse, error)
+	// PlanImport tells how the leader would import a histogram. Only "dmt import" calls it.
+	PlanImport(context.Context, *v1.PlanImportRequest) (*v1.PlanImportResponse, error)
+	// Import stores past scrapes, in each series only before its first data. It is safe to repeat.
+	// Only "dmt import" calls it.
+	Import(context.Context, *v1.ImportRequest) (*v1.ImportResponse, error)
 	// Outliers ranks nodes by how much they shift the overall median.
 	Outliers(context.Context, *v1.OutliersRequest) (*v1.OutliersResponse, error)
 	// Explain names the labels that account for the change of a quantile between two windows.
@@ -352,6 +363,18 @@ func NewTrackerClient(httpClient connect.HTTPClient, baseURL string, opts ...con
 			httpClient,
 			baseURL+TrackerHandInStreamsProcedure,
 			connect.WithSchema(trackerMethods.ByName("HandInStreams")),
+			connect.WithClientOptions(opts...),
+		),
+		planImport: connect.NewClient[v1.PlanImportRequest, v1.PlanImportResponse](
+			httpClient,
+			baseURL+TrackerPlanImportProcedure,
+			connect.WithSchema(trackerMethods.ByName("PlanImport")),
+			connect.WithClientOptions(opts...),
+		),
+		_import: connect.NewClient[v1.ImportRequest, v1.ImportResponse](
+			httpClient,
+			baseURL+TrackerImportProcedure,
+			connect.WithSchema(trackerMethods.ByName("Import")),
 			connect.WithClientOptions(opts...),
 		),
 		outliers: connect.NewClient[v1.OutliersRequest, v1.OutliersResponse](
@@ -525,6 +548,8 @@ type trackerClient struct {
 	senders          *connect.Client[v1.SendersRequest, v1.SendersResponse]
 	settled          *connect.Client[v1.SettledRequest, v1.SettledResponse]
 	handInStreams    *connect.Client[v1.HandInStreamsRequest, v1.HandInStreamsResponse]
+	planImport       *connect.Client[v1.PlanImportRequest, v1.PlanImportResponse]
+	_import          *connect.Client[v1.ImportRequest, v1.ImportResponse]
 	outliers         *connect.Client[v1.OutliersRequest, v1.OutliersResponse]
 	explain          *connect.Client[v1.ExplainRequest, v1.ExplainResponse]
 	changes          *connect.Client[v1.ChangesRequest, v1.ChangesResponse]
@@ -672,6 +697,24 @@ func (c *trackerClient) Settled(ctx context.Context, req *v1.SettledRequest) (*v
 // HandInStreams calls dmt.v1.Tracker.HandInStreams.
 func (c *trackerClient) HandInStreams(ctx context.Context, req *v1.HandInStreamsRequest) (*v1.HandInStreamsResponse, error) {
 	response, err := c.handInStreams.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// PlanImport calls dmt.v1.Tracker.PlanImport.
+func (c *trackerClient) PlanImport(ctx context.Context, req *v1.PlanImportRequest) (*v1.PlanImportResponse, error) {
+	response, err := c.planImport.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// Import calls dmt.v1.Tracker.Import.
+func (c *trackerClient) Import(ctx context.Context, req *v1.ImportRequest) (*v1.ImportResponse, error) {
+	response, err := c._import.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -923,6 +966,11 @@ type TrackerHandler interface {
 	// HandInStreams returns the checkpoints of metric streams, and ingests points that the cluster
 	// has lost. Only "dmt salvage" calls it.
 	HandInStreams(context.Context, *v1.HandInStreamsRequest) (*v1.HandInStreamsResponse, error)
+	// PlanImport tells how the leader would import a histogram. Only "dmt import" calls it.
+	PlanImport(context.Context, *v1.PlanImportRequest) (*v1.PlanImportResponse, error)
+	// Import stores past scrapes, in each series only before its first data. It is safe to repeat.
+	// Only "dmt import" calls it.
+	Import(context.Context, *v1.ImportRequest) (*v1.ImportResponse, error)
 	// Outliers ranks nodes by how much they shift the overall median.
 	Outliers(context.Context, *v1.OutliersRequest) (*v1.OutliersResponse, error)
 	// Explain names the labels that account for the change of a quantile between two windows.
@@ -1089,6 +1137,18 @@ func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (strin
 		TrackerHandInStreamsProcedure,
 		svc.HandInStreams,
 		connect.WithSchema(trackerMethods.ByName("HandInStreams")),
+		connect.WithHandlerOptions(opts...),
+	)
+	trackerPlanImportHandler := connect.NewUnaryHandlerSimple(
+		TrackerPlanImportProcedure,
+		svc.PlanImport,
+		connect.WithSchema(trackerMethods.ByName("PlanImport")),
+		connect.WithHandlerOptions(opts...),
+	)
+	trackerImportHandler := connect.NewUnaryHandlerSimple(
+		TrackerImportProcedure,
+		svc.Import,
+		connect.WithSchema(trackerMethods.ByName("Import")),
 		connect.WithHandlerOptions(opts...),
 	)
 	trackerOutliersHandler := connect.NewUnaryHandlerSimple(
@@ -1275,6 +1335,10 @@ func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (strin
 			trackerSettledHandler.ServeHTTP(w, r)
 		case TrackerHandInStreamsProcedure:
 			trackerHandInStreamsHandler.ServeHTTP(w, r)
+		case TrackerPlanImportProcedure:
+			trackerPlanImportHandler.ServeHTTP(w, r)
+		case TrackerImportProcedure:
+			trackerImportHandler.ServeHTTP(w, r)
 		case TrackerOutliersProcedure:
 			trackerOutliersHandler.ServeHTTP(w, r)
 		case TrackerExplainProcedure:
@@ -1394,6 +1458,14 @@ func (UnimplementedTrackerHandler) HandInStreams(context.Context, *v1.HandInStre
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.HandInStreams is not implemented"))
 }
 
+func (UnimplementedTrackerHandler) PlanImport(context.Context, *v1.PlanImportRequest) (*v1.PlanImportResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.PlanImport is not implemented"))
+}
+
+func (UnimplementedTrackerHandler) Import(context.Context, *v1.ImportRequest) (*v1.ImportResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Import is not implemented"))
+}
+
 func (UnimplementedTrackerHandler) Outliers(context.Context, *v1.OutliersRequest) (*v1.OutliersResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Outliers is not implemented"))
 }
@@ -1507,6 +1579,8 @@ type PeerClient interface {
 	ResetToken(context.Context, *v1.PeerResetTokenRequest) (*v1.PeerResetTokenResponse, error)
 	// Senders returns the outcomes that this member has counted.
 	Senders(context.Context, *v1.PeerSendersRequest) (*v1.PeerSendersResponse, error)
+	// ImportLoad tells the leader whether this member keeps up with an import.
+	ImportLoad(context.Context, *v1.ImportLoadRequest) (*v1.ImportLoadResponse, error)
 }
 
 // NewPeerClient constructs a client for the dmt.v1.Peer service. By default, it uses the Connect
@@ -1568,6 +1642,12 @@ func NewPeerClient(httpClient connect.HTTPClient, baseURL string, opts ...connec
 			connect.WithSchema(peerMethods.ByName("Senders")),
 			connect.WithClientOptions(opts...),
 		),
+		importLoad: connect.NewClient[v1.ImportLoadRequest, v1.ImportLoadResponse](
+			httpClient,
+			baseURL+PeerImportLoadProcedure,
+			connect.WithSchema(peerMethods.ByName("ImportLoad")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -1581,6 +1661,7 @@ type peerClient struct {
 	export       *connect.Client[v1.PeerExportRequest, v1.PeerExportResponse]
 	resetToken   *connect.Client[v1.PeerResetTokenRequest, v1.PeerResetTokenResponse]
 	senders      *connect.Client[v1.PeerSendersRequest, v1.PeerSendersResponse]
+	importLoad   *connect.Client[v1.ImportLoadRequest, v1.ImportLoadResponse]
 }
 
 // Hello calls dmt.v1.Peer.Hello.
@@ -1655,6 +1736,15 @@ func (c *peerClient) Senders(ctx context.Context, req *v1.PeerSendersRequest) (*
 	return nil, err
 }
 
+// ImportLoad calls dmt.v1.Peer.ImportLoad.
+func (c *peerClient) ImportLoad(ctx context.Context, req *v1.ImportLoadRequest) (*v1.ImportLoadResponse, error) {
+	response, err := c.importLoad.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // PeerHandler is an implementation of the dmt.v1.Peer service.
 type PeerHandler interface {
 	// Hello is the handshake in which servers exchange their identities and cluster state.
@@ -1676,6 +1766,8 @@ type PeerHandler interface {
 	ResetToken(context.Context, *v1.PeerResetTokenRequest) (*v1.PeerResetTokenResponse, error)
 	// Senders returns the outcomes that this member has counted.
 	Senders(context.Context, *v1.PeerSendersRequest) (*v1.PeerSendersResponse, error)
+	// ImportLoad tells the leader whether this member keeps up with an import.
+	ImportLoad(context.Context, *v1.ImportLoadRequest) (*v1.ImportLoadResponse, error)
 }
 
 // NewPeerHandler builds an HTTP handler from the service implementation. It returns the path on
@@ -1733,6 +1825,12 @@ func NewPeerHandler(svc PeerHandler, opts ...connect.HandlerOption) (string, htt
 		connect.WithSchema(peerMethods.ByName("Senders")),
 		connect.WithHandlerOptions(opts...),
 	)
+	peerImportLoadHandler := connect.NewUnaryHandlerSimple(
+		PeerImportLoadProcedure,
+		svc.ImportLoad,
+		connect.WithSchema(peerMethods.ByName("ImportLoad")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/dmt.v1.Peer/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case PeerHelloProcedure:
@@ -1751,6 +1849,8 @@ func NewPeerHandler(svc PeerHandler, opts ...connect.HandlerOption) (string, htt
 			peerResetTokenHandler.ServeHTTP(w, r)
 		case PeerSendersProcedure:
 			peerSendersHandler.ServeHTTP(w, r)
+		case PeerImportLoadProcedure:
+			peerImportLoadHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -1790,4 +1890,8 @@ func (UnimplementedPeerHandler) ResetToken(context.Context, *v1.PeerResetTokenRe
 
 func (UnimplementedPeerHandler) Senders(context.Context, *v1.PeerSendersRequest) (*v1.PeerSendersResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Peer.Senders is not implemented"))
+}
+
+func (UnimplementedPeerHandler) ImportLoad(context.Context, *v1.ImportLoadRequest) (*v1.ImportLoadResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Peer.ImportLoad is not implemented"))
 }

@@ -1,0 +1,243 @@
+package ingest
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/base/storagehook"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/assembly"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/replay"
+	"github.com/distributed-median-tracker/dmt/internal/server/admission"
+	"github.com/distributed-median-tracker/dmt/internal/server/auth"
+	"github.com/distributed-median-tracker/dmt/internal/server/forward"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Importer serves "dmt import"; see internal/ingest/replay/DESIGN.md. It is safe for concurrent use.
+type Importer struct {
+	in      *Ingester
+	options remotewrite.Options
+	past    storagehook.Past
+
+	// mu is held from reading the seams until the fate of the last proposal is known. No request waits for it.
+	mu    sync.Mutex
+	pacer importPacer
+}
+
+// NewImporter returns an Importer that decodes like remote write. loadAt calls Load on another member.
+func (in *Ingester) NewImporter(o remotewrite.Options, loadAt func(ctx context.Context, address string) (*dmtv1.ImportLoadResponse, error)) *Importer {
+	im := &Importer{in: in, options: o.WithDefaults(), past: storagehook.PastOf(in.raftNode.Store())}
+	im.pacer = importPacer{members: in.raftNode.Members, ownLoad: im.Load, loadAt: loadAt}
+	return im
+}
+
+// Load tells whether this member keeps up with an import. Live writes are accepted until the head has
+// twice the size at which an import waits.
+func (im *Importer) Load() *dmtv1.ImportLoadResponse {
+	store := im.in.raftNode.Store()
+	index, _ := store.Applied()
+	head, limit := store.HeadBytes()
+	archives, isBehind := im.past.Archiving()
+	return &dmtv1.ImportLoadResponse{AppliedIndex: index, Busy: head > limit || isBehind, Archives: archives}
+}
+
+// Import stores a slice of past scrapes.
+func (im *Importer) Import(ctx context.Context, req *dmtv1.ImportRequest) (*dmtv1.ImportResponse, error) {
+	if err := im.in.checkNotSplit(); err != nil {
+		return nil, err
+	}
+	if c := auth.CallerOf(ctx); c.Scoped {
+		req.Token = c.Name
+	}
+
+	res, err := forward.AtLeader(ctx, im.in.forwarder, req, im.importAtLeader, dmtv1connect.TrackerClient.Import)
+	return res, refuseOldLeader(err)
+}
+
+func errImportNeedsUpgrade(cause string) error {
+	return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonMemberTooOld, "", ""),
+		"%s; upgrade all members, and run them without --hold-upgrade", cause)
+}
+
+// refuseOldLeader makes the error for a leader without imports permanent. Unlike a sender, an import loses
+// nothing by giving up.
+func refuseOldLeader(err error) error {
+	if d, _ := api.FromError(err); d.GetReason() == api.ReasonMemberTooOld && connect.CodeOf(err) == connect.CodeUnavailable {
+		return errImportNeedsUpgrade("the leader is too old to import")
+	}
+	return err
+}
+
+// catchUp waits until this leader has applied all acknowledged writes, and returns its term.
+func (im *Importer) catchUp(ctx context.Context) (term uint64, _ error) {
+	node := im.in.raftNode
+	read, err := node.ReadIndex(ctx)
+	if err == nil {
+		err = node.Store().WaitApplied(ctx, read.Index)
+	}
+	if err == nil && !node.FormatEnabled(storage.ClusterFormat7) {
+		err = errImportNeedsUpgrade("the cluster's format is too old for the gaps and bucket edges of an import")
+	}
+	return read.Term, err
+}
+
+// mayWrite reports whether the named token, if any, permits a series.
+func (im *Importer) mayWrite(token string, s storagehook.Series) bool {
+	if token == "" {
+		return true
+	}
+	caller := im.in.callerByName(token)
+	return caller != nil && caller.CheckWrite(string(s.Metric), s.Node) == nil
+}
+
+func checkImportSpan(span window.Span, base window.Width) error {
+	if span.From < 0 || span.From >= span.To || span.To > window.MaxTime || !span.Aligned(base) {
+		return api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, "from", ""), "from and to must enclose whole buckets of %v", base)
+	}
+	return nil
+}
+
+func (im *Importer) importAtLeader(ctx context.Context, req *dmtv1.ImportRequest) (*dmtv1.ImportResponse, error) {
+	// Waiting is no error, because errors count as rejected requests.
+	if !im.mu.TryLock() {
+		return &dmtv1.ImportResponse{Busy: "another import is running"}, nil
+	}
+	defer im.mu.Unlock()
+
+	term, err := im.catchUp(ctx)
+	if err != nil {
+		return nil, err
+	}
+	validator, err := im.in.newValidator()
+	if err != nil {
+		return nil, err
+	}
+	span := window.Span{From: req.GetFrom(), To: req.GetTo()}
+	if err := checkImportSpan(span, validator.Tiers.Base()); err != nil {
+		return nil, err
+	}
+	if busy := im.pacer.findBusyMember(ctx); busy != "" {
+		return &dmtv1.ImportResponse{Busy: busy}, nil
+	}
+
+	decoded, release, err := im.decode(ctx, req.GetWriteRequest())
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	outcomes := decoded.Report.Outcomes()
+	points := slices.DeleteFunc(decoded.Points, func(p intake.Point) bool {
+		isDenied := !im.mayWrite(req.GetToken(), storagehook.Series{Metric: p.Metric, Node: p.Node})
+		if isDenied && !p.End && span.Contains(bucketStartOf(&validator, p)) {
+			decoded.Report.Reject(p, errOutOfScope)
+		}
+		return isDenied
+	})
+
+	slice := replay.NewSlice(points, span, validator.Tiers.Base())
+	if err := im.findSeams(ctx, slice.Series, validator.OldestStart, req.GetIncludeDeleted()); err != nil {
+		return nil, err
+	}
+	if err := slice.Replay(ctx, im.in.raftNode.Now(), outcomes); err != nil {
+		return nil, err
+	}
+
+	w := importWrite{in: im.in, limits: entryLimits{&validator, im.in.cardinalityLimiter.SpareValues()}, outcomes: outcomes}
+	if err := w.prepare(ctx, slice.Series); err != nil {
+		return nil, err
+	}
+	res := &dmtv1.ImportResponse{Points: w.points, Values: w.values, Outcomes: listImportOutcomes(outcomes)}
+	if req.GetDryRun() {
+		res.DiskBytes = estimateDiskBytes(w.series, span, validator.Tiers, im.in.raftNode.Now().Unix())
+		return res, nil
+	}
+
+	if err := im.pacer.admitSeries(w.series); err != nil {
+		return nil, err
+	}
+	return res, w.commit(ctx, term)
+}
+
+// decode returns the points of a request, which are valid until release is called.
+func (im *Importer) decode(ctx context.Context, compressed []byte) (_ *remotewrite.Request, release func(), _ error) {
+	payload, err := decompressRemoteWrite(compressed)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer payload.release()
+
+	memory, err := admission.ReservePoints(ctx, intake.MaxEstimate(len(payload.Body)))
+	if err != nil {
+		return nil, nil, err
+	}
+	o := im.options
+	o.Buffers = intake.AcquireBuffers()
+	release = func() {
+		o.Buffers.Release()
+		memory.Release()
+	}
+
+	// Series of buckets would need the assembler, which waits in wall time.
+	decoded, err := remotewrite.DecodeV1(payload.Body, o)
+	if err == nil && slices.ContainsFunc(decoded.Classic.Samples, func(s assembly.Sample) bool { return !s.Stale }) {
+		err = errors.New("classic histograms must be sent with custom buckets")
+	}
+	if err != nil {
+		release()
+		return nil, nil, api.FieldError(connect.CodeInvalidArgument, api.Detail("", "write_request", ""), "%v", err)
+	}
+
+	memory.Shrink(intake.SizeOf(decoded.Points))
+	return decoded, release, nil
+}
+
+func (im *Importer) findSeams(ctx context.Context, series []*replay.Series, oldestStart int64, includesDeleted bool) error {
+	seams, err := im.past.Seams(ctx, lists.Map(series, func(s *replay.Series) storagehook.Series { return s.Series }))
+	if err != nil {
+		return err
+	}
+
+	for i, s := range series {
+		s.Seam = seams[i]
+		s.KeptFrom = max(oldestStart, im.in.raftNode.Store().KeptFromOf(s.Metric.Name()))
+		if includesDeleted {
+			s.Seam.Deleted = nil
+		}
+	}
+	return nil
+}
+
+// listImportOutcomes returns the outcomes that a user should know of, summed over all names.
+func listImportOutcomes(t *outcome.Tally) []*dmtv1.ImportOutcome {
+	byReason := make(map[string]*dmtv1.ImportOutcome)
+	for _, s := range t.Summaries() {
+		if s.Reason == stream.ReasonRepeated || s.Reason.Kind == outcome.Counted && s.Reason.Effect == outcome.Expected {
+			continue
+		}
+
+		key := s.Reason.Code + " " + s.Reason.Kind.String()
+		if byReason[key] == nil {
+			byReason[key] = newImportOutcome(s.Reason)
+		}
+		byReason[key].Points += s.Points
+	}
+	return lists.Map(slices.Sorted(maps.Keys(byReason)), func(key string) *dmtv1.ImportOutcome { return byReason[key] })
+}
+
+func newImportOutcome(r outcome.Reason) *dmtv1.ImportOutcome {
+	return &dmtv1.ImportOutcome{Outcome: r.Kind.String(), Reason: r.Code, Remedy: r.Remedy}
+}
