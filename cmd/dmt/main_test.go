@@ -73,6 +73,7 @@ func TestScripts(t *testing.T) {
 			"waitfor":   scriptWaitFor,
 			"until":     scriptUntil,
 			"up":        scriptUp,
+			"victoria":  scriptVictoria,
 		},
 	})
 }

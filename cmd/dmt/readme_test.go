@@ -254,7 +254,7 @@ func TestExamples_Work(t *testing.T) {
 	// Long-running commands are covered by scripts; here they are only parsed.
 	longRunning := map[string]bool{"serve": true, "gateway": true, "local": true, "agent": true, "watch": true}
 	// These commands need a cluster in a particular state, so they too are only parsed.
-	needsSetup := map[string]bool{"join": true, "remove": true, "demo": true, "bench": true, "compact": true, "recover": true, "salvage": true, "verify": true, "delete": true, "quarantine": true, "release": true, "token": true}
+	needsSetup := map[string]bool{"join": true, "remove": true, "demo": true, "bench": true, "compact": true, "recover": true, "salvage": true, "verify": true, "delete": true, "quarantine": true, "release": true, "token": true, "import": true}
 	for _, cmd := range newRootCmd(cli.Streams{}, subcommands).Commands() {
 		for line := range strings.Lines(cmd.Example) {
 			line = strings.TrimSpace(line)

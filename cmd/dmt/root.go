@@ -40,6 +40,7 @@ var subcommands = []subcommand{
 
 	{"add", "Ingest", cli.Runs, newAddCmd},
 	{"load", "Ingest", cli.Runs, newLoadCmd},
+	{"import", "Ingest", cli.Changes, newImportCmd},
 	{"agent", "Ingest", cli.Runs, agent.New},
 
 	{"serve", "Operate", cli.Runs, newServeCmd},

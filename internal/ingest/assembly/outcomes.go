@@ -44,13 +44,13 @@ func (h *histogram) describe(at int64) outcome.Point {
 // needsOutcome is false for copies, stale markers, and the _sum and _count of a summary.
 func (sc *scrape) needsOutcome() bool { return !sc.isProvisionalBaseline && sc.hasBuckets() }
 
-func (h *histogram) discardReason(event Event) outcome.Reason {
+func (s *Series) discardReason(event Event) outcome.Reason {
 	switch {
 	case event == Skipped:
 		return stream.ReasonRepeated
 	case event == Gauge:
 		return ReasonGauge
-	case strings.Contains(h.Metric.Name(), ":"): // by convention, only recording rules have a colon
+	case strings.Contains(s.Metric.Name(), ":"): // by convention, only recording rules have a colon
 		return ReasonComputed
 	case event == Incomplete:
 		return reasonIncomplete

@@ -53,7 +53,7 @@ func (d *decoder) addClassicSamples() (isBucket bool, err error) {
 		return false, d.ignoreClassicSeries(Samples, reasonNeedsUpgrade, name, isTotal)
 	case t.metricType == gaugeHistogramType:
 		return isBucket, d.ignoreClassicSeries(GaugeHistograms, assembly.ReasonGauge, name, isTotal)
-	case strings.Contains(name, ":") && d.lacksNodeLabel(): // by convention, only recording rules have a colon
+	case isRuleName(name) && d.lacksNodeLabel():
 		return isBucket, d.ignoreClassicSeries(ComputedHistograms, assembly.ReasonComputed, name, isTotal)
 	}
 	s, err := d.classicSeriesOf(name)
@@ -75,6 +75,9 @@ func (d *decoder) addClassicSamples() (isBucket bool, err error) {
 	}
 	return isBucket, nil
 }
+
+// isRuleName reports whether a name has a colon, which by convention only recording rules have.
+func isRuleName(name string) bool { return strings.Contains(name, ":") }
 
 // ignoreOtherSeries ignores the current series, which is not part of a classic histogram. If it is
 // named like a bucket, each sample gets an outcome.
@@ -124,11 +127,15 @@ func (d *decoder) ignoreSamples(kind Kind) {
 // sample with only Part and Edge set.
 func (t *timeSeries) parseClassicSeriesName() (name string, s assembly.Sample, ok bool) {
 	full, le := t.labels.nameAndEdge()
+	return parseClassicSeriesName(full, le, t.metricType)
+}
+
+func parseClassicSeriesName(full, le string, kind metricType) (name string, s assembly.Sample, ok bool) {
 	if name, ok = cutGaugeMark(full); ok && le == "" { // whatever its type, because exporters declare these series as gauges
 		return name, assembly.Sample{Part: assembly.GaugeMark}, true
 	}
 
-	if t.metricType == gaugeType || t.metricType == summaryType {
+	if kind == gaugeType || kind == summaryType {
 		return "", s, false
 	}
 	if name, ok = strings.CutSuffix(full, "_bucket"); ok {

@@ -26,6 +26,9 @@ type Config struct {
 	// prefix, and a user and password for basic auth.
 	URL string
 
+	// IsSource makes errors speak of the source of "dmt import", whose URL is an argument and no flag.
+	IsSource bool
+
 	// TokenFile is the path of a file with a bearer token. It cannot be combined with basic auth.
 	TokenFile string
 

@@ -1,5 +1,5 @@
 // Package upstream is the client for the Prometheus server to which a member forwards queries that
-// dmt cannot evaluate.
+// dmt cannot evaluate. "dmt import" reads its source with the same client.
 //
 // The address and credentials come only from Config. A call takes just a path and a form, so no
 // header from the member's own caller can reach the upstream. Redirects are never followed. Every
@@ -73,6 +73,9 @@ type Error struct {
 }
 
 func (e *Error) Error() string { return e.Message }
+
+// IsTimeout reports whether the call took too long for the Client, the upstream or a proxy.
+func (e *Error) IsTimeout() bool { return e.Type == errorTypeTimeout }
 
 // Result is the outcome of a call to the upstream, as a label value for metrics.
 type Result string
@@ -164,7 +167,16 @@ func (c *Client) Close() {
 
 // Call calls /api/v1/<path> below the configured URL. The path is already escaped.
 // The error is ctx.Err() if ctx ends first, and otherwise an *Error.
-func (c *Client) Call(ctx context.Context, path string, form url.Values) (Response, error) {
+func (c *Client) Call(ctx context.Context, path string, form url.Values) (res Response, err error) {
+	err = c.run(ctx, func(ctx context.Context, creds *credentials) (err error) {
+		res, err = c.roundTrip(ctx, creds, path, form)
+		return err
+	})
+	return res, err
+}
+
+// run makes one call within the limits of the Client, and converts its error as Call describes.
+func (c *Client) run(ctx context.Context, call func(context.Context, *credentials) error) error {
 	began := time.Now()
 	bounded, cancel := context.WithTimeoutCause(ctx, c.timeout, errTimeout)
 	defer cancel()
@@ -172,8 +184,7 @@ func (c *Client) Call(ctx context.Context, path string, form url.Values) (Respon
 	defer abort(nil)
 	defer context.AfterFunc(c.closeCtx, func() { abort(errClosed) })()
 
-	creds := c.credentials.currentCredentials()
-	res, err := c.sendAndDecode(bounded, creds, path, form)
+	err := c.runInSlot(bounded, call)
 	result := ResultOK
 	switch {
 	case err == nil:
@@ -182,31 +193,40 @@ func (c *Client) Call(ctx context.Context, path string, form url.Values) (Respon
 	default:
 		var e *Error
 		result, e = c.classifyError(cmp.Or(context.Cause(bounded), err))
-		e.Message = fmt.Sprintf("upstream Prometheus at %s: %s", c.baseURL, e.Message)
+		e.Message = c.describeFailure(e.Message)
 		err = e
 	}
 	if c.observeCall != nil {
 		c.observeCall(result, time.Since(began))
 	}
-	return res, err
+	return err
 }
 
-func (c *Client) sendAndDecode(ctx context.Context, creds *credentials, path string, form url.Values) (Response, error) {
+func (c *Client) describeFailure(cause string) string {
+	if !c.credentials.cfg.IsSource {
+		return fmt.Sprintf("upstream Prometheus at %s: %s", c.baseURL, cause)
+	}
+
+	asArgument := strings.NewReplacer("--prometheus-upstream ", "the URL ", "--prometheus-upstream,", "the URL,")
+	return fmt.Sprintf("source at %s: %s", c.baseURL, asArgument.Replace(cause))
+}
+
+func (c *Client) runInSlot(ctx context.Context, call func(context.Context, *credentials) error) error {
 	if c.closeCtx.Err() != nil {
-		return Response{}, errClosed
+		return errClosed
 	}
 	select {
 	case c.queuedOrRunningCallSlots <- struct{}{}:
 		defer releaseSlot(c.queuedOrRunningCallSlots)
 	default:
-		return Response{}, errOverload
+		return errOverload
 	}
 	if err := acquireSlot(ctx, c.runningCallSlots); err != nil {
-		return Response{}, err
+		return err
 	}
 	defer releaseSlot(c.runningCallSlots)
 
-	return c.roundTrip(ctx, creds, path, form)
+	return call(ctx, c.credentials.currentCredentials())
 }
 
 func (c *Client) roundTrip(ctx context.Context, creds *credentials, path string, form url.Values) (Response, error) {

@@ -50,7 +50,7 @@ func TestImports_StayInTheirPackages(t *testing.T) {
 	only("github.com/hashicorp/raft", "raftfsm", "raftfsm/internal/")
 	only("github.com/spf13/", "cmd/")
 	only("github.com/prometheus/", "internal/server/metrics", "internal/ingest/remotewrite/writetest",
-		"internal/promql", "internal/promql/", "internal/server/promapi")
+		"internal/promql", "internal/promql/", "internal/server/promapi", "cmd/dmt/internal/importer", "cmd/dmt/internal/importer/")
 	only("github.com/guptarohit/asciigraph", "internal/render/plot")
 	only("go.opentelemetry.io/", "internal/ingest/otlp")
 	only(module+"internal/api", "internal/", "client", "cmd/")

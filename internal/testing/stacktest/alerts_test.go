@@ -145,7 +145,7 @@ type vmalert struct {
 	firedAtByAlert map[string]time.Time
 }
 
-func startVMAlert(t *testing.T, sourceName, sourceURL, rulesPath string) *vmalert {
+func startVMAlert(t testing.TB, sourceName, sourceURL, rulesPath string) *vmalert {
 	t.Helper()
 	v, addr := &vmalert{firedAtByAlert: make(map[string]time.Time)}, freeAddrs(t, 1)[0]
 	receiver := httptest.NewServer(http.HandlerFunc(v.receiveAlerts))

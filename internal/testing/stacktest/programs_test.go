@@ -20,12 +20,12 @@ import (
 
 // cluster is three dmt processes.
 type cluster struct {
-	t       *testing.T
+	t       testing.TB
 	members []*process
 	client  *client.Client
 }
 
-func startCluster(t *testing.T, flags ...string) *cluster {
+func startCluster(t testing.TB, flags ...string) *cluster {
 	t.Helper()
 	c, addrs := &cluster{t: t}, freeAddrs(t, 3)
 	for i, addr := range addrs {
@@ -107,10 +107,13 @@ remote_write:
       - {source_labels: [cluster], regex: vmagent, action: drop}
 `
 
-func startPrometheus(t testing.TB, addr, config, dataDir string) prometheus {
+func startPrometheus(t testing.TB, addr, config, dataDir string, flags ...string) prometheus {
 	t.Helper()
-	p := prometheus{startProcess(t, "prometheus", addr, "prometheus", "--config.file="+writeConfig(t, config),
-		"--web.listen-address="+addr, "--storage.tsdb.path="+dataDir, "--web.enable-remote-write-receiver")}
+	args := []string{
+		"prometheus", "--config.file=" + writeConfig(t, config),
+		"--web.listen-address=" + addr, "--storage.tsdb.path=" + dataDir, "--web.enable-remote-write-receiver",
+	}
+	p := prometheus{startProcess(t, "prometheus", addr, append(args, flags...)...)}
 	p.callUntilOK(http.MethodGet, "/-/ready", "")
 	return p
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/schollz/progressbar/v3"
 )
 
-// Bar is a progress bar for a number of bytes. It draws nothing unless stderr is a terminal.
+// Bar is a progress bar for a number of bytes or steps. It draws nothing unless stderr is a terminal.
 type Bar struct {
 	bar *progressbar.ProgressBar // nil if stderr is not a terminal
 	err io.Writer
@@ -15,12 +15,21 @@ type Bar struct {
 
 // NewBar returns a progress bar for total bytes. Pass -1 if the total is unknown.
 func NewBar(s Streams, description string, total int64) *Bar {
+	return newBar(s, description, total, true)
+}
+
+// NewStepBar returns a progress bar that shows only the share of total steps, and the remaining time.
+func NewStepBar(s Streams, description string, total int64) *Bar {
+	return newBar(s, description, total, false)
+}
+
+func newBar(s Streams, description string, total int64, showsBytes bool) *Bar {
 	if !s.ErrTerminal {
 		return &Bar{err: s.Err}
 	}
 	return &Bar{err: s.Err, bar: progressbar.NewOptions64(total,
 		progressbar.OptionSetWriter(s.Err),
-		progressbar.OptionShowBytes(true),
+		progressbar.OptionShowBytes(showsBytes),
 		progressbar.OptionThrottle(100*time.Millisecond),
 		progressbar.OptionSetWidth(30),
 		progressbar.OptionClearOnFinish(),
@@ -35,6 +44,13 @@ func (b *Bar) Write(p []byte) (int, error) {
 		_ = b.bar.Add(len(p))
 	}
 	return len(p), nil
+}
+
+// Set moves the bar to a number of finished steps.
+func (b *Bar) Set(steps int64) {
+	if b.bar != nil {
+		_ = b.bar.Set64(steps) // drawing errors are ignored, as in Write
+	}
 }
 
 // Above returns a writer for messages to stderr. It erases the progress bar before each write, so

@@ -19,12 +19,18 @@ type UpstreamFlags struct{ Config upstream.Config }
 
 // Flags declares --prometheus-upstream and all --prometheus-upstream-* flags.
 func (u *UpstreamFlags) Flags(cmd *cobra.Command) {
+	cmd.Flags().Var((*urlValue)(&u.Config.URL), upstreamFlag,
+		"`URL` of a Prometheus for the parts of PromQL queries that dmt cannot evaluate, like http://prometheus:9090")
+	u.AccessFlags(cmd)
+}
+
+// AccessFlags declares only the --prometheus-upstream-* flags.
+func (u *UpstreamFlags) AccessFlags(cmd *cobra.Command) {
 	f, c := cmd.Flags(), &u.Config
 	file := func(p *string, suffix, usage string) {
 		f.StringVar(p, upstreamFlag+suffix, "", usage)
 		cli.Must(cmd.MarkFlagFilename(upstreamFlag + suffix))
 	}
-	f.Var((*urlValue)(&c.URL), upstreamFlag, "`URL` of a Prometheus for the parts of PromQL queries that dmt cannot evaluate, like http://prometheus:9090")
 	file(&c.TokenFile, "-token-file", "`file` with a bearer token for the upstream; reloaded when it changes")
 	f.StringVar(&c.User, upstreamFlag+"-user", "", "user `name` for basic auth at the upstream")
 	file(&c.PasswordFile, "-password-file", "`file` with the basic auth password for the upstream; reloaded when it changes")

@@ -1,0 +1,55 @@
+package importer
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/client"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
+)
+
+// busyPause is the wait after a busy response. A shorter one sends more requests in vain.
+const busyPause = 200 * time.Millisecond
+
+// Cluster makes the calls of an import.
+type Cluster interface {
+	PlanImport(context.Context, *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error)
+	Import(context.Context, *dmtv1.ImportRequest) (*dmtv1.ImportResponse, error)
+}
+
+// NewCluster returns the Cluster of a client. It retries each call until the timeout, also while the cluster is busy.
+func NewCluster(c *client.Client, timeout time.Duration) Cluster {
+	return patientCluster{clienthook.Importer(c).(Cluster), timeout}
+}
+
+type patientCluster struct {
+	calls   Cluster
+	timeout time.Duration
+}
+
+func (c patientCluster) PlanImport(ctx context.Context, r *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	return c.calls.PlanImport(ctx, r)
+}
+
+func (c patientCluster) Import(ctx context.Context, r *dmtv1.ImportRequest) (*dmtv1.ImportResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	for {
+		res, err := c.calls.Import(ctx, r)
+		if res.GetBusy() == "" {
+			return res, err
+		}
+
+		select {
+		case <-time.After(busyPause):
+		case <-ctx.Done():
+		}
+		if ctx.Err() != nil {
+			return nil, fmt.Errorf("%s: %w", res.GetBusy(), ctx.Err())
+		}
+	}
+}

@@ -1,0 +1,276 @@
+// Package importer is the command's side of "dmt import". It reads the histograms of a source name by name, in
+// slices from the newest to the oldest, and sends them to the cluster. internal/ingest/replay/DESIGN.md
+// describes the protocol.
+package importer
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+
+	"github.com/klauspost/compress/snappy"
+
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/importer/source"
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/replay"
+	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+const (
+	// The length of a slice follows its size. Longer slices repeat fewer margins, and take more memory.
+	minSliceSeconds   = int64(replay.Alignment)
+	firstSliceSeconds = 6 * minSliceSeconds
+	maxSliceSeconds   = 144 * minSliceSeconds
+	defaultSliceBytes = 128 << 20
+
+	// defaultRequestWeight is that of about 6,000 points. Heavier requests delay live writes for longer, and
+	// lighter ones cost more round trips.
+	defaultRequestWeight = 16 << 20
+)
+
+// Source is the part of a source.Source that an import uses.
+type Source interface {
+	HasNativeHistograms() bool
+	Names(context.Context, window.Span) ([]string, error)
+	Types(context.Context) (map[string][]string, error)
+	Read(context.Context, []source.Selector, window.Span, func(source.Series) error) error
+}
+
+// Options describe an import. The callbacks are required.
+type Options struct {
+	Source    Source
+	Cluster   Cluster
+	Span      window.Span // absolute; it is narrowed to whole base buckets
+	Selectors []Selector  // none selects all histograms
+
+	DryRun, IncludeDeleted bool
+
+	// OnProgress receives the finished share of the import, from 0 to 1.
+	OnProgress func(share float64)
+	// OnOverlap is called when a name first has an overlap, before that time is stored.
+	OnOverlap func(*NameResult)
+
+	sliceBytes, requestWeight int // tests make them small
+}
+
+type importer struct {
+	Options
+	isMatched map[*Selector]bool
+}
+
+// Run imports. The result is valid even after an error, and running it again continues the import.
+func Run(ctx context.Context, o Options) (r Result, _ error) {
+	im := &importer{Options: o, isMatched: make(map[*Selector]bool)}
+	im.sliceBytes = cmp.Or(o.sliceBytes, defaultSliceBytes)
+	im.requestWeight = cmp.Or(o.requestWeight, defaultRequestWeight)
+	if len(o.Selectors) == 0 {
+		im.Selectors = []Selector{{}}
+	}
+
+	// A cluster that refuses imports should say so before the source is searched.
+	if _, err := o.Cluster.PlanImport(ctx, new(dmtv1.PlanImportRequest)); err != nil {
+		return r, err
+	}
+	names, err := im.findNames(ctx)
+	if err != nil {
+		return r, err
+	}
+
+	for i := range names {
+		n := &nameImport{importer: im, histogram: &names[i], result: &NameResult{Name: names[i].name}}
+		err := n.run(ctx, func(share float64) { o.OnProgress((float64(i) + share) / float64(len(names))) })
+
+		n.result.Series = n.series.count()
+		if n.result.Series > 0 || len(n.result.Outcomes) > 0 {
+			r.Names = append(r.Names, n.result)
+		}
+		if err != nil {
+			return r, fmt.Errorf("import %s: %w", names[i].name, err)
+		}
+	}
+
+	for i := range o.Selectors {
+		if !im.isMatched[&o.Selectors[i]] {
+			r.Unmatched = append(r.Unmatched, o.Selectors[i].text)
+		}
+	}
+	return r, nil
+}
+
+// nameImport is the import of one name.
+type nameImport struct {
+	*importer
+	histogram *histogramName
+	result    *NameResult
+	series    distinctCounter
+
+	base       window.Width
+	identifier remotewrite.Identifier
+}
+
+func (n *nameImport) run(ctx context.Context, onProgress func(share float64)) error {
+	span, err := n.plan(ctx)
+	if err != nil {
+		return err
+	}
+
+	seconds, longest := firstSliceSeconds, maxSliceSeconds
+	for to := span.To; to > span.From; {
+		s := newSlice(n.histogram, window.Span{From: max(span.From, n.base.Floor(replay.Alignment.Floor(to-seconds))), To: to}, &n.identifier)
+		limitBytes := n.sliceBytes
+		if seconds == minSliceSeconds {
+			limitBytes = math.MaxInt
+		}
+
+		err := s.read(ctx, n.Source, limitBytes)
+		if seconds > minSliceSeconds && (errors.Is(err, errFull) || isSourceTimeout(err)) {
+			seconds = max(minSliceSeconds, replay.Alignment.Floor(seconds/2))
+			if isSourceTimeout(err) {
+				longest = seconds
+			}
+			continue
+		}
+		if err != nil {
+			return err
+		}
+
+		err = n.store(ctx, s, func(share float64) {
+			onProgress((float64(span.To-to) + share*float64(s.span.Seconds())) / float64(span.Seconds()))
+		})
+		if err != nil {
+			return err
+		}
+
+		to = s.span.From
+		if s.sizeBytes() < n.sliceBytes/2 {
+			seconds = min(2*seconds, longest)
+		}
+	}
+
+	onProgress(1)
+	return nil
+}
+
+func isSourceTimeout(err error) bool {
+	e, ok := errors.AsType[*upstream.Error](err)
+	return ok && e.IsTimeout()
+}
+
+// plan learns how the leader treats the name, and returns the span to read, which may be empty.
+func (n *nameImport) plan(ctx context.Context) (span window.Span, _ error) {
+	plan, err := n.Cluster.PlanImport(ctx, &dmtv1.PlanImportRequest{Name: n.histogram.name})
+	if err != nil {
+		return span, err
+	}
+	rules, err := intake.ParseMergeRules(lists.Map(plan.GetMergedLabels(), func(label string) string { return "*:" + label }))
+	if err != nil {
+		return span, err
+	}
+	n.identifier.Options = remotewrite.Options{
+		NodeLabel: plan.GetNodeLabel(), ReplicaLabels: plan.GetReplicaLabels(), MergeRules: rules, IgnoreClassic: plan.GetIgnoresClassic(),
+	}
+
+	n.base = window.Width(max(1, plan.GetBaseWidthS()))
+	span = window.Span{From: n.base.Floor(n.Span.From + int64(n.base) - 1), To: n.base.Floor(n.Span.To)}
+	if o := plan.GetSkipped(); o != nil {
+		n.result.addOutcome(o.GetOutcome(), o.GetReason(), o.GetRemedy(), 0)
+		span.From = span.To
+	} else if span.From < plan.GetKeptFrom() {
+		n.result.skip(replay.ReasonExpired, 0)
+		span.From = plan.GetKeptFrom()
+	}
+
+	if span.From >= span.To { // the selectors may well match what is not read
+		for _, s := range n.histogram.selectors {
+			n.isMatched[s] = true
+		}
+	}
+	return span, nil
+}
+
+// store sends a slice node by node.
+func (n *nameImport) store(ctx context.Context, s *slice, onProgress func(share float64)) error {
+	if len(s.streams) == 0 {
+		return nil
+	}
+	if err := s.lookBack(ctx, n.Source); err != nil {
+		return err
+	}
+	if err := n.checkOverlap(ctx, s); err != nil {
+		return err
+	}
+
+	byNode := make(map[string][]*stream)
+	for _, st := range s.streams {
+		byNode[st.Node] = append(byNode[st.Node], st)
+		for _, selector := range s.selectors {
+			isHistogram := st.firstMs != math.MaxInt64 || st.otherReason != nil
+			n.isMatched[selector] = n.isMatched[selector] || isHistogram && selector.others.Matches(st.labels)
+		}
+	}
+
+	b := batcher{span: s.span, base: n.base, targetWeight: n.requestWeight, send: n.send}
+	d := decoder{skip: func(reason outcome.Reason, atMs int64) {
+		if s.span.Contains((atMs - 1) / 1000) {
+			n.result.skip(reason, 1)
+		}
+	}}
+	for i, node := range slices.Sorted(maps.Keys(byNode)) {
+		tracks, err := d.decodeNode(byNode[node])
+		if err != nil {
+			return err
+		}
+		for _, t := range tracks {
+			if _, within, _ := t.split(s.span, 0); len(within) > 0 {
+				n.series.add(api.HashSeries(t.Metric, t.Node))
+			}
+		}
+
+		if err := b.addNode(ctx, tracks); err != nil {
+			return err
+		}
+		onProgress(float64(i) / float64(len(byNode)))
+	}
+	return b.flush(ctx)
+}
+
+// checkOverlap asks for stored series that the slice lacks. They may hold the same values under other labels.
+func (n *nameImport) checkOverlap(ctx context.Context, s *slice) error {
+	request := &dmtv1.PlanImportRequest{Name: s.name, From: s.span.From, To: s.span.To}
+	for _, st := range s.streams {
+		request.SeriesHashes = binary.BigEndian.AppendUint64(request.SeriesHashes, api.HashSeries(st.Metric, st.Node))
+	}
+	plan, err := n.Cluster.PlanImport(ctx, request)
+	if err != nil || !plan.GetHasOtherSeries() {
+		return err
+	}
+
+	if n.result.HasOverlap {
+		n.result.OverlapFrom = min(n.result.OverlapFrom, plan.GetOtherSeriesFrom())
+		return nil
+	}
+	n.result.HasOverlap, n.result.OverlapFrom = true, plan.GetOtherSeriesFrom()
+	n.OnOverlap(n.result)
+	return nil
+}
+
+func (n *nameImport) send(ctx context.Context, span window.Span, request []byte) error {
+	res, err := n.Cluster.Import(ctx, &dmtv1.ImportRequest{
+		From: span.From, To: span.To, WriteRequest: snappy.Encode(nil, request), DryRun: n.DryRun, IncludeDeleted: n.IncludeDeleted,
+	})
+	if err == nil {
+		n.result.addResponse(res)
+	}
+	return err
+}

@@ -1,0 +1,273 @@
+package importer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/client/clustertest"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
+	"github.com/distributed-median-tracker/dmt/internal/stream/streamtest"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+const hour, minute = time.Hour, time.Minute
+
+// The histories are cut every ten minutes, at a random phase.
+func TestRun_CountsHonestSendersDespiteCuts(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 0)) // the rules themselves miss their bounds in rare histories
+	for _, kind := range append(streamtest.Healthy, streamtest.Honest...) {
+		for seed := range uint64(testenv.Rounds(1, 12)) {
+			h := kind.History(seed).Measured()
+			shift := time.Second + time.Duration(random.IntN(600))*time.Second
+			from := new(fakeSource)
+			for _, s := range h {
+				sum := s.Sum
+				if s.IsStale {
+					sum = stale
+				}
+				from.addNative("x", shift+s.At, sum, s.Bins[:], "instance", "a", "route", "/"+s.Route)
+			}
+
+			o := optionsFor(t, from, "x")
+			o.Span = spanOf(0, streamtest.MaxDuration+hour)
+			o.sliceBytes = 1
+			if got := mustRun(t, o).Names[0].Values; got < h.LeastCount(false) || got > h.NewValues() {
+				t.Errorf("%s, seed %d, shifted by %v: counted %d, want %d to %d", kind.Name, seed, shift, got, h.LeastCount(false), h.NewValues())
+			}
+		}
+	}
+}
+
+func TestRun_LooksBackAcrossOutages(t *testing.T) {
+	from := new(fakeSource)
+	from.addSteady("target", minute, hour, "instance", "a")
+	from.addSteady("target", 23*hour+30*minute, 24*hour, "instance", "a")
+
+	// This series is hidden for hours, while its target is scraped. Its old total must not count again.
+	from.addSteady("series", 23*hour, 24*hour, "instance", "a", "code", "200")
+	from.addClassic("series", minute, 0, "instance", "a", "code", "200")
+	from.addClassic("series", minute, 50, "instance", "a", "code", "500")
+	from.addClassic("series", 23*hour+30*minute, 51, "instance", "a", "code", "500")
+
+	wantResult(t, optionsFor(t, from), "series 86401", "target 86340")
+}
+
+func TestRun_CountsReplicasAndFormsOnce(t *testing.T) {
+	from := new(fakeSource)
+	from.addSteady("replicas", minute, hour, "instance", "a", "prometheus_replica", "a")
+	from.addSteady("replicas", 2*hour, 3*hour, "instance", "a", "prometheus_replica", "a")
+	from.addSteady("replicas", 10*minute+20*time.Second, 170*minute, "instance", "a", "prometheus_replica", "b")
+
+	from.addSteady("forms", minute, 3*hour, "instance", "a")
+	for at := hour; at < 2*hour; at += minute {
+		from.addNative("forms", at, 1.5*at.Seconds(), []uint64{uint64(at.Seconds())}, "instance", "a")
+	}
+	from.add("forms", 2*hour, stale, nil, "instance", "a")
+
+	o := optionsFor(t, from)
+	o.sliceBytes = 1
+	wantResult(t, o, "forms 10740", "replicas 10740 superseded")
+}
+
+func TestRun_FindsHistogramsAndNamesWhatItSkips(t *testing.T) {
+	from := &fakeSource{types: map[string][]string{"declared": {"gaugehistogram"}}}
+	for _, at := range []time.Duration{minute, 2 * minute} {
+		for _, name := range []string{"classic", "declared", "marked"} {
+			from.addClassic(name, at, at.Seconds(), "instance", "a")
+		}
+		from.addNative("native", at, 1.5*at.Seconds(), []uint64{uint64(at.Seconds())}, "instance", "a")
+		from.add("marked_gcount", at, 1, nil, "instance", "a")
+		from.addClassic("job:rule", at, at.Seconds())
+		from.addClassic("fractional", at, 0.5, "instance", "a")
+		from.add("vm_bucket", at, 1, nil, "vmrange", "1...2")
+		from.add("partial_bucket", at, 1, nil, "le", "1")
+		for _, name := range []string{"up", "summary_sum", "summary_count"} {
+			from.add(name, at, 1, nil, "instance", "a")
+		}
+	}
+
+	wantResult(t, optionsFor(t, from), "classic 60", "declared 0 gauge_histogram", "fractional 0 invalid_counts",
+		"job:rule 0 recording_rule", "marked 0 gauge_histogram", "native 60", "partial 0 incomplete", "vm 0 vmrange")
+
+	o := optionsFor(t, from, "classic", "native")
+	o.Cluster = &countingCluster{plan: dmtv1.PlanImportResponse{IgnoresClassic: true}}
+	wantResult(t, o, "classic 0 classic_disabled", "native 60")
+	o.Cluster = &countingCluster{plan: dmtv1.PlanImportResponse{KeptFrom: began + 86400}}
+	wantResult(t, o, "classic 0 too_old", "native 0 too_old")
+}
+
+func TestRun_Selectors(t *testing.T) {
+	from := new(fakeSource)
+	from.addSteady("x", minute, 2*minute, "job", "a")
+	from.addSteady("x", minute, 3*minute, "job", "b")
+	from.addSteady("y", minute, 2*minute, "job", "a")
+	from.add("up", minute, 1, nil)
+
+	wantResult(t, optionsFor(t, from, "x_bucket"), "x 180")
+	wantResult(t, optionsFor(t, from, `x{job="b",*}`), "x 120")
+	wantResult(t, optionsFor(t, from, "x{*}", `{job="a"}`), "x 180", "y 60")
+	wantResult(t, optionsFor(t, from, `{__name__!="x"}`), "y 60")
+	wantResult(t, optionsFor(t, from, "y", "up", `y{job="b"}`), "y 60", "no up", `no y{job="b"}`)
+
+	for _, text := range []string{"", "rate(x[1m])", `x_bucket{le="1"}`} {
+		if _, err := ParseSelector(text); err == nil {
+			t.Errorf("ParseSelector(%q) succeeds", text)
+		}
+	}
+}
+
+func TestRun_ShortensSlicesThatAreSlowOrLarge(t *testing.T) {
+	from := new(fakeSource)
+	from.addSteady("x", 20*hour, 24*hour, "instance", "a")
+	o := optionsFor(t, from)
+	o.Span = spanOf(20*hour, 24*hour)
+	o.sliceBytes = 1
+	wantResult(t, o, "x 14400")
+	if got := o.Cluster.(*countingCluster).requests; got != 24 {
+		t.Errorf("four hours took %d requests, want one for every ten minutes", got)
+	}
+
+	timeout, patience := &upstream.Error{Type: "timeout"}, int64(3600)
+	from.onRead = func(span window.Span) error {
+		if span.Seconds() > patience {
+			return timeout
+		}
+		return nil
+	}
+	o.Cluster, o.sliceBytes = new(countingCluster), 0
+	wantResult(t, o, "x 14400")
+
+	patience = 0
+	if _, err := Run(t.Context(), o); !errors.Is(err, timeout) {
+		t.Errorf("Run with a source that always times out = %v, want that error", err)
+	}
+}
+
+func TestBatcher_KeepsLargeNodesWithinTheLimits(t *testing.T) {
+	f := func(streams, points int) (sent int64, _ error) {
+		one := track{stream: new(stream)}
+		for i := range points {
+			one.points = append(one.points, point{atMs: int64(began+10*(i+1)) * 1000, encoded: []byte{0}})
+		}
+		tracks := make([]track, streams)
+		for i := range tracks {
+			tracks[i] = one
+		}
+
+		b := batcher{span: window.Span{From: began, To: began + 10*int64(points)}, base: 10, targetWeight: defaultRequestWeight}
+		b.send = func(_ context.Context, span window.Span, request []byte) error {
+			const bytesPerPoint, maxHistograms = 3, 50_000
+			if n := (len(request) - 2*streams) / bytesPerPoint; span.To != b.span.To-sent || n > maxHistograms {
+				t.Errorf("%d streams: after %d s, a request has %v and %d points", streams, sent, span, n)
+			}
+			sent += span.Seconds()
+			return nil
+		}
+		err := b.addNode(t.Context(), tracks)
+		return sent, err
+	}
+
+	for streams, points := range map[int]int{10: 8000, 5000: 40} {
+		if sent, err := f(streams, points); err != nil || sent != 10*int64(points) {
+			t.Errorf("%d streams: sent %d s, %v; want %d s", streams, sent, err, 10*points)
+		}
+	}
+	if _, err := f(20_000, 4); err == nil {
+		t.Error("20,000 streams of one node give no error")
+	}
+}
+
+func TestDistinctCounter_IsCloseInBoundedMemory(t *testing.T) {
+	var c distinctCounter
+	for range 2 {
+		random := rand.New(rand.NewPCG(1, 2))
+		for range 200_000 {
+			c.add(random.Uint64())
+		}
+	}
+	if n := c.count(); n < 196_000 || n > 204_000 || len(c.sample) > maxExactSeries {
+		t.Errorf("count = %d from %d hashes, want about 200,000 from at most %d", n, len(c.sample), maxExactSeries)
+	}
+}
+
+// hookedCluster calls a function before each request.
+type hookedCluster struct {
+	Cluster
+	before func() error
+}
+
+func (c hookedCluster) Import(ctx context.Context, r *dmtv1.ImportRequest) (*dmtv1.ImportResponse, error) {
+	if err := c.before(); err != nil {
+		return nil, err
+	}
+	return c.Cluster.Import(ctx, r)
+}
+
+func TestRun_CountsOnceDespiteInterruptionsAndRivals(t *testing.T) {
+	random := rand.New(rand.NewPCG(testenv.Seed(t), 0))
+	testenv.InFakeTime(t, func(t *testing.T) {
+		c := clustertest.Start(t, 3, clustertest.Options{Synctest: true})
+		from := new(fakeSource)
+		for i := range 3 {
+			from.addSteady("x", minute, 3*hour, "instance", fmt.Sprint(i))
+		}
+		cluster := NewCluster(c.Client(), minute)
+		after := func(requests int, f func() error) Options {
+			o := optionsFor(t, from)
+			o.Span = spanOf(0, 3*hour)
+			o.sliceBytes, o.requestWeight = 1<<(10+random.IntN(10)), 1<<(10+random.IntN(7))
+			o.Cluster = hookedCluster{cluster, func() error {
+				if requests--; requests == 0 {
+					return f()
+				}
+				return nil
+			}}
+			return o
+		}
+
+		killed := errors.New("killed")
+		if _, err := Run(t.Context(), after(2+random.IntN(2), func() error { return killed })); !errors.Is(err, killed) {
+			t.Fatalf("Run = %v, want %v", err, killed)
+		}
+
+		leader := c.Leader()
+		var runs sync.WaitGroup
+		for _, o := range []Options{after(0, nil), after(3, func() error { c.Kill(leader); return nil })} {
+			runs.Go(func() {
+				if _, err := Run(t.Context(), o); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		runs.Wait()
+
+		wantResult(t, after(0, nil), "x 0 after_first_data")
+		answer, err := c.Client().Query(t.Context(), window.Query{Metric: "x"})
+		if err != nil || answer.Results[0].Count != 3*10740 {
+			t.Errorf("Query = %+v, %v; want %d values", answer.Results, err, 3*10740)
+		}
+	})
+}
+
+type busyCluster struct{ Cluster }
+
+func (busyCluster) Import(context.Context, *dmtv1.ImportRequest) (*dmtv1.ImportResponse, error) {
+	return &dmtv1.ImportResponse{Busy: "member a is slow"}, nil
+}
+
+func TestCluster_BusyIsNoSuccess(t *testing.T) {
+	testenv.InFakeTime(t, func(t *testing.T) {
+		_, err := patientCluster{busyCluster{}, minute}.Import(t.Context(), nil)
+		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "member a is slow") {
+			t.Errorf("Import = %v, want a timeout with its cause", err)
+		}
+	})
+}
