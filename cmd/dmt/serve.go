@@ -63,8 +63,8 @@ started with the same --join and --bootstrap-expect 3, in any order, bootstrap o
 cluster. A server with only --join joins the existing cluster at those addresses.
 --precision and --retention apply only when a cluster is created.
 
-A directory from an earlier release is migrated first. This needs free disk space of
-about the size of its state file, and the earlier release cannot use it afterwards.
+A directory of 0.4.0 or earlier is migrated. This can need free disk space of about the
+size of its state file, and that release cannot use it afterwards; see docs/upgrading.md.
 
 With --cert, --key and --ca, the member uses TLS, and clients need a token or a
 certificate from that CA; see "dmt token --help" and "dmt cert --help". Without them,
@@ -77,7 +77,7 @@ Every flag can also be set in the environment (--max-nodes is DMT_MAX_NODES) or 
 --config file. The command line overrides the environment, which overrides the file.
 --print-config shows the effective settings.
 
-See docs/operating.md for sizing, wide-area clusters, repairs and alarms,
+See docs/performance.md for sizing, docs/operating.md for repairs and alarms,
 docs/settings.md for settings, docs/limits.md for limits, and docs/security.md for TLS.`,
 		Example: `  dmt serve
   dmt serve --dir a --addr 127.0.0.1:7171 --bootstrap-expect 3 --join 127.0.0.1:7171,127.0.0.1:7172,127.0.0.1:7173`,
