@@ -17,7 +17,8 @@ func newLoadCmd(s cli.Streams) *cobra.Command {
 		Long: `Load ingests measurements from CSV, JSON lines or access logs, plain or compressed. Use
 "-" for stdin. The output of "dmt export" is loaded without --metric. The format is
 detected from the content and printed before anything is ingested. If it is ambiguous,
-the error names the flag that resolves it.
+the error names the flag that resolves it. For lines with key=value, as ping and Go's
+log/slog write them, name the key with --value-column.
 
 Each row is one value. With --count-column, it counts as often as that column says. A
 table of percentiles or running totals is rejected. If the first row could be a header or
@@ -38,6 +39,7 @@ others.`,
   dmt load rtt.csv --metric rtt_ms --check
   dmt load a.csv b.csv --metric latency_us --time-column when --node-column host --value-column us
   dmt load totals.csv --metric latency_ms --count-column count
+  dmt load app.log --metric served_ms --node web-1 --value-column duration
   dmt load k6.csv --metric http_ms --node gen-1 --where metric_name=http_req_duration --label-column status`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) == 0 {

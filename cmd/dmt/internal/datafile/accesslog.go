@@ -20,8 +20,9 @@ const (
 )
 
 // nextLogField splits the first field off a line. A field may contain spaces inside brackets or
-// quotes, or inside an nginx list such as the upstream times "0.1, 0.2 : 0.3".
-func nextLogField(line string) (field, rest string) {
+// quotes. With hasLists, it may be an nginx list such as the upstream times "0.1, 0.2 : 0.3".
+// isClosed is false if the line ends inside brackets or quotes.
+func nextLogField(line string, hasLists bool) (field, rest string, isClosed bool) {
 	closing := byte(0)
 	for i := 0; i < len(line); i++ {
 		switch c := line[i]; {
@@ -35,13 +36,13 @@ func nextLogField(line string) (field, rest string) {
 			closing = '"'
 		case c == '[' && i == 0:
 			closing = ']'
-		case strings.HasPrefix(line[i:], " : "):
+		case hasLists && strings.HasPrefix(line[i:], " : "):
 			i += 2
-		case c == ' ' && (i == 0 || line[i-1] != ','):
-			return line[:i], strings.TrimLeft(line[i:], " ")
+		case c == ' ' && (!hasLists || i == 0 || line[i-1] != ','):
+			return line[:i], strings.TrimLeft(line[i:], " "), true
 		}
 	}
-	return line, ""
+	return line, "", closing == 0
 }
 
 // trimEnclosing removes the opening and closing character from s, and reports whether s had both.
@@ -56,7 +57,7 @@ func trimEnclosing(s string, opening, closing byte) (string, bool) {
 func splitLogLine(cells []string, line string, columns []string) []string {
 	for rest := strings.TrimLeft(line, " "); rest != ""; {
 		var field string
-		field, rest = nextLogField(rest)
+		field, rest, _ = nextLogField(rest, true)
 		name, next := "", ""
 		if i := len(cells); i < len(columns) {
 			name, next = columns[i], columns[min(i+1, len(columns)-1)]
@@ -97,7 +98,7 @@ func logColumnsOf(line string) []string {
 	var columns, expected []string
 	for rest := strings.TrimLeft(line, " "); rest != ""; {
 		var field string
-		field, rest = nextLogField(rest)
+		field, rest, _ = nextLogField(rest, true)
 		inner, inBrackets := trimEnclosing(field, '[', ']')
 		_, quoted := trimEnclosing(field, '"', '"')
 		hasTimeColumn := slices.Contains(columns[:min(len(columns), maxListedItems)], logTimeColumn)

@@ -66,7 +66,7 @@ func (f *fileFormat) inferCountFormat(data []sampleRow) {
 		return
 	}
 
-	// Outside JSON, a count of 1.000 is as likely a thousand as one.
+	// In a table, a count of 1.000 is as likely a thousand as one.
 	f.countParser = numberParser{decimalMark: f.numberParser.decimalMark, assumesDecimalPoint: f.delimiter == 0}
 	if f.countParser.decimalMark == "" {
 		f.countParser.decimalMark = inferDecimalMarkOfColumns(data, []int{f.countColumn})
@@ -139,8 +139,24 @@ func (r *Reader) checkCountCandidates(cells []string) {
 }
 
 // UnusedCountColumn returns the value for --count-column if that flag is unset, and a column that
-// looks like a count was ignored. Otherwise it returns "". Call it after all rows have been read.
-func (r *Reader) UnusedCountColumn() string { return r.unusedCountColumn }
+// looks like a count was ignored. Otherwise it returns "", and so it does for a column of averages,
+// which weights do not turn into the values. Call it after all rows have been read.
+func (r *Reader) UnusedCountColumn() string {
+	if r.firstHeaderOfFile.hasAverages() {
+		return ""
+	}
+	return r.unusedCountColumn
+}
+
+// hasAverages reports whether the value column is named like a mean or median.
+func (l *columnLayout) hasAverages() bool {
+	if l.valueColumn < 0 || l.columnNames == nil {
+		return false
+	}
+	return slices.ContainsFunc(splitWords(l.columnNames[l.valueColumn]), func(word string) bool {
+		return slices.Contains([]string{"average", "avg", "mean", "median"}, strings.ToLower(word))
+	})
+}
 
 // ZeroCountRows returns the number of rows so far that have the count 0. Read skips them.
 func (r *Reader) ZeroCountRows() int { return r.zeroCountRows }

@@ -122,6 +122,7 @@ func TestReader_UnusedCountColumn(t *testing.T) {
 	f(`{"time":1795428000,"node":"a","value":12,"data":{"weight":3}}`, Options{}, "data.weight")
 	f("time,node,value\n1795428000,a,12\n"+text, Options{}, "count")
 
+	f("time,node,avgLatency,count\n1795428000,a,12,3\n", Options{ValueColumn: "avgLatency"}, "")
 	f(text, withCounts, "")
 	f(text, Options{CountColumn: "none"}, "")
 	f(text, Options{ValueColumn: "count"}, "")

@@ -1,6 +1,7 @@
 // Package datafile reads measurements from files as monitoring systems, databases and spreadsheets
-// write them. It supports delimited text in the usual dialects, JSON lines, access logs and wide
-// files (one column per node). A file may be compressed and may use any common character encoding.
+// write them. It supports delimited text in the usual dialects, JSON lines, access logs, lines with
+// key=value and wide files (one column per node). A file may be compressed and may use any common
+// character encoding.
 //
 // Open detects the format of a file from a sample, in these steps:
 //
@@ -10,6 +11,7 @@
 //  4. Find the time, node and value columns by name (columns.go), or else by content (guess.go).
 //  5. Infer how times and numbers are written, and their units (infer.go).
 //  6. Reject a table whose rows only summarise the values, or warn if they may (percentiles.go).
+//  7. If that has failed and a flag names a key, take the keys for columns (keyvalue_detect.go).
 //
 // A Reader then parses each row in that format.
 //

@@ -72,7 +72,7 @@ func detectFormat(o Options, name string, sample []byte, whole bool) (fileFormat
 			return fileFormat{}, err
 		}
 	}
-	f, err := d.detectWithOrWithoutTimes(sample, whole)
+	f, err := d.detectTableOrKeys(sample, whole)
 
 	// A single percentile is a measurement, so with --where or labels, checkSummaryTable decides.
 	if notes == nil && len(o.Where)+len(o.LabelColumns) == 0 && (err != nil || f.timeColumn < 0) {
@@ -133,6 +133,9 @@ func findLineWithName(sample []byte, name string) int {
 // detectRejectsFileFormat detects the format of a file of rejected rows. It uses the dialect
 // of the original file, which is recorded in the comment lines at the top.
 func (d formatDetector) detectRejectsFileFormat(sample []byte, whole bool) (fileFormat, error) {
+	if d.formatOfOriginalFile.hasKeys {
+		return d.detectKeyValueLines(d.findKeys(sample, whole))
+	}
 	if d.formatOfOriginalFile.delimiter == 0 {
 		return d.detectJSON(sample, whole, 0)
 	}

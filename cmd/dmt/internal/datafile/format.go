@@ -148,6 +148,8 @@ func (r *Reader) DescribeFormat() string {
 		return "sketches, as dmt export writes them"
 	case f.accessLogColumns != nil:
 		b.WriteString("access log; ")
+	case f.hasKeys:
+		b.WriteString("lines with key=value; ")
 	case f.delimiter == 0:
 		b.WriteString("JSON lines; ")
 	default:
@@ -183,6 +185,9 @@ func (r *Reader) DescribeFormat() string {
 	}
 	for i, c := range r.labeller.columns {
 		b.WriteString([]string{", labels ", " and "}[min(i, 1)] + c.labelName)
+	}
+	if r.linesWithoutValueKey > 0 {
+		fmt.Fprintf(&b, "; skipped lines without %s: %d", f.quoteName(f.valueColumn), r.linesWithoutValueKey)
 	}
 	return b.String()
 }

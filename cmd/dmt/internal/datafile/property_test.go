@@ -146,11 +146,16 @@ func FuzzRead(f *testing.F) {
 		f.Add([]byte(s), "a")
 	}
 	f.Add([]byte("Time (ms),value,code\n5,1,200\n"), "a|at|code")
+	f.Add([]byte(pingOutput(pingReply, "bytes=32 time<1ms")), "a|at|ttl|time")
+	f.Add([]byte(pingOutput("[1795428000.25] "+pingReply)), "a||5|time")
+	f.Add([]byte("[2026-11-23 10:00:00] took=5 s\n"), "a|||took")
+	f.Add([]byte(`time=2026-11-23 10:00:00 UTC msg="a \"b\"" host=a took=1m3s`), "||msg|took")
+	f.Add([]byte("#unit=ms\n#read=keys=true&node-column=host&time-column=1&value-column=took\n1795428000 host=a took=5ms\n"), "")
 	f.Fuzz(func(t *testing.T, content []byte, flags string) {
-		// flags holds a node, and optionally a marker for --at and a column to filter and label by,
-		// separated by "|".
-		parts := strings.Split(flags+"||", "|")
-		o := Options{Node: parts[0], Metric: "m_ms"}
+		// flags holds a node, and optionally a marker for --at, a column to filter and label by,
+		// and the value column, separated by "|".
+		parts := strings.Split(flags+"|||", "|")
+		o := Options{Node: parts[0], Metric: "m_ms", ValueColumn: parts[3]}
 		if parts[1] != "" {
 			o.At = time.Unix(1795428000, 0)
 		}
@@ -197,6 +202,7 @@ func FuzzRead(f *testing.F) {
 func TestRead_AnyMixOfCellsAndFlags(t *testing.T) {
 	names := []string{"time", "date", "Time (CET)", "Time (min)", "host", "value", "latency_ms", "wait_min", "unit", "metric", "name", "tz", "web-1 (s)", "web-2", "pid", "", "#Fields:"}
 	cells := []string{"1795428000", "2026-11-23", "10:00:00", "[2026-11-23 10:00:00]", "PM", "UTC", "5", "1,5", "2 s", "ms", "a", "b", "n/a", "", `"x`, `y"`, "#N/A", `"GET / HTTP/1.1"`}
+	cells = append(cells, "value=5", "value=", "time=1795428000", "host=a")
 	refs := rapid.SampledFrom([]string{"", "", "", "", "1", "2", "3", "1,2", "none", "time", "value"})
 	rapid.Check(t, func(t *rapid.T) {
 		delimiter, width := rapid.SampledFrom([]string{",", "\t", " "}).Draw(t, "delimiter"), rapid.IntRange(1, 5).Draw(t, "width")

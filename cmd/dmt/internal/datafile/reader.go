@@ -23,7 +23,8 @@ type Reader struct {
 	firstHeaderOfFile firstHeaderInfo
 	decodedText       *textReader
 	splitter          *rowSplitter
-	jsonReader        *jsonCellReader // extracts the cells from JSON lines; nil for other formats
+	jsonReader        *jsonCellReader     // extracts the cells from JSON lines; nil for other formats
+	keyValueReader    *keyValueCellReader // likewise for lines with key=value
 	filter            *rowFilter
 	labeller          *rowLabeller
 	nodeNameByCell    map[string]string // cache of validated node names, keyed by cell text
@@ -38,9 +39,10 @@ type Reader struct {
 	headerOfLastRejectedRow string
 	unknownUnits            []string
 
-	zeroCountRows     int
-	countCandidates   []int  // unused columns that are named like a count
-	unusedCountColumn string // name or number of a candidate that would have changed a count
+	linesWithoutValueKey int
+	zeroCountRows        int
+	countCandidates      []int  // unused columns that are named like a count
+	unusedCountColumn    string // name or number of a candidate that would have changed a count
 }
 
 // Rows returns a Reader positioned at the start of the file. Every byte read from the file is also
@@ -52,7 +54,9 @@ func (f *File) Rows(progress io.Writer) (_ *Reader, err error) {
 		return nil, err
 	}
 	r.countCandidates = r.findCountCandidates()
-	if r.format.delimiter == 0 {
+	if r.format.hasKeys {
+		r.keyValueReader = newKeyValueCellReader(r.format.columnNames, r.usedColumns(), r.format.valueColumn)
+	} else if r.format.delimiter == 0 {
 		r.jsonReader = newJSONCellReader(r.format.columnNames, r.usedColumns())
 	}
 	if r.decodedText, err = f.open(progress); err != nil {
@@ -162,14 +166,18 @@ func (r *Reader) readRow() (Row, error) {
 var tableFooterPattern = lazy.Regexp(`^\s*(\(\d+ \pL+( \pL+)?\)|\d+ rows? in set.*|Time: [\d.,]+ ms.*)[\s,;|]*$`)
 
 // classifyLineError chooses the error for a line that failed to parse as data. It returns nil
-// for a header, a comment, a footer, or a row that --where excludes. Otherwise it returns the error
-// for the user.
+// for a header, a comment, a footer, a line without the key of the value, or a row that --where
+// excludes. Otherwise it returns the error for the user.
 func (r *Reader) classifyLineError(err error) error {
 	if errors.As(err, new(*mixedQuantitiesError)) {
 		return err
 	}
 	if errors.Is(err, errTooManyLabelSets) || errors.Is(err, errIncompleteExport) {
 		return fmt.Errorf("line %d: %w", r.splitter.lineNumber, err)
+	}
+	if errors.Is(err, errNoValueKey) {
+		r.linesWithoutValueKey++
+		return nil
 	}
 	if headerErr := r.tryParseMidFileHeader(); headerErr == nil {
 		return nil
@@ -195,6 +203,9 @@ func (r *Reader) currentCells() ([]string, error) {
 	f, cells := &r.format, r.splitter.cells
 	if r.jsonReader != nil {
 		return r.jsonReader.readCells(r.splitter.text)
+	}
+	if r.keyValueReader != nil {
+		return r.keyValueReader.readCells(r.splitter.text)
 	}
 	if !f.alignRowToHeader(&cells) {
 		found := len(cells)
@@ -229,7 +240,7 @@ func (r *Reader) parseRow() (row Row, err error) {
 		return r.parseExportedRow()
 	case r.headerErr != nil:
 		return row, r.headerErr
-	case f.isAwaitingUnitsRow, (f.timeColumn < 0 || f.accessLogColumns != nil) && r.isCommentLine():
+	case f.isAwaitingUnitsRow, (f.timeColumn < 0 || f.accessLogColumns != nil || f.hasKeys) && r.isCommentLine():
 		return row, errors.New("line is a comment")
 	case f.timeColumn < 0 && f.isRepeatedHeader(r.splitter.cells):
 		return row, errors.New("line repeats the header")

@@ -43,6 +43,7 @@ type originalFileFormat struct {
 	unitOfRelativeTimes string
 	hasNoTimeColumn     bool
 	hasColumnPerNode    bool
+	hasKeys             bool
 	nonNodeColumns      []int // if the original file had a column per node, the indexes of its other columns
 	flagValues          url.Values
 }
@@ -80,6 +81,9 @@ func (f *fileFormat) encodeOriginalFormatComments() string {
 	set("quotes", o.Quotes)
 	set("unit", o.Unit)
 	set("node", o.Node)
+	if f.hasKeys {
+		set("keys", "true")
+	}
 	if o.Location != nil {
 		set("tz", o.Location.String())
 	}
@@ -164,6 +168,7 @@ func (n *originalFileFormat) decode(query string) (err error) {
 	n.delimiter, n.fieldCount = byte(number(v.Get("delimiter"), 127)), number(v.Get("fields"), maxColumns)
 	n.accessLogColumns, n.unitOfRelativeTimes, n.unitColumn = v["log"], v.Get("offset-unit"), number(v.Get("unit-column"), maxColumns)
 	n.hasNoTimeColumn, n.hasColumnPerNode = !v.Has("time-column"), !v.Has("value-column")
+	n.hasKeys = v.Has("keys")
 	for _, text := range v["skip"] {
 		n.nonNodeColumns = append(n.nonNodeColumns, number(text, maxColumns))
 	}

@@ -23,7 +23,8 @@ const (
 
 // dialect describes how a line is split into cells.
 type dialect struct {
-	delimiter        byte     // field separator, or 0 for JSON lines
+	delimiter        byte     // field separator, or 0 for JSON lines and with hasKeys
+	hasKeys          bool     // the lines have fields of the form key=value
 	quoteMode        string   // value of Options.Quotes: "csv", "none" or empty
 	accessLogColumns []string // column names of an access log; nil for other formats
 }

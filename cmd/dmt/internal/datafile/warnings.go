@@ -16,6 +16,10 @@ func (r *Reader) Warnings() []string {
 		for _, text := range r.filter.mixedQuantityWarnings() {
 			f.warnf("%s", text)
 		}
+		if r.unusedCountColumn != "" && f.hasAverages() {
+			f.warnf("%s seems to summarise the values that %.80q counts. Their quantiles cannot be computed from it, even with weights: "+
+				"load the raw values. --count-column none hides this warning", f.describeColumn(f.valueColumn), r.unusedCountColumn)
+		}
 		if line := r.splitter.firstStrayQuoteLine; line > 0 {
 			f.warnf("line %d: quotes are read as text, because the cell would contain the rows below it; --quotes csv reads it as one cell", line)
 		}
@@ -32,10 +36,10 @@ func (r *Reader) Warnings() []string {
 		f.warnf("--encoding has no effect: the file declares its encoding")
 	}
 	if f.options.Quotes != "" && (f.delimiter == 0 || f.accessLogColumns != nil) {
-		f.warnf("--quotes has no effect on JSON lines and access logs")
+		f.warnf("--quotes has no effect on JSON lines and access logs, or on lines with key=value")
 	}
 	if f.options.Header != DetectHeader && (f.delimiter == 0 || f.accessLogColumns != nil) {
-		f.warnf("--header and --no-header have no effect on JSON lines and access logs")
+		f.warnf("--header and --no-header have no effect on JSON lines and access logs, or on lines with key=value")
 	}
 	f.warnAboutTimeFlags()
 	if !f.hasSketches {
