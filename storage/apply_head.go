@@ -33,7 +33,6 @@ type mergedDeltas struct {
 
 // headBucket holds the deltas of one metric and base bucket. deltas is append-only.
 type headBucket struct {
-	start  int64
 	deltas []delta
 
 	// cachedMerges holds merges of the first n deltas, for a few values of n in ascending order. A
@@ -55,12 +54,13 @@ const (
 // head holds the applied data that is not in the file yet. DB.mu guards the current head. A frozen
 // head is immutable.
 type head struct {
-	bucketsByMetric map[uint32]map[int64]*headBucket
+	bucketsByMetric map[uint32]bucketList
 	// Each pending delete or quarantine cuts the head, because it must not affect later deltas.
 	// segmentsBeforeRemovals holds the deltas before each cut. bucketsByMetric holds the deltas
 	// after the last cut.
 	segmentsBeforeRemovals []headSegment
-	lastBucket             *headBucket // bucket used by the last call of add; it belongs to lastMetricNumber
+	lastBucket             *headBucket // bucket used by the last call of add; it belongs to lastMetricNumber and lastStart
+	lastStart              int64
 	lastMetricNumber       uint32
 	sequenceNumber         uint64 // ordinal of this head among the heads created since the file was opened
 	slab                   rows.Slab
@@ -104,7 +104,7 @@ const deltaOverheadBytes = 64
 // headSegment holds the removals that one entry has queued for a command, and the deltas that were applied
 // before them.
 type headSegment struct {
-	bucketsByMetric map[uint32]map[int64]*headBucket
+	bucketsByMetric map[uint32]bucketList
 	run             *removalRun
 	removals        []removal // of distinct metrics
 	gapCount        int       // length of head.gaps at the cut
@@ -113,7 +113,7 @@ type headSegment struct {
 // splitAtRemovals queues removals, and keeps the deltas applied so far apart from later ones.
 func (h *head) splitAtRemovals(run *removalRun, removals []removal) {
 	h.segmentsBeforeRemovals = append(h.segmentsBeforeRemovals, headSegment{h.bucketsByMetric, run, removals, len(h.gaps)})
-	h.bucketsByMetric, h.lastBucket = make(map[uint32]map[int64]*headBucket), nil
+	h.bucketsByMetric, h.lastBucket = make(map[uint32]bucketList), nil
 	h.needsFlush = true
 	run.counts.unplannedSegments.Add(1)
 }
@@ -129,7 +129,7 @@ func (h *head) countRemovals() (n int) {
 }
 
 func newHead() *head {
-	return &head{bucketsByMetric: make(map[uint32]map[int64]*headBucket)}
+	return &head{bucketsByMetric: make(map[uint32]bucketList)}
 }
 
 // totalBytes estimates the memory use of the head.
@@ -138,9 +138,10 @@ func (h *head) totalBytes() int64 { return h.sizeBytes + h.changedMarks.SizeByte
 // add appends a delta. It copies the sketch, which may alias a much larger log entry.
 func (h *head) add(metric uint32, start int64, node uint32, d *Delta, late bool) {
 	b := h.lastBucket
-	if b == nil || b.start != start || h.lastMetricNumber != metric {
+	if b == nil || h.lastStart != start || h.lastMetricNumber != metric {
 		b = h.ensureBucket(metric, start)
-		h.lastBucket, h.lastMetricNumber = b, metric
+		h.lastBucket = b
+		h.lastMetricNumber, h.lastStart = metric, start
 	}
 	compact := h.copyAsCompactSketch(d.Sketch)
 	h.appendDelta(metric, b, delta{sketch: compact, valueCount: d.Count, nodeNumber: node, indexInHead: h.deltaCount, arrivedAfterExpiry: late})
@@ -206,15 +207,10 @@ func (h *head) attachPremergedBatch(m *metric, start int64, s *Sum) {
 
 // ensureBucket returns the head bucket of a metric and start, creating it if needed.
 func (h *head) ensureBucket(metric uint32, start int64) *headBucket {
-	buckets := h.bucketsByMetric[metric]
-	if buckets == nil {
-		buckets = make(map[int64]*headBucket)
-		h.bucketsByMetric[metric] = buckets
-	}
-	b := buckets[start]
-	if b == nil {
-		b = &headBucket{start: start}
-		buckets[start] = b
+	before := h.bucketsByMetric[metric]
+	b, after := before.ensure(start)
+	if len(after) != len(before) {
+		h.bucketsByMetric[metric] = after
 	}
 	return b
 }
@@ -226,17 +222,24 @@ type bucketView struct {
 	deltas []delta
 }
 
-// appendBucketViews appends a snapshot of each of a metric's buckets to dst, in no order. The
+// addBucketViews merges a snapshot of each of a metric's buckets into dst, which is sorted by start. The
 // deltas argument is the head's deltaCount at the time of the snapshot; later deltas are left out.
-func (h *head) appendBucketViews(dst []bucketView, metric, deltas uint32) []bucketView {
-	add := func(buckets map[int64]*headBucket) {
-		for start, b := range buckets {
-			n, _ := slices.BinarySearchFunc(b.deltas, deltas, func(d delta, serial uint32) int { return cmp.Compare(d.indexInHead, serial) })
+func (h *head) addBucketViews(dst []bucketView, metric, deltas uint32) []bucketView {
+	add := func(buckets bucketList) {
+		earlier := len(dst)
+		dst = slices.Grow(dst, buckets.count())
+		for start, b := range buckets.all {
+			n := len(b.deltas)
+			if deltas < h.deltaCount {
+				n, _ = slices.BinarySearchFunc(b.deltas, deltas, func(d delta, serial uint32) int { return cmp.Compare(d.indexInHead, serial) })
+			}
 			if n > 0 {
 				dst = append(dst, bucketView{bucket: b, start: start, deltas: b.deltas[:n]})
 			}
 		}
+		mergeBucketViews(dst, earlier)
 	}
+
 	for _, c := range h.segmentsBeforeRemovals {
 		add(c.bucketsByMetric[metric])
 	}

@@ -11,7 +11,7 @@ import (
 // writeRows merges head buckets into the stored rows, tier by tier. Within a tier it writes fleet
 // rows and then node rows, each in key order. It first calls beforeWrite with the buckets of each tier.
 // It omits the rows that the cutoffs and retention rules of expiry allow to be dropped.
-func (tx *rowTx) writeRows(metrics map[uint32]map[int64]*headBucket, expiry *state, beforeWrite func([]bucketWrite) error) error {
+func (tx *rowTx) writeRows(metrics map[uint32]bucketList, expiry *state, beforeWrite func([]bucketWrite) error) error {
 	pending := tx.collectPendingBuckets(metrics)
 	parts := make([]bucketWrite, 0, len(pending))
 	for tier := range tx.tiers {
@@ -72,19 +72,19 @@ type pendingBucket struct {
 }
 
 // collectPendingBuckets returns a pendingBucket for each head bucket, sorted by metric and start.
-func (tx *rowTx) collectPendingBuckets(metrics map[uint32]map[int64]*headBucket) []pendingBucket {
+func (tx *rowTx) collectPendingBuckets(metrics map[uint32]bucketList) []pendingBucket {
 	buckets, deltas := 0, 0
 	for _, m := range metrics {
-		buckets += len(m)
-		for _, b := range m {
+		buckets += m.count()
+		for _, b := range m.all {
 			deltas += len(b.deltas)
 		}
 	}
 	pending, all := make([]pendingBucket, 0, buckets), make([]delta, 0, deltas)
 	for _, number := range slices.Sorted(maps.Keys(metrics)) {
 		m := tx.catalogue.metricByNumber(number)
-		for _, start := range slices.Sorted(maps.Keys(metrics[number])) {
-			b, first := metrics[number][start], len(all)
+		for start, b := range metrics[number].all {
+			first := len(all)
 			all = append(all, b.deltas...)
 			pending = append(pending, pendingBucket{metric: m, start: start, deltas: all[first:], headBucket: b})
 			if m.hasNodeRows() {

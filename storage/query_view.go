@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -157,11 +156,10 @@ func (v *view) headBuckets(number uint32) []bucketView {
 	v.headLock.Lock()
 	for _, h := range v.heads {
 		if h.deltaCount > 0 {
-			headBuckets = h.head.appendBucketViews(headBuckets, number, h.deltaCount)
+			headBuckets = h.head.addBucketViews(headBuckets, number, h.deltaCount)
 		}
 	}
 	v.headLock.Unlock()
-	slices.SortStableFunc(headBuckets, func(a, b bucketView) int { return cmp.Compare(a.start, b.start) })
 	return headBuckets
 }
 
