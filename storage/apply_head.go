@@ -33,7 +33,7 @@ type mergedDeltas struct {
 
 // headBucket holds the deltas of one metric and base bucket. deltas is append-only.
 type headBucket struct {
-	deltas []delta
+	deltas []*delta // shared by a metric and its totals
 
 	// cachedMerges holds merges of the first n deltas, for a few values of n in ascending order. A
 	// query on an older snapshot sees fewer deltas, and so needs a smaller n. metric.mergeCacheMu
@@ -49,6 +49,10 @@ const (
 	// maxCachedMerges bounds headBucket.cachedMerges. With a smaller value, concurrent queries more
 	// often have to merge all deltas again.
 	maxCachedMerges = 4
+
+	// deltasPerAllocation is how many deltas a head allocates at once: 8 KiB. A smaller value costs
+	// time, and a larger one wastes memory in a nearly empty head.
+	deltasPerAllocation = 146
 )
 
 // head holds the applied data that is not in the file yet. DB.mu guards the current head. A frozen
@@ -64,6 +68,7 @@ type head struct {
 	lastMetricNumber       uint32
 	sequenceNumber         uint64 // ordinal of this head among the heads created since the file was opened
 	slab                   rows.Slab
+	freeDeltas             []delta
 	encodeBuf              []byte
 	largeBuckets           []largeBucket // buckets with more than maxUnmergedDeltas deltas; append-only
 	deltaCount             uint32        // deltas added so far; a reader snapshots the head by copying this number
@@ -144,7 +149,15 @@ func (h *head) add(metric uint32, start int64, node uint32, d *Delta, late bool)
 		h.lastMetricNumber, h.lastStart = metric, start
 	}
 	compact := h.copyAsCompactSketch(d.Sketch)
-	h.appendDelta(metric, b, delta{sketch: compact, valueCount: d.Count, nodeNumber: node, indexInHead: h.deltaCount, arrivedAfterExpiry: late})
+
+	if len(h.freeDeltas) == 0 {
+		h.freeDeltas = make([]delta, deltasPerAllocation)
+	}
+	added := &h.freeDeltas[0]
+	h.freeDeltas = h.freeDeltas[1:]
+
+	*added = delta{sketch: compact, valueCount: d.Count, nodeNumber: node, indexInHead: h.deltaCount, arrivedAfterExpiry: late}
+	h.appendDelta(metric, b, added)
 	h.deltaCount++
 	h.sizeBytes += int64(len(compact))
 }
@@ -160,7 +173,7 @@ func (h *head) copyAsCompactSketch(encoded []byte) []byte {
 	return h.slab.Copy(compact)
 }
 
-func (h *head) appendDelta(metric uint32, b *headBucket, d delta) {
+func (h *head) appendDelta(metric uint32, b *headBucket, d *delta) {
 	b.deltas = appendDoubling(b.deltas, d)
 	h.sizeBytes += deltaOverheadBytes
 	if len(b.deltas) == maxUnmergedDeltas+1 {
@@ -168,8 +181,8 @@ func (h *head) appendDelta(metric uint32, b *headBucket, d delta) {
 	}
 }
 
-// addToTotals appends the most recently added delta to each total. The copies share the sketch
-// bytes.
+// addToTotals appends the most recently added delta to each total. Each counts towards the size of the head,
+// because the flush copies it.
 func (h *head) addToTotals(totals []*total, start int64) {
 	for _, t := range totals {
 		h.appendDelta(t.number, h.ensureBucket(t.number, start), h.lastBucket.deltas[len(h.lastBucket.deltas)-1])
@@ -194,13 +207,16 @@ func (h *head) attachPremergedBatch(m *metric, start int64, s *Sum) {
 	if from < 0 || s.Deltas <= 0 {
 		return
 	}
-	first := &b.deltas[from]
+
+	// The totals share the delta, but the merge may not hold for all of them.
+	first := new(*b.deltas[from])
+	b.deltas[from] = first
 	first.premergedBatch = &mergedDeltas{h.copyAsCompactSketch(s.Sketch), s.Deltas}
 	h.sizeBytes += int64(len(s.Sketch)) + deltaOverheadBytes
 	for _, t := range m.containingTotals {
 		deltas := h.ensureBucket(t.number, start).deltas
 		if from := len(deltas) - s.Deltas; from >= 0 && deltas[from].indexInHead == first.indexInHead {
-			deltas[from].premergedBatch = first.premergedBatch
+			deltas[from] = first
 		}
 	}
 }
@@ -219,7 +235,7 @@ func (h *head) ensureBucket(metric uint32, start int64) *headBucket {
 type bucketView struct {
 	bucket *headBucket
 	start  int64
-	deltas []delta
+	deltas []*delta
 }
 
 // addBucketViews merges a snapshot of each of a metric's buckets into dst, which is sorted by start. The
@@ -231,7 +247,7 @@ func (h *head) addBucketViews(dst []bucketView, metric, deltas uint32) []bucketV
 		for start, b := range buckets.all {
 			n := len(b.deltas)
 			if deltas < h.deltaCount {
-				n, _ = slices.BinarySearchFunc(b.deltas, deltas, func(d delta, serial uint32) int { return cmp.Compare(d.indexInHead, serial) })
+				n, _ = slices.BinarySearchFunc(b.deltas, deltas, func(d *delta, serial uint32) int { return cmp.Compare(d.indexInHead, serial) })
 			}
 			if n > 0 {
 				dst = append(dst, bucketView{bucket: b, start: start, deltas: b.deltas[:n]})
@@ -270,7 +286,7 @@ func sortByNode(deltas []delta) {
 // is how many of the newest deltas the result may omit, so the result may even be empty. If no
 // cached merge is complete enough, it merges all deltas and caches that merge. metric.mergeCacheMu
 // is held.
-func (b *headBucket) mergeAndCacheDeltas(deltas []delta, slack int, acc *sketch.Accumulator, precision int, y *yielder) (mergedDeltas, error) {
+func (b *headBucket) mergeAndCacheDeltas(deltas []*delta, slack int, acc *sketch.Accumulator, precision int, y *yielder) (mergedDeltas, error) {
 	at := len(b.cachedMerges)
 	for at > 0 && b.cachedMerges[at-1].deltaCount > len(deltas) {
 		at--

@@ -85,7 +85,9 @@ func (tx *rowTx) collectPendingBuckets(metrics map[uint32]bucketList) []pendingB
 		m := tx.catalogue.metricByNumber(number)
 		for start, b := range metrics[number].all {
 			first := len(all)
-			all = append(all, b.deltas...)
+			for _, d := range b.deltas {
+				all = append(all, *d) // a copy, because the flush replaces its sketch
+			}
 			pending = append(pending, pendingBucket{metric: m, start: start, deltas: all[first:], headBucket: b})
 			if m.hasNodeRows() {
 				sortByNode(all[first:])
