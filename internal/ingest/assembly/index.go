@@ -1,18 +1,24 @@
 package assembly
 
 import (
-	"crypto/sha256"
+	"encoding/binary"
+	"hash/maphash"
 	"sync"
 )
 
-// LabelsHash identifies the labels of a histogram as they were sent. It has more bits of SHA-256 than
-// a stream key, so it adds no risk of confusing two histograms.
+// LabelsHash identifies the labels of a histogram as they were sent. It has more bits than a stream key,
+// so it adds no risk of confusing two histograms. It differs between processes, and must not be stored or sent.
 type LabelsHash [16]byte
+
+// labelSeeds are random, so that a sender cannot choose labels that collide.
+var labelSeeds = [2]maphash.Seed{maphash.MakeSeed(), maphash.MakeSeed()}
 
 // HashLabels returns the hash of labels in any unambiguous encoding.
 func HashLabels(encoded []byte) LabelsHash {
-	sum := sha256.Sum256(encoded)
-	return LabelsHash(sum[:])
+	var h LabelsHash
+	binary.LittleEndian.PutUint64(h[:8], maphash.Bytes(labelSeeds[0], encoded))
+	binary.LittleEndian.PutUint64(h[8:], maphash.Bytes(labelSeeds[1], encoded))
+	return h
 }
 
 // labelIndex finds the histograms in memory by their Series.Labels. It has its own lock, so that
