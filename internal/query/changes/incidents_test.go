@@ -29,6 +29,7 @@ func TestShift_BeyondReducesOnlyAFallFromARise(t *testing.T) {
 	earlierFall.Kind = LastingFall
 	laterRise := shiftBy(t, LastingRise, func(m int) float64 { return during(m, 30, 60, 10) })
 	distantRise := shiftBy(t, EndedRise, func(m int) float64 { return during(m, 40, 50, 10) })
+	distantRise.Before.From = fall.After.From // against this level, nothing of the fall would remain
 
 	for name, pair := range map[string][2]Shift{
 		"a rise after a rise":  {laterRise, rise},
