@@ -192,3 +192,42 @@ func TestRemovalTracker_TimesEachCommandOnItsOwn(t *testing.T) {
 		}
 	})
 }
+
+func TestCommandCache_CommandThatLeavesValuesDoesNotCoverARetry(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := func(loggedAgo time.Duration, deletedTo int64, want bool) {
+			t.Helper()
+			cache := &commandCache{clockMs: func() int64 { return time.Now().UnixMilli() }}
+			cache.add(appliedCommand{cacheKey: "key", clockMs: time.Now().Add(-loggedAgo).UnixMilli(), span: window.Span{From: 10, To: deletedTo}})
+
+			if _, got := cache.findCoveringAttempt(Repeated(t.Context(), time.Second), "key", window.Span{From: 10, To: 60}, time.Now()); got != want {
+				t.Errorf("a delete up to %d, logged %v ago, covers the retry: %v, want %v", deletedTo, loggedAgo, got, want)
+			}
+		}
+		f(time.Second, 60, true)
+		f(time.Second, 50, false)
+		f(time.Second+time.Millisecond, 60, false) // this member has applied it late
+	})
+}
+
+func TestDelete_LeaderRetriesAFailedStep(t *testing.T) {
+	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
+		c.ingest(testBatch(t, 1, 1, "n", 5))
+		n := c.leader().running()
+		release := holdSteps(n)
+		if _, err := n.Delete(t.Context(), Delete{Metric: "m"}); err != nil {
+			t.Fatal(err)
+		}
+
+		// The step is refused, and no event announces that the next one would pass.
+		n.fsm.suspended.Store(true)
+		release()
+		synctest.Wait()
+		n.fsm.suspended.Store(false)
+
+		time.Sleep(2 * stepRetryInterval)
+		if err := n.flushRemovals(t.Context()); err != nil || n.db.Stats().RemovalBacklog > 0 {
+			t.Errorf("the backlog is %d (%v), want none", n.db.Stats().RemovalBacklog, err)
+		}
+	})
+}

@@ -452,3 +452,19 @@ func TestSplit_RecordsAreSavedAtOnce(t *testing.T) {
 		}
 	})
 }
+
+func TestSplit_EarlierEpochCanOnlyUndoOurs(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startSplitCluster(t, nil)
+		c.killAll()
+		c.restore(c.restored, RestoreOptions{}, withoutJoinList)
+		n := c.restored.running()
+
+		ours := LaterEpoch{History: n.Identity().History, Member: n.id, Address: c.restored.addr, Undone: true}
+		other := LaterEpoch{History: ours.History + "-later", Member: c.old[1].id, Address: c.old[1].addr, Undone: true}
+		n.learnEpochs(c.old[0].addr, Hello{ClusterID: n.ClusterID(), HoldsData: true, LaterEpochs: []LaterEpoch{ours, other}})
+		if got := n.epochs.list(); !slices.Equal(got, []LaterEpoch{ours}) {
+			t.Errorf("the member has the records %+v, want only %+v", got, ours)
+		}
+	})
+}

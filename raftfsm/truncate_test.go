@@ -1,6 +1,7 @@
 package raftfsm
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -244,5 +245,20 @@ func TestHold_FirstEntryIsNotKeptForAStuckFollower(t *testing.T) {
 		c.ingestMany(1, 6, 120, "n", 1)
 		time.Sleep(time.Minute)
 		c.awaitCounts(map[string]uint64{"n": 120})
+	})
+}
+
+// A second snapshot would replace the index from which the first must keep the log.
+func TestTruncator_TakesOneSnapshotAtATime(t *testing.T) {
+	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
+		truncator := c.leader().running().truncator
+		truncator.snapshotSlot <- struct{}{}
+		defer func() { <-truncator.snapshotSlot }()
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if err := truncator.snapshotKeepingLogFrom(ctx, 0); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("snapshot during another = %v, want it to wait", err)
+		}
 	})
 }

@@ -91,3 +91,29 @@ func TestQuarantine_ReleaseEndsNarrowerSelectors(t *testing.T) {
 	apply(false, "m", 3)
 	apply(true, "m{*}", 0)
 }
+
+// In a rule, job may be an ordinary label or a resource label. The stored metrics decide, also the quarantined ones.
+func TestQuarantine_EndsRulesByTheStoredLabels(t *testing.T) {
+	t.Parallel()
+	f := func(wantActive int, entries ...*Entry) {
+		t.Helper()
+		db := newStepsDB(t, 0)
+		for _, e := range entries {
+			db.apply(e)
+		}
+		if got := db.Stats().Quarantines; got != wantActive {
+			t.Errorf("%d rules are active, want %d", got, wantActive)
+		}
+	}
+	write := func(metric string) *Entry {
+		return marked(0, 0, Marked{Deltas: []Delta{newDelta(metric, "a", epoch.Unix(), 1)}})
+	}
+	hide := func(selector string) *Entry { return quarantine(0, 0, false, selector, allTime, "a") }
+	release := func(selector string) *Entry { return quarantine(0, 0, true, selector, allTime, "a") }
+	const ordinary, resource = `m{job="x"}`, `m{__res_job="x"}`
+
+	f(0, hide(ordinary), write(resource), release("m"))
+	f(0, hide(ordinary), write(resource), deletion(0, 0, "m", allTime))
+	f(1, hide(ordinary), write(resource), write(ordinary), deletion(0, 0, "m", allTime))
+	f(1, hide("m"), release(ordinary), write(ordinary), deletion(0, 0, "other", allTime))
+}

@@ -423,3 +423,62 @@ func TestRetentionRule_NeedsFormat8(t *testing.T) {
 		t.Error("Apply at format 0 succeeds, want an error")
 	}
 }
+
+func TestRetentionRule_BoundsOnlyTheRemovalsOfItsName(t *testing.T) {
+	t.Parallel()
+	f := newRuleFixture(t).fill(1)
+	f.limit("debug", 3)
+
+	want := spanOf(f.KeptFromOf("debug"), f.today)
+	if got, err := f.DeletableOf("debug{*}", spanOf(f.today-9*secondsPerDay, f.today)); got != want || err != nil {
+		t.Errorf("DeletableOf = %v, %v, want %v", got, err, want)
+	}
+
+	// One flush moves the rows of both names.
+	f.apply(quarantine(0, 0, false, "debug{*}", allTime, "node-*"))
+	f.apply(quarantine(0, 0, false, "orders{*}", allTime, "node-*"))
+	if got := mustQuery(t, f.DB, window.Query{Metric: "orders{*}", Quarantined: true}).Count(); got != 20 {
+		t.Errorf("%d values of the other name are quarantined, want 20", got)
+	}
+}
+
+func TestRetentionRule_DeleteCountsNoRowsThatAwaitTheSweep(t *testing.T) {
+	t.Parallel()
+	f := newRuleFixture(t).fill(1)
+	f.limit("debug", 3)
+
+	if got, err := f.apply(deletion(0, 0, "debug{*}", allTime))[0].Removal.Wait(ctx); got.Rows != 8 || err != nil {
+		t.Errorf("Wait = %+v, %v, want the 8 rows of four days", got, err)
+	}
+}
+
+func TestRetentionRule_RebuildRemembersExpiredValues(t *testing.T) {
+	t.Parallel()
+	f := newRuleFixture(t).fill(1)
+	f.limit("debug", 3)
+	f.settle()
+
+	path := filepath.Join(t.TempDir(), "rebuilt.db")
+	if _, err := Rebuild(ctx, streamTo(t, f.DB), path); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := mustOpen(t, path, manualFlush(t)).ExpiredNames(ctx, spanOf(0, f.today)); !slices.Equal(got, []string{"debug"}) || err != nil {
+		t.Errorf("ExpiredNames = %q, %v, want debug", got, err)
+	}
+}
+
+func TestRetentionRule_DoesNotOutlastItsNameInAListing(t *testing.T) {
+	t.Parallel()
+	f := newRuleFixture(t).fill(1)
+	f.limit("orders", 3)
+
+	var cutoff int64
+	err := f.withListingEvaluator(ctx, Filter{}, func(l *listingEvaluator) error {
+		err := l.eachReader(anyTime, func(*familyReader) error { return nil })
+		cutoff = l.snapshotState.oldestRetainedTime(nodeRows)
+		return err
+	})
+	if cutoff != f.KeptFrom() || err != nil {
+		t.Errorf("after the last name, the view has the cutoff %d (%v), want %d", cutoff, err, f.KeptFrom())
+	}
+}

@@ -80,3 +80,21 @@ func TestSketches_SendsKeepAliveWhileMetricsHaveNoRows(t *testing.T) {
 		t.Errorf("run() = %v after %d parts, want a keep-alive and the final part", err, parts)
 	}
 }
+
+// A query moves the ends of a local month to midnight UTC. An export must not lose the hours between.
+func TestSketches_WidenALocalMonth(t *testing.T) {
+	db := newClockDB(t, window.Tiers{{Width: 10, KeepNode: day, KeepFleet: day}, {Width: window.Day}})
+	zone := time.FixedZone("+02:00", 2*3600)
+	first := time.Date(epoch.Year()-1, time.March, 1, 0, 0, 0, 0, zone)
+	db.apply(batches(0, 0, batch(1, 1, db.ClockMs(), newDelta("m", "a", first.Unix(), 1))))
+
+	exported := 0
+	q := checkedQuery(t, window.Query{Metric: "m", Period: window.CalendarPeriod(first.Format("2006-01")), Zone: window.ZoneOf(zone)})
+	_, err := db.Sketches(ctx, q, func(part []Row) error {
+		exported += len(part)
+		return nil
+	})
+	if exported != 1 || err != nil {
+		t.Errorf("Sketches = %d rows, %v, want the one with the month's first value", exported, err)
+	}
+}

@@ -409,3 +409,11 @@ func TestQuery_AllTimeIncludesArchivedEnds(t *testing.T) {
 		f.wantCount(name, 3)
 	}
 }
+
+func TestFinishedDays_DoNotServeExceptions(t *testing.T) {
+	t.Parallel()
+	f := newDaysFixture(t)
+	f.allTime.Except = []window.Span{f.day(3)}
+	f.wantHits("with an exception", 0)
+	f.wantHits("with the same exception", 0)
+}

@@ -316,3 +316,28 @@ func TestTotals_UseTheSumsOfBatches(t *testing.T) {
 	}
 	rowsRead(ctx, t, db.DB, window.Query{Metric: "lat{*}", Span: spanOf(0, 20)})
 }
+
+func TestTotals_FollowAQuarantineAndItsRelease(t *testing.T) {
+	t.Parallel()
+	db := newFleetDB(t, manualFlush(t), ClusterFormat9, 1)
+	for i, want := range []uint64{3 * fleetSets / 2, 2 * fleetSets} {
+		mustBuild(t, db.DB)
+		db.apply(*quarantine(0, 0, i == 1, "lat{*}", allTime, "s0-0"))
+		if got := mustQuery(t, db.DB, window.Query{Metric: "lat{*}"}).Count(); got != want {
+			t.Errorf("after command %d, the query counts %d values, want %d", i+1, got, want)
+		}
+	}
+}
+
+func TestTotals_AreNotBuiltBetweenTheStepsOfADelete(t *testing.T) {
+	t.Parallel()
+	db := newFleetDB(t, manualFlush(t), ClusterFormat9, 1)
+	e := deletion(0, 0, "lat{*}", allTime, "s0-0")
+	e.InSteps = true
+	db.apply(*e)
+	mustFlush(t, db.DB)
+
+	if err := db.buildTotals(1000); err != nil || db.Stats().UnbuiltTotals == 0 {
+		t.Errorf("buildTotals = %v and leaves %d sets unbuilt, want it to wait", err, db.Stats().UnbuiltTotals)
+	}
+}

@@ -106,3 +106,28 @@ func TestRange_UnionAndIntersects(t *testing.T) {
 		}
 	}
 }
+
+func TestIndex_HasTheLowResolutionSpans(t *testing.T) {
+	low := span(0, 3600)
+	metrics := []Numbered{podMetric(0, `m{pod="a"}`, 1000)}
+	metrics[0].Row.LowResolutionSpans = []rows.LowResolutionSpan{{Span: low, Tier: 1}}
+
+	file := newFile(t)
+	file.update(func(a Archive) { archiveWithHashes(t, a, metrics) })
+	file.update(func(a Archive) {
+		must(t, checkIndex(a, metrics))
+		if got := chunksOf(t, a, "m", span(0, 10)); len(got) != 1 || got[0][0].LowResolution != low {
+			t.Errorf("the chunks before the first value are %+v, want one with the span %v", got, low)
+		}
+
+		families, err := a.Families(window.MaxTime, window.MinTime)
+		must(t, err)
+		families[0].LowResolution = span(0, 60)
+		a.putFamily(families[0])
+	})
+	file.view(func(a Archive) {
+		if checkIndex(a, metrics) == nil {
+			t.Error("the check accepts a name that lacks a part of its metric's span")
+		}
+	})
+}

@@ -74,3 +74,13 @@ func TestCache_StaysWithinItsLimits(t *testing.T) {
 		t.Errorf("SizeBytes with many spans of one metric = %d, want %d", got, want)
 	}
 }
+
+func TestCache_HidesAMergeFromOlderReaders(t *testing.T) {
+	c := &Cache{limitBytes: 1 << 20}
+	c.InvalidateRow(2, 0, 10)
+	c.put(2, 0, span)
+
+	if before, after := c.has(1, 0, span), c.has(2, 0, span); before || !after {
+		t.Errorf("readers from before and after the change find the merge: %v and %v, want false and true", before, after)
+	}
+}
