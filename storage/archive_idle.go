@@ -76,12 +76,13 @@ func (db *DB) archiveIfDue() error {
 	return err
 }
 
-// isArchivingBehind reports whether more metrics are resident outside the census than two passes archive.
-// An import then waits, so the catalogue does not grow, and that must not postpone the next search.
+// isArchivingBehind reports whether an import has left more metrics outside the census than two passes
+// archive. The import then waits, so the catalogue does not grow, and that must not postpone the next search.
 // DB.mu is held.
 func (db *DB) isArchivingBehind() bool {
 	c := db.catalogue
-	return len(c.metricsByNumber)-c.recentSeries.metricsWithSeries.Count > 2*db.archivePolicy.maxPerPass
+	hasImported := db.appliedState.clockMs-c.recentSeries.lastHistory.clockMs <= time.Hour.Milliseconds()
+	return hasImported && len(c.metricsByNumber)-c.recentSeries.metricsWithSeries.Count > 2*db.archivePolicy.maxPerPass
 }
 
 func (db *DB) archiveScheduleNow() archiveSchedule {
