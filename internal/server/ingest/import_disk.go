@@ -6,14 +6,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// These numbers were fitted to the state files of imports; docs/import.md gives their accuracy.
+// These numbers were fitted to the state files of imports.
 const (
 	// seriesDiskBytes is the size of a series in the catalogue and its indexes, without its name.
 	seriesDiskBytes = 100
 
 	// A row takes this share of the size of a delta in the log. It grows with the logarithm of the number of
 	// deltas that it merges, by rowGrowth for each doubling.
-	rowShareOfDelta = 0.3
+	rowShareOfDelta = 0.7
 	rowGrowth       = 0.15
 )
 
