@@ -149,7 +149,7 @@ func runImport(ctx context.Context, s cli.Streams, a *importArgs, url string) (e
 	if err != nil {
 		return err
 	}
-	defer func() { err = a.WithAddresses(errors.Join(err, c.Close(ctx))) }()
+	defer func() { err = a.WithAddresses(errors.Join(err, c.Close(context.WithoutCancel(ctx)))) }()
 	if err := a.WaitForMember(ctx, c); err != nil {
 		return err
 	}
@@ -161,8 +161,13 @@ func runImport(ctx context.Context, s cli.Streams, a *importArgs, url string) (e
 	}
 
 	const steps = 10_000
-	bar := cli.NewStepBar(s, "importing", steps)
+	activity := "importing"
+	if o.DryRun {
+		activity = "dry run"
+	}
+	bar := cli.NewStepBar(s, activity, steps)
 	o.OnProgress = func(share float64) { bar.Set(int64(share * steps)) }
+
 	warnedFrom := make(map[string]int64)
 	o.OnOverlap = func(n *importer.NameResult) {
 		warnOfOverlap(bar.Above(), n)
