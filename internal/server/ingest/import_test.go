@@ -21,6 +21,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite/writetest"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/replay"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
+	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
@@ -149,6 +150,39 @@ func TestImport_GivesGapsOnlyToOutages(t *testing.T) {
 
 		if err := w.commit(f.t.Context(), 0); !errors.Is(err, rpcerr.ErrNotLeader) {
 			f.t.Errorf("commit with the seams of another term = %v, want %v", err, rpcerr.ErrNotLeader)
+		}
+	})
+}
+
+// lateCancel is a context that is cancelled just after its first check.
+type lateCancel struct {
+	context.Context
+	cancel context.CancelFunc
+}
+
+func (c lateCancel) Err() error {
+	defer c.cancel()
+	return c.Context.Err()
+}
+
+func TestImport_AwaitsItsEntryAfterTheCallerHasGone(t *testing.T) {
+	withImporter(t, validate.Limits{}, func(f *importFixture) {
+		ctx, cancel := context.WithCancel(f.t.Context())
+		defer cancel()
+		_, term := f.in.raftNode.Store().Applied()
+
+		w := importWrite{in: f.in}
+		entry := []storage.Marked{{Reports: []storage.SeriesReport{{Metric: "x", Node: "a", At: f.began}}}}
+		f.must(w.propose(lateCancel{ctx, cancel}, term, entry, metrics.Commit{}))
+	})
+}
+
+func TestImport_ObeysTheLimitOnTheRateOfValues(t *testing.T) {
+	withImporter(t, validate.Limits{}, func(f *importFixture) {
+		f.must(f.in.cardinalityLimiter.TakeValues(1 << 46))
+		f.wantImport(f.request(0, 600, f.scrapes("200", 0, 0, largePointValues)), "0 max_value_rate")
+		if _, err := f.Import(f.t.Context(), f.request(0, 600, f.scrapes("500", 0, 0, 1))); connect.CodeOf(err) != connect.CodeResourceExhausted {
+			f.t.Errorf("Import at the limit = %v, want resource_exhausted", err)
 		}
 	})
 }

@@ -46,6 +46,32 @@ func TestRun_CountsHonestSendersDespiteCuts(t *testing.T) {
 	}
 }
 
+// With fast scrapes, one slice may hold and join the steps that its neighbour counts at once.
+func TestRun_JoinsNoHeldStepsAcrossACut(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 0))
+	for range 40 {
+		from := new(fakeSource)
+		var total, atCut int
+		interval := time.Duration(1+random.IntN(5)) * time.Second
+		burstAt := 10*minute - time.Duration(random.IntN(30))*interval
+		for at := 10*minute - 40*interval; at < 11*minute; at += interval {
+			if at >= burstAt {
+				total += random.IntN(100_000)
+			}
+			if at == 10*minute {
+				atCut = total
+			}
+			from.addClassic("x", at, float64(total), "instance", "a")
+		}
+
+		o := optionsFor(t, from)
+		o.Span = spanOf(10*minute, 20*minute)
+		wantResult(t, o, fmt.Sprint("x ", total-atCut))
+		o.Span = spanOf(0, 10*minute)
+		wantResult(t, o, fmt.Sprint("x ", atCut))
+	}
+}
+
 func TestRun_LooksBackAcrossOutages(t *testing.T) {
 	from := new(fakeSource)
 	from.addSteady("target", minute, hour, "instance", "a")
