@@ -35,7 +35,7 @@ const (
 // Retries send the elapsed time to the member in a header.
 type firstAttemptTimeKey struct{}
 
-// longAttemptsKey is the context key that marks a query which does less if its attempt has less time.
+// longAttemptsKey is the context key that marks a call which does less, or nothing, if its attempt has less time.
 type longAttemptsKey struct{}
 
 // errOutcomeUnknown is returned when the context ends before a call has succeeded or been rejected.
