@@ -17,8 +17,8 @@ import (
 var (
 	importDays       = flag.Int("dmt.days", 30, "roll-outs in BenchmarkImport")
 	importHistograms = flag.Int("dmt.histograms", 20_000, "histograms of each roll-out")
-	importScrapes    = flag.Int("dmt.scrapes", 4, "scrapes of each histogram")
-	importInterval   = flag.Duration("dmt.every", 5*time.Hour, "time between these scrapes")
+	importScrapes    = flag.Int("dmt.scrapes", 3, "scrapes of each histogram")
+	importInterval   = flag.Duration("dmt.every", 7*time.Hour, "time between these scrapes")
 	importClassic    = flag.Bool("dmt.classic", false, "import classic histograms instead of native ones")
 )
 
