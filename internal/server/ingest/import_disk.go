@@ -17,7 +17,7 @@ const (
 	rowGrowth       = 0.15
 )
 
-// estimateDiskBytes estimates what the series of a slice add to the state file, after expiry. It assumes that
+// estimateDiskBytes estimates the bytes that the series of a slice add to the state file, after expiry. It assumes that
 // they continue in the neighbouring slices.
 func estimateDiskBytes(series []importedSeries, span window.Span, tiers window.Tiers, now int64) uint64 {
 	nodesByMetric := make(map[window.Metric]float64)

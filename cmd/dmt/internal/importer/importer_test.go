@@ -22,6 +22,7 @@ const hour, minute = time.Hour, time.Minute
 
 // The histories are cut every ten minutes, at a random phase.
 func TestRun_CountsHonestSendersDespiteCuts(t *testing.T) {
+	testenv.Long(t)
 	random := rand.New(rand.NewPCG(1, 0)) // the rules themselves miss their bounds in rare histories
 	for _, kind := range append(streamtest.Healthy, streamtest.Honest...) {
 		for seed := range uint64(testenv.Rounds(1, 12)) {
@@ -178,6 +179,7 @@ func TestRun_ShortensSlicesThatAreSlowOrLarge(t *testing.T) {
 }
 
 func TestBatcher_KeepsLargeNodesWithinTheLimits(t *testing.T) {
+	testenv.Long(t)
 	f := func(streams, points int) (sent int64, _ error) {
 		one := track{stream: new(stream)}
 		for i := range points {
@@ -212,6 +214,7 @@ func TestBatcher_KeepsLargeNodesWithinTheLimits(t *testing.T) {
 }
 
 func TestDistinctCounter_IsCloseInBoundedMemory(t *testing.T) {
+	testenv.Long(t)
 	var c distinctCounter
 	for range 2 {
 		random := rand.New(rand.NewPCG(1, 2))

@@ -9,7 +9,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
 )
 
-// Result describes an import as far as it has come. For a dry run, it describes what would be stored.
+// Result describes an import as far as it has come. For a dry run, its figures are forecasts.
 type Result struct {
 	Names []*NameResult
 	// Unmatched lists the selectors for which the source has no histogram.
