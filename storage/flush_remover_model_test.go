@@ -18,6 +18,7 @@ import (
 type removalModel struct {
 	coarsened map[string]map[int64]int  // metric -> base bucket -> finest tier with fleet rows
 	lists     map[string]*modelCounters // counters, keyed by metric or by metric/node
+	removed   []modelDelta              // deleted or moved to another metric
 	rules     []Quarantine              // in log order
 }
 
@@ -138,6 +139,7 @@ func (m *tierModel) removeDeltas(d Deletion, span window.Span, whole bool, into 
 		}
 	}
 	m.facts = left
+	m.removed = append(m.removed, deleted...)
 	finest, rows, nodes := m.finest(d.Metric, false), make(map[string]bool), make(map[string]bool)
 	hulls := make(map[int]window.Span)
 	for _, f := range deleted {

@@ -277,6 +277,15 @@ func (m *tierModel) expired(metric, node string, fleet bool) bool {
 	})
 }
 
+// removalExplainsExpiry reports whether q would report the expiry before if no value had been removed. Once a series has
+// lost its last value, storage knows only the latest time that its expired values can have.
+func (m *tierModel) removalExplainsExpiry(q window.Query, before int64) bool {
+	former := *m
+	former.facts = slices.Concat(m.facts, m.removed)
+	a, err := former.expectedResult(q)
+	return err == nil && a.ExpiredBefore == before
+}
+
 // expiredBefore returns the cutoff if a series, or without node patterns a metric, has values before the end and after the start
 // of the expired part of the query's windows.
 func expiredBefore(q window.Query, groups map[string][]modelDelta, covered window.Span, cutoff int64) int64 {

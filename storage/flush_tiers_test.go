@@ -241,6 +241,9 @@ func (m *tierMachine) query() {
 	if len(got.Results) == 0 {
 		got.Results, want.Results = nil, nil
 	}
+	if got.ExpiredBefore > want.ExpiredBefore && m.removalExplainsExpiry(q, got.ExpiredBefore) {
+		want.ExpiredBefore = got.ExpiredBefore
+	}
 	m.checkQuarantines(q, &got)
 	m.sameLastSeen(q, got.Completeness, want.Completeness)
 	if !m.sameDays(q, &got, &want) {

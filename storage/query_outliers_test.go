@@ -73,6 +73,9 @@ func (m *tierMachine) outliers(q window.Query) {
 	}
 	want.Units, got.BucketsMerged = answer.Units, 0
 	want.AllUnits, want.ExpiredBefore = answer.AllUnits(), answer.ExpiredBefore
+	if got.ExpiredBefore > want.ExpiredBefore && m.removalExplainsExpiry(byNode, got.ExpiredBefore) {
+		want.ExpiredBefore = got.ExpiredBefore
+	}
 	if fmt.Sprintf("%+v", got) != fmt.Sprintf("%+v", want) { // compare as text, so that NaN equals NaN
 		m.t.Fatalf("Outliers(%+v) at clock %d, kept %v\n got %+v\nwant %+v", o, m.clockMs/1000, m.kept, got, want)
 	}
