@@ -235,6 +235,7 @@ func TestExamples_Work(t *testing.T) {
 	write("k6.csv", "metric_name,timestamp,metric_value,status\nhttp_req_duration,1795428000,12.5,200\n")
 	write("totals.csv", "timestamp,node,value,count\n1795428000,web-1,2,40\n")
 	write("b.csv", "when,host,us\n1795428000,web-2,3\n")
+	write("app.log", "time=2026-11-23T10:00:00Z msg=served duration=12ms\n")
 	env := append(os.Environ(), "TZ=UTC", "DMT_ADDR="+addrs, "DMT_NODES=50")
 	run := func(line string) {
 		t.Helper()
