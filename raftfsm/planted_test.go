@@ -12,17 +12,17 @@ import (
 // before, in a file given relative to the module. storageTest, if set, must find the bug too.
 var plantedBugs = []struct{ name, file, before, bug, storageTest string }{
 	{
-		name: "batches are not deduplicated", file: "storage/apply_machine.go",
+		name: "batches are not deduplicated", file: "storage/state_machine.go",
 		before: "if status != dedup.Applied {",
 		bug:    "status, rejected = dedup.Applied, b.Refused",
 	},
 	{
-		name: "each member uses its own clock", file: "storage/apply_clock.go",
+		name: "each member uses its own clock", file: "storage/state_clock.go",
 		before: "before := s.clockMs",
 		bug:    "ms = time.Now().UnixMilli()",
 	},
 	{
-		name: "deltas come in the order of a map", file: "storage/apply_machine.go",
+		name: "deltas come in the order of a map", file: "storage/state_machine.go",
 		before: "var m *metric",
 		bug: `byNode := map[string]Delta{}
 			for _, d := range deltas { byNode[d.Node] = d }
@@ -30,13 +30,13 @@ var plantedBugs = []struct{ name, file, before, bug, storageTest string }{
 			for _, d := range byNode { deltas = append(deltas, d) }`,
 	},
 	{
-		name: "no producers in the file", file: "storage/flush_flusher.go",
+		name: "no producers in the file", file: "storage/write_flusher.go",
 		before:      "if !f.isMaintenance {\n\t\tf.flusher.producers",
 		bug:         "h.producerChanges = nil",
 		storageTest: "TestModel_AnyInterleaving",
 	},
 	{
-		name: "the producers of the live head in the file", file: "storage/flush.go",
+		name: "the producers of the live head in the file", file: "storage/db_flush.go",
 		before: "written, err := db.flusher.writeHead(",
 		bug: `db.mu.Lock()
 			h.producerChanges, db.currentHead.producerChanges = append(h.producerChanges, db.currentHead.producerChanges...), nil
@@ -50,20 +50,20 @@ var plantedBugs = []struct{ name, file, before, bug, storageTest string }{
 		storageTest: "TestModel_AnyInterleaving",
 	},
 	{
-		name: "a delete removes later values", file: "storage/flush_flusher.go",
+		name: "a delete removes later values", file: "storage/write_flusher.go",
 		before: "if err := remover.planRemovals(c.run, c.removals); err != nil {",
 		bug: `if err := f.writeRows(f.frozenHead.bucketsByMetric, &f.fileState, remover.applyRemovalsBeforeWrite); err != nil { return err }
 			h := *f.frozenHead; h.bucketsByMetric = nil; f.frozenHead = &h`,
 		storageTest: "TestTiers_AnyPathGivesTheSameResult",
 	},
 	{
-		name: "late values meet a delete", file: "storage/flush_remover.go",
+		name: "late values meet a delete", file: "storage/write_remover.go",
 		before:      "partsByRemoval := ",
 		bug:         "return nil",
 		storageTest: "TestTiers_AnyPathGivesTheSameResult",
 	},
 	{
-		name: "a delete misses archived label sets", file: "storage/archive_removal.go",
+		name: "a delete misses archived label sets", file: "storage/read_recall_removal.go",
 		before: "reached = append(reached, m)\n\t}\n\treturn f.addReached(",
 		bug:    "if u.kind == removalDelete && m.archived != nil { continue }",
 	},

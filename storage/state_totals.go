@@ -29,7 +29,7 @@ import (
 //     their deltas, and its flush marks them as unbuilt. Any other head has all deltas or none.
 //   - A transaction that changes a metric's rows in any other way marks the totals as unbuilt
 //     for that span of time. Queries of an unbuilt span read the metrics instead.
-//   - The builder (totals_build.go) recomputes the unbuilt rows in the background.
+//   - The builder (write_totals_build.go) recomputes the unbuilt rows in the background.
 
 // totalSetKey distinguishes the sets of totals of one name. The fields are those of rows.TotalSet.
 type totalSetKey struct {
@@ -46,7 +46,7 @@ func (k totalSetKey) hasLabelsOf(other totalSetKey) bool {
 	return !slices.ContainsFunc(other.labelNames(), func(name string) bool { return !slices.Contains(names, name) })
 }
 
-// isCoarse reports whether the set holds the coarse totals; see totals_plan_coarse.go.
+// isCoarse reports whether the set holds the coarse totals; see write_totals_plan_coarse.go.
 func (k totalSetKey) isCoarse() bool { return !k.acrossTargets && strings.Contains(k.label, " ") }
 
 // totalSet is a set of totals that partitions the metrics of one name by the values of some labels.

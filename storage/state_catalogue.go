@@ -20,14 +20,14 @@ import (
 // reach through their view. See "The archive" in DESIGN.md.
 //
 // Writers hold both DB.mu and mu, so either lock suffices for reading. The exception is the list of
-// low-resolution metrics, which a flush extends under mu alone. The methods in catalogue_read.go take mu.
+// low-resolution metrics, which a flush extends under mu alone. The methods in read_catalogue_resident.go take mu.
 // All others expect the catalogue to be locked, or not yet shared.
 type catalogue struct {
 	mu sync.RWMutex // guards the fields below, and the metrics, families and totals that they point to
 	*residents
 	escapedNames map[string][]string // see DB.EscapedNames
 
-	// Totals are not replicated: each member builds its own. See totals.go.
+	// Totals are not replicated: each member builds its own. See state_totals.go.
 	totalSets                  []*totalSet
 	totals                     []*total
 	familiesAwaitingTotalsPlan []*metricFamily // families that have grown since their totals were last planned

@@ -50,7 +50,7 @@ type tierModel struct {
 	entries      []*Entry
 	seq          uint64
 	removalModel
-	signals map[seriesName][]signalAt // see apply_liveness_model_test.go
+	signals map[seriesName][]signalAt // see state_liveness_model_test.go
 }
 
 // advanceClock advances the model's clocks, and suspends expiry after a jump.

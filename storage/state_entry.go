@@ -53,7 +53,7 @@ const (
 	KindDelete Kind = 7
 	// KindQuarantine carries a Quarantine.
 	KindQuarantine Kind = 8
-	// KindSetClock rewinds the log clock to Entry.SetMs; apply_clock.go lists the effects. The entry is
+	// KindSetClock rewinds the log clock to Entry.SetMs; state_clock.go lists the effects. The entry is
 	// ignored if CheckSetClock would reject it.
 	KindSetClock Kind = 9
 	// KindCoarse records the spans of coarse values in Entry.Coarse.

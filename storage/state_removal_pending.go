@@ -36,7 +36,7 @@ func (h retentionCutoffs) atLeast(o retentionCutoffs) (later retentionCutoffs) {
 // execute it on the rows, within the same row budget as rollups. Readers of the metric wait until
 // it is done.
 //
-// A quarantine or release also moves the rows to another metric; see apply_removal.go. The encoding
+// A quarantine or release also moves the rows to another metric; see state_removal.go. The encoding
 // is:
 //
 //	uvarint index . uvarint metric . zigzag from . uvarint (to - from) (s)

@@ -19,7 +19,7 @@ import (
 // snapshot, but also deleted, expired and newer ones.
 //
 // For example, a label value is listed as soon as one metric that carries it has data in the
-// snapshot. Failing that, it is listed if such a metric was live; see list_live.go.
+// snapshot. Failing that, it is listed if such a metric was live; see read_list_live.go.
 
 // Filter selects the metrics and nodes of a listing. The zero Filter selects everything that has
 // unexpired values or live spans. Metrics that the context hides are never listed.
