@@ -159,6 +159,7 @@ type Options struct {
 	// Node. The default panics.
 	OnFatal func(error)
 
+	hasExplicitLimits bool              // SnapshotBytes or Storage.HeadLimit was given, so neither limit grows
 	requiredPrecision int               // Precision before its default is applied; with 0, the member may join any cluster
 	reportedFormats   map[string]uint32 // test hook: the formats to report; nil reports all supported formats
 	onOpened          func(*storage.DB) // test hook: called before any entry is applied, to inject faults
@@ -204,6 +205,7 @@ func (o Options) validateAndSetDefaults() (Options, error) {
 }
 
 func (o Options) withDefaults() Options {
+	o.hasExplicitLimits = o.SnapshotBytes != 0 || o.Storage.HeadLimit != 0
 	o.TimeoutScale = cmp.Or(o.TimeoutScale, DefaultTimeoutScale)
 	o.SnapshotEntries = cmp.Or(o.SnapshotEntries, DefaultSnapshotEntries)
 	o.SnapshotBytes = cmp.Or(o.SnapshotBytes, DefaultSnapshotBytes)
@@ -259,7 +261,7 @@ const minFreeDiskDivisor = 4
 // defaultMinFreeDisk returns the default of MinFreeDisk for a volume of volumeBytes. A volumeBytes
 // of 0 or less means that the size is unknown.
 func (o Options) defaultMinFreeDisk(volumeBytes int64) int64 {
-	reserve := max(DefaultMinFreeDisk, 3*cmp.Or(o.Storage.HeadLimit, 64<<20)+o.SnapshotBytes)
+	reserve := max(DefaultMinFreeDisk, 3*cmp.Or(o.Storage.HeadLimit, defaultHeadLimitBytes)+o.SnapshotBytes)
 	if volumeBytes > 0 {
 		return min(reserve, volumeBytes/minFreeDiskDivisor)
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/diskreserve"
+	"github.com/distributed-median-tracker/dmt/internal/base/procmem"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/logstore"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -37,7 +38,8 @@ type truncator struct {
 	isSuspended            func() bool  // reports whether the state machine still needs the log
 	diskReserve            func() int64 // returns the real free space that this member needs
 
-	usesReserve atomic.Bool // the real free space was below Options.MinFreeDisk at the last check
+	usesReserve atomic.Bool  // the real free space was below Options.MinFreeDisk at the last check
+	growthBytes atomic.Int64 // added to Options.SnapshotBytes; see adaptGrowth
 
 	// snapshotSlot admits one snapshot at a time, because the log store has only one index to keep.
 	snapshotSlot chan struct{}
@@ -70,6 +72,8 @@ const (
 func (t *truncator) run() {
 	ticker := time.NewTicker(t.o.SnapshotInterval)
 	defer ticker.Stop()
+	t.adaptGrowth(t.db.LiveStreams(), procmem.SpareBytes())
+
 	var last, shrinkFailed time.Time
 	for {
 		select {
@@ -78,6 +82,7 @@ func (t *truncator) run() {
 		case <-ticker.C:
 			t.db.BoundStreams(t.maxPinnedDiskBytes())
 			t.db.BoundExports(t.maxExportPinnedBytes())
+			t.adaptGrowth(t.db.LiveStreams(), procmem.SpareBytes())
 			t.adaptToDiskSpace()
 			if time.Since(shrinkFailed) < shrinkRetryInterval {
 				break
@@ -131,7 +136,7 @@ func (t *truncator) maxLogBytes() int64 {
 	if t.usesReserve.Load() {
 		return min(t.o.SnapshotBytes, t.o.MinFreeDisk/lowDiskLogDivisor)
 	}
-	return t.o.SnapshotBytes
+	return t.o.SnapshotBytes + t.growthBytes.Load()
 }
 
 func (t *truncator) isLogTooLong() bool {
@@ -209,13 +214,21 @@ func (t *truncator) snapshotKeepingLogFrom(ctx context.Context, keep uint64) err
 	return nil
 }
 
-// shrinkLog returns unused space in raft.db to the file system. That is needed after a long log,
-// kept for an absent member, has been truncated. Up to twice SnapshotBytes may stay unused, because
-// later appends will need that space.
+// maxUnusedLogBytes returns how much of raft.db may stay unused, because later appends will need that space.
+func (t *truncator) maxUnusedLogBytes(logBytes int64) int64 {
+	limit := max(t.o.SnapshotBytes+t.growthBytes.Load(), logBytes)
+	if t.o.maxGrowth() > 0 && t.spareDiskBytes() < 0 {
+		return limit // the space of a past growth must not bring the member closer to its reserve
+	}
+	return 2 * limit
+}
+
+// shrinkLog returns unused space in raft.db to the file system. That is needed after a long log
+// has been truncated, such as one that was kept for an absent member.
 func (t *truncator) shrinkLog() error {
 	_, bytes := t.logStore.Size()
 	unused := t.logStore.FreeBytes()
-	if unused <= 2*max(t.o.SnapshotBytes, bytes) {
+	if unused <= t.maxUnusedLogBytes(bytes) {
 		return nil
 	}
 	if free := t.o.freeDiskBytes(t.dir); free >= 0 && free < 4*bytes {
@@ -360,9 +373,10 @@ func (t *truncator) reasonNotToRetainLog(p *peerProgress, hold LogHold, first ui
 // already be under way.
 func (t *truncator) maxRetainedLogBytesPerPeer(present bool) int64 {
 	state := t.db.SizeBytes()
-	limit := min(minRetainedLogFactor*t.o.SnapshotBytes+state/logReplayCostFactor, maxRetainedLogBytes)
+	growth := t.growthBytes.Load()
+	limit := min(minRetainedLogFactor*t.o.SnapshotBytes+growth+state/logReplayCostFactor, maxRetainedLogBytes)
 	if present {
-		limit = max(limit, t.o.SnapshotBytes+state)
+		limit = max(limit, t.o.SnapshotBytes+growth+state)
 	}
 	if free := t.o.freeDiskBytes(t.dir); free >= 0 {
 		// The kept entries must never push this member's free disk space below its reserve.

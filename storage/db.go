@@ -80,6 +80,7 @@ type DB struct {
 	lastFlushIndex       uint64 // applied index at the last flush or file replacement
 	nextRollupAt         int64  // log clock, in seconds, at which the next rollup is due
 	unbuiltTotalSetCount int
+	headGrowthBytes      int64 // added to headLimitBytes; see storagehook.SetHeadGrowth
 	frozenHead           *head // the head that a flush is writing, or nil
 	maintenanceRunning   bool  // maintenance or compaction is running, so the next flush must wait
 	waiters              []*waiter

@@ -58,7 +58,7 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 // notifyApplied wakes the callers of WaitApplied, and starts a flush if the head is full. DB.mu is held.
 func (db *DB) notifyApplied() {
 	db.wakeWaiters()
-	if db.currentHead.totalBytes() > db.headLimitBytes && db.frozenHead == nil {
+	if db.currentHead.totalBytes() > db.fullHeadBytes() && db.frozenHead == nil {
 		db.requestFlush()
 	}
 }
@@ -99,9 +99,9 @@ const (
 
 // isHeadBackedUp reports whether the head exceeds the given multiple of its size limit while the
 // next flush cannot start. A running flush, compaction or maintenance transaction blocks the next
-// flush. DB.mu is held.
+// flush. The growth of the limit counts only once, which bounds its memory. DB.mu is held.
 func (db *DB) isHeadBackedUp(times int64) bool {
-	return (db.frozenHead != nil || db.maintenanceRunning) && db.currentHead.totalBytes() > times*db.headLimitBytes
+	return (db.frozenHead != nil || db.maintenanceRunning) && db.currentHead.totalBytes() > times*db.headLimitBytes+db.headGrowthBytes
 }
 
 // Overloaded reports whether entries arrive faster than they can be flushed: the head exceeds twice

@@ -207,3 +207,25 @@ func TestQuery_Limits(t *testing.T) {
 		mustFlush(t, db)
 	}
 }
+
+// The growth must not multiply the memory that a slow flush lets the head take.
+func TestHeadGrowth_RaisesEveryThresholdOnce(t *testing.T) {
+	db := newDB(t)
+	db.headLimitBytes = 1000
+	db.setHeadGrowth(5000)
+	if _, limit := db.HeadBytes(); limit != 6000 {
+		t.Errorf("the limit is %d, want 6000", limit)
+	}
+
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	db.maintenanceRunning = true
+	for factor, threshold := range map[int64]int64{overloadFactor: 7000, blockingFactor: 9000} {
+		for _, size := range []int64{threshold, threshold + 1} {
+			db.currentHead.sizeBytes = size
+			if got := db.isHeadBackedUp(factor); got != (size > threshold) {
+				t.Errorf("with %d bytes, isHeadBackedUp(%d) = %v", size, factor, got)
+			}
+		}
+	}
+}

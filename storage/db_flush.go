@@ -284,9 +284,9 @@ func (db *DB) isHeadFillingUp() bool {
 	switch {
 	case len(db.flushedState.pendingRemovals) > 0: // queries are waiting for these deletes
 		return false
-	case db.flushInterval <= 0 || db.currentHead.totalBytes() <= db.headLimitBytes/4 || len(db.flushedState.rolledUpUntil) < 2:
+	case db.flushInterval <= 0 || db.currentHead.totalBytes() <= db.fullHeadBytes()/4 || len(db.flushedState.rolledUpUntil) < 2:
 		return false
-	case db.currentHead.totalBytes() > db.headLimitBytes:
+	case db.currentHead.totalBytes() > db.fullHeadBytes():
 		return true
 	}
 	due := db.flushedState.clockMs/1000 - int64(window.SealGrace.Seconds())
@@ -297,7 +297,16 @@ func (db *DB) isHeadFillingUp() bool {
 func (db *DB) HeadBytes() (current, limit int64) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.currentHead.totalBytes(), db.headLimitBytes
+	return db.currentHead.totalBytes(), db.fullHeadBytes()
+}
+
+// fullHeadBytes returns the head size that triggers a flush. DB.mu is held.
+func (db *DB) fullHeadBytes() int64 { return db.headLimitBytes + db.headGrowthBytes }
+
+func (db *DB) setHeadGrowth(bytes int64) {
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	db.headGrowthBytes = bytes
 }
 
 // totalsBuilderTxPerTick is how many transactions the totals builder may run between two periodic

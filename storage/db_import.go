@@ -15,6 +15,7 @@ import (
 
 func init() {
 	storagehook.PastOf = func(db any) storagehook.Past { return pastReader{db.(*DB)} }
+	storagehook.SetHeadGrowth = func(db any, bytes int64) { db.(*DB).setHeadGrowth(bytes) }
 }
 
 // pastReader implements storagehook.Past.

@@ -64,7 +64,7 @@ type SealedTier struct {
 // Stats returns the current metrics. It does not wait for a flush.
 func (db *DB) Stats() Stats {
 	s := Stats{
-		FileBytes: db.SizeBytes(), FreeBytes: db.FreeBytes(), HeadLimit: db.headLimitBytes,
+		FileBytes: db.SizeBytes(), FreeBytes: db.FreeBytes(),
 		Flushes: db.flushCounters.flushes.Load(), FlushedBytes: db.flushCounters.bytesWritten.Load(),
 		RowsWritten: db.flushCounters.rowsWritten.Load(), RowsRolledUp: db.flushCounters.rowsRolledUp.Load(), RowsDropped: db.flushCounters.rowsDropped.Load(),
 		Compactions: db.flushCounters.compactions.Load(),
@@ -86,7 +86,8 @@ func (db *DB) Stats() Stats {
 	s.ArchivedMetrics = int(db.catalogue.metricCount) - s.ResidentMetrics
 	s.ArchivedNodes = int(db.catalogue.nodeCount) - s.ResidentNodes
 
-	s.HeadBytes, s.Flushing = db.currentHead.totalBytes(), db.frozenHead != nil
+	s.HeadBytes, s.HeadLimit = db.currentHead.totalBytes(), db.fullHeadBytes()
+	s.Flushing = db.frozenHead != nil
 	for i := 1; i < len(db.flushedState.rolledUpUntil) && i < len(db.cluster.Tiers); i++ {
 		s.Sealed = append(s.Sealed, SealedTier{db.cluster.Tiers[i].Width.String(), db.flushedState.rolledUpUntil[i]})
 	}

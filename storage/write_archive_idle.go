@@ -131,7 +131,7 @@ func (db *DB) archiveIdle(maxPasses int) (mayHaveMore bool, _ error) {
 func (db *DB) isFlushUrgent() bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.currentHead.totalBytes() > db.headLimitBytes || len(db.currentHead.segmentsBeforeRemovals) > 0
+	return db.currentHead.totalBytes() > db.fullHeadBytes() || len(db.currentHead.segmentsBeforeRemovals) > 0
 }
 
 // runArchivePass writes a pass and evicts its metrics and nodes. It returns false if it has met damage.

@@ -1,5 +1,5 @@
 // Package storagehook gives the server access to functions of package storage that are not part of its
-// API. Package storage sets the variable when it is initialised.
+// API. Package storage sets the variables when it is initialised.
 package storagehook
 
 import (
@@ -8,6 +8,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/window"
 )
+
+// SetHeadGrowth makes the head of db, a *storage.DB, larger than its Options.HeadLimit by the given size. The sizes
+// at which writes are rejected and at which Apply blocks rise by the same number of bytes.
+var SetHeadGrowth func(db any, bytes int64)
 
 // PastOf returns the Past of db, a *storage.DB.
 var PastOf func(db any) Past

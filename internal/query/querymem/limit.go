@@ -5,8 +5,8 @@ import (
 	"math"
 	"runtime"
 	"runtime/debug"
-	"runtime/metrics"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/procmem"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -46,7 +46,7 @@ func newProcessLimit(processBytes int64) processLimit {
 		maxQueryBytes:   processBytes / 100 * maxQueryPercent,
 		maxHeapBytes:    processBytes / 100 * maxHeapPercent,
 		unmeasuredBytes: processBytes / 100 * unmeasuredPercent,
-		liveHeapBytes:   readLiveHeap,
+		liveHeapBytes:   procmem.LiveHeapBytes,
 		collectGarbage:  collectGarbage,
 	}
 }
@@ -54,12 +54,6 @@ func newProcessLimit(processBytes int64) processLimit {
 func collectGarbage() {
 	runtime.GC()
 	runtime.GC() // a sync.Pool keeps its contents for one more collection
-}
-
-func readLiveHeap() int64 {
-	sample := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
-	metrics.Read(sample)
-	return int64(sample[0].Value.Uint64())
 }
 
 // squeezeGarbage lowers the runtime's soft limit to maxHeapPercent of itself while the large queries exceed

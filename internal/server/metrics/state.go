@@ -142,7 +142,7 @@ func (st *stateCollector) addStoreMetrics(gauge, counter func(name, help string,
 	gauge("dmt_store_file_bytes", "Size of the state file.", func(s *State) float64 { return float64(s.Stats.Storage.FileBytes) })
 	gauge("dmt_store_free_bytes", "Unused bytes in the state file.", func(s *State) float64 { return float64(s.Stats.Storage.FreeBytes) })
 	gauge("dmt_store_head_bytes", "Bytes in the in-memory head that no flush has begun to write.", func(s *State) float64 { return float64(s.Stats.Storage.HeadBytes) })
-	gauge("dmt_store_head_limit_bytes", "Head size that triggers a flush. At twice this size, writes are rejected while a flush runs.", func(s *State) float64 { return float64(s.Stats.Storage.HeadLimit) })
+	gauge("dmt_store_head_limit_bytes", "Head size that triggers a flush. It grows with the live streams, if memory and disk allow.", func(s *State) float64 { return float64(s.Stats.Storage.HeadLimit) })
 	gauge("dmt_store_flushed_index", "Highest log index that is flushed to the state file.", func(s *State) float64 { return float64(s.Stats.Storage.FlushedIndex) })
 	gauge("dmt_store_flushing", "1 while a flush runs.", func(s *State) float64 { return boolToFloat(s.Stats.Storage.Flushing) })
 	gauge("dmt_store_views", "Open read transactions of queries.", func(s *State) float64 { return float64(s.Stats.Storage.Views) })

@@ -5,8 +5,9 @@ import (
 	"os"
 	"runtime"
 	"runtime/debug"
-	"runtime/metrics"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/procmem"
 )
 
 const (
@@ -28,7 +29,6 @@ func BoundGarbage(ctx context.Context) {
 	if os.Getenv("GOGC") != "" {
 		return
 	}
-	sample := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	current := 0 // not set yet
 	for {
 		collected := make(chan struct{})
@@ -39,11 +39,7 @@ func BoundGarbage(ctx context.Context) {
 		case <-collected:
 		case <-time.After(time.Second): // a cleanup may be late by a whole cycle
 		}
-		metrics.Read(sample)
-		if sample[0].Value.Kind() != metrics.KindUint64 {
-			return // this Go version does not export the metric
-		}
-		if percent := gcPercentForHeap(sample[0].Value.Uint64()); percent != current {
+		if percent := gcPercentForHeap(procmem.LiveHeapBytes()); percent != current {
 			debug.SetGCPercent(percent)
 			current = percent
 		}
@@ -52,7 +48,7 @@ func BoundGarbage(ctx context.Context) {
 
 // gcPercentForHeap returns the GOGC value for a live heap of the given size in bytes. It moves in
 // steps, because each change briefly stops the world.
-func gcPercentForHeap(live uint64) int {
+func gcPercentForHeap(live int64) int {
 	if live <= garbageBytes {
 		percent := int(min(maxGCPercent, minGarbageBytes*100/max(1, live)))
 		return max(100, percent-percent%50)

@@ -44,7 +44,7 @@ func TestBoundGarbage_YieldsOnlyToGOGC(t *testing.T) {
 }
 
 func TestGarbagePercent_ShrinksWithTheHeap(t *testing.T) {
-	f := func(liveMiB uint64, want int) {
+	f := func(liveMiB int64, want int) {
 		t.Helper()
 		if got := gcPercentForHeap(liveMiB << 20); got != want {
 			t.Errorf("%d MiB in use: GOGC %d, want %d", liveMiB, got, want)

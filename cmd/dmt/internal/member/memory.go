@@ -9,6 +9,7 @@ import (
 
 	"github.com/KimMachineGun/automemlimit/memlimit"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/procmem"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 )
 
@@ -75,6 +76,7 @@ func limitMemory(o *server.Options, cgroupLimit, machineMemory func() (uint64, e
 		o.ConnectionBytes = int64(available / 100 * connectionsPercent)
 		o.QueryMemoryBytes = cmp.Or(o.QueryMemoryBytes, int64(available/queryBudgetsPerLimit))
 		o.ProcessMemoryBytes = int64(min(uint64(limit), hardLimit/100*softLimitPercent))
+		procmem.SetLimit(o.ProcessMemoryBytes)
 	}
 	if limit == math.MaxInt64 {
 		return

@@ -11,6 +11,7 @@ import (
 
 	"github.com/KimMachineGun/automemlimit/memlimit"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/procmem"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 )
 
@@ -38,6 +39,9 @@ func TestLimitMemory(t *testing.T) {
 		got := result{debug.SetMemoryLimit(-1) >> 20, o.Raft.Storage.HeadLimit >> 20, o.ProcessMemoryBytes >> 20, o.MemoryScale, o.AssemblyBytes >> 20, strings.Contains(log.String(), "WARN")}
 		if got != want {
 			t.Errorf("GOMEMLIMIT %d MiB, cgroup %d MiB, %v: %+v, want %+v", envMiB, cgroupMiB, err, got, want)
+		}
+		if spare := procmem.SpareBytes(); spare <= 0 || spare > o.ProcessMemoryBytes {
+			t.Errorf("SpareBytes = %d, want a part of %d", spare, o.ProcessMemoryBytes)
 		}
 	}
 	f(unset, 0, memlimit.ErrNoLimit, result{softMiB: unset, processMiB: 12800, assemblyMiB: 2000})
