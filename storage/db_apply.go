@@ -31,7 +31,7 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 
 	db.recall(needs)
 	format, removals := db.cluster.Format, len(db.currentHead.segmentsBeforeRemovals)
-	outcomes, err := db.applyEntry(e)
+	results, err := db.applyEntry(e)
 	if err != nil {
 		return nil, fmt.Errorf("storage: entry %d: %w", e.Index, err)
 	}
@@ -43,16 +43,13 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	if (e.Kind == KindRetention || e.Kind == KindRetentionRule) && db.flushInterval > 0 {
 		db.requestFlush()
 	}
-	if len(outcomes) > 0 && outcomes[0].Removal != nil && outcomes[0].Removal.counts != nil {
-		outcomes[0].Removal.counts.db = db
-	}
 	// The removals that a write has queued wait for the flush of the next step.
 	isWrite := e.Kind == KindBatches || e.Kind == KindMarked
 	if len(db.currentHead.segmentsBeforeRemovals) > removals && !isWrite && db.flushInterval > 0 {
 		db.requestFlush()
 	}
 	db.notifyApplied()
-	return outcomes, nil
+	return db.newOutcomes(results, e.Index), nil
 }
 
 // notifyApplied wakes the callers of WaitApplied, and starts a flush if the head is full. DB.mu is held.

@@ -34,10 +34,12 @@ const (
 
 // backgroundVerifier scrubs the state file in rounds, and adds the full check where a scrub is not enough.
 type backgroundVerifier struct {
-	db        *DB
+	health    *healthMonitor
+	closing   <-chan struct{} // closed when the verifier must end
 	startedAt time.Time
 
-	work time.Duration // of the current round, as far as it delays the next
+	work      time.Duration // of the current round, as far as it delays the next
+	stepStart time.Time
 
 	lastFullCheck   time.Time // zero before the first
 	fullCheckWork   time.Duration
@@ -47,46 +49,57 @@ type backgroundVerifier struct {
 
 // verifyLoop verifies the file after Open and then regularly, until Close.
 func (db *DB) verifyLoop(pause time.Duration) {
-	b := backgroundVerifier{db: db, startedAt: time.Now()}
+	b := db.newBackgroundVerifier()
 	for !db.isClosing() {
 		var work time.Duration
 		if !db.Health().Halted {
-			work = b.runRound()
+			work = db.runVerifyRound(b)
 		}
 		b.rest(work*verifyRestFactor, pause)
 	}
 }
 
-// runRound verifies the file up to the first finding, and returns the work to rest for. It does not rest
-// meanwhile, because its read transaction keeps the writer from reusing pages and from remapping the file.
-func (b *backgroundVerifier) runRound() time.Duration {
-	db := b.db
-	v := &verifier{ctx: context.Background(), stopSignal: &db.stopSignal}
+func (db *DB) newBackgroundVerifier() *backgroundVerifier {
+	return &backgroundVerifier{health: db.health, closing: db.stopFlushLoop, startedAt: time.Now()}
+}
 
-	// Elapsed time counts as work, so a slow disk or a busy machine gets longer rests.
-	b.work = 0
-	stepStart := time.Now()
-	endStep := func() {
-		b.work += min(time.Since(stepStart), maxVerifyStep)
-		stepStart = time.Now()
+// runVerifyRound verifies the file up to the first finding, and returns the work to rest for. It does not rest
+// meanwhile, because its read transaction keeps the writer from reusing pages and from remapping the file.
+func (db *DB) runVerifyRound(b *backgroundVerifier) time.Duration {
+	if _, err := db.verify(b.beginRound(&db.stopSignal), b.check); err != nil && !db.isClosing() {
+		db.log.Warn("cannot verify the state file", "path", db.path, "error", err)
 	}
+	b.endStep()
+	return b.work
+}
+
+// beginRound returns a verifier that measures its work, and stops at the first finding.
+func (b *backgroundVerifier) beginRound(stop *stopSignal) *verifier {
+	b.work = 0
+	b.stepStart = time.Now()
+
+	v := &verifier{ctx: context.Background(), stopSignal: stop}
 	v.betweenSteps = func() error {
-		endStep()
+		b.endStep()
 		if v.firstInconsistency != nil {
 			v.addCorruptRecord(v.firstInconsistency)
 			return errFound
 		}
-		if db.isClosing() {
-			return ErrClosed
-		}
-		return nil
-	}
 
-	if _, err := db.verify(v, b.check); err != nil && !db.isClosing() {
-		db.log.Warn("cannot verify the state file", "path", db.path, "error", err)
+		select {
+		case <-b.closing:
+			return ErrClosed
+		default:
+			return nil
+		}
 	}
-	endStep()
-	return b.work
+	return v
+}
+
+// endStep counts the elapsed time as work, so a slow disk or a busy machine gets longer rests.
+func (b *backgroundVerifier) endStep() {
+	b.work += min(time.Since(b.stepStart), maxVerifyStep)
+	b.stepStart = time.Now()
 }
 
 // check is verifier.check for one round.
@@ -116,7 +129,7 @@ func (b *backgroundVerifier) check(v *verifier, tx *bbolt.Tx, file *os.File) err
 // needsFullCheck reports whether a round must continue after a scrub without findings.
 func (b *backgroundVerifier) needsFullCheck(lacksDigest bool, sizeBytes int64) bool {
 	// A round without findings ends known damage, which a scrub may be unable to see.
-	if b.db.Health().Damage != nil || lacksDigest || b.isFullCheckOwed {
+	if b.health.get().Damage != nil || lacksDigest || b.isFullCheckOwed {
 		return true
 	}
 
@@ -140,14 +153,14 @@ func (b *backgroundVerifier) rest(owed, pause time.Duration) {
 			return true
 		case <-streamed:
 			b.wasStreamed = true
-		case <-b.db.health.verifyNow:
+		case <-b.health.verifyNow:
 			b.isFullCheckOwed = true
-		case <-b.db.stopFlushLoop:
+		case <-b.closing:
 		}
 		return false
 	}
 
 	if wait(owed, nil) {
-		wait(pause, b.db.health.verifySoon)
+		wait(pause, b.health.verifySoon)
 	}
 }

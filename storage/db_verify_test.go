@@ -61,14 +61,14 @@ func TestBackgroundVerifier_RunsTheFullCheckOnlyForAReason(t *testing.T) {
 
 func TestBackgroundVerifier_DistrustsNewDigestsOnce(t *testing.T) {
 	db := newFleetDB(t, manualFlush(t), ClusterFormat6, 0)
-	b := backgroundVerifier{db: db.DB, startedAt: time.Now()}
-	b.runRound()
+	b := db.newBackgroundVerifier()
+	db.runVerifyRound(b)
 
 	db.apply(Entry{Kind: KindFormat, Format: ClusterFormat7})
 	mustFlush(t, db.DB)
 	for round, want := range []bool{true, false} {
 		b.lastFullCheck = time.Time{}
-		b.runRound()
+		db.runVerifyRound(b)
 		if got := !b.lastFullCheck.IsZero(); got != want {
 			t.Errorf("round %d after the upgrade ran the full check: %v, want %v", round, got, want)
 		}
@@ -78,7 +78,6 @@ func TestBackgroundVerifier_DistrustsNewDigestsOnce(t *testing.T) {
 func TestBackgroundVerifier_SpacesPrecautionsByTheSizeOfTheFile(t *testing.T) {
 	f := func(b backgroundVerifier, want bool) {
 		t.Helper()
-		b.db = new(DB)
 		if got := b.needsFullCheck(false, 600<<20); got != want {
 			t.Errorf("needsFullCheck of %+v = %v, want %v", b, got, want)
 		}
@@ -97,7 +96,7 @@ func TestBackgroundVerifier_SpacesPrecautionsByTheSizeOfTheFile(t *testing.T) {
 func TestBackgroundVerifier_ScrubsDoNotWaitForTheRestOfAFullCheck(t *testing.T) {
 	f := func(name string, db *DB, wantWait bool) {
 		t.Helper()
-		b := backgroundVerifier{db: db, isFullCheckOwed: true}
+		b := backgroundVerifier{isFullCheckOwed: true}
 		var total time.Duration
 		v := &verifier{ctx: ctx, stopSignal: &db.stopSignal, steps: recordsPerProgressReport - 1}
 		v.betweenSteps = func() error {
@@ -175,8 +174,8 @@ func TestBackgroundVerifier_StopsAtClose(t *testing.T) {
 	db.backgroundGoroutines.Wait()
 	defer func() { db.stopFlushLoop = make(chan struct{}) }()
 
-	b := backgroundVerifier{db: db.DB}
-	b.runRound()
+	b := db.newBackgroundVerifier()
+	db.runVerifyRound(b)
 	if !b.lastFullCheck.IsZero() {
 		t.Error("a round ran to its end while the DB was closing")
 	}
@@ -187,7 +186,7 @@ func TestBackgroundVerifier_OnlyASuspicionEndsTheOwedRest(t *testing.T) {
 		health := &healthMonitor{verifySoon: make(chan struct{}, 1), verifyNow: make(chan struct{}, 1)}
 		f := func(request chan struct{}, want time.Duration) {
 			t.Helper()
-			b := backgroundVerifier{db: &DB{health: health}}
+			b := backgroundVerifier{health: health}
 			signal(request)
 
 			began := time.Now()
@@ -204,9 +203,8 @@ func TestBackgroundVerifier_OnlyASuspicionEndsTheOwedRest(t *testing.T) {
 }
 
 func TestBackgroundVerifier_ChecksALargeFileADayAfterTheStart(t *testing.T) {
-	db := newDB(t)
 	for uptime, want := range map[time.Duration]bool{23 * time.Hour: false, 25 * time.Hour: true} {
-		b := backgroundVerifier{db: db, startedAt: time.Now().Add(-uptime)}
+		b := backgroundVerifier{startedAt: time.Now().Add(-uptime)}
 		if got := b.needsFullCheck(false, 100<<30); got != want {
 			t.Errorf("needsFullCheck of 100 GiB after %v = %t, want %t", uptime, got, want)
 		}

@@ -73,7 +73,7 @@ func (db *DB) QueryWindows(ctx context.Context, q WindowsQuery, onPart func(Wind
 	if len(q.Windows) == 0 {
 		return onPart(WindowsPart{})
 	}
-	req, err := q.request(db)
+	req, err := q.request(db.Cluster())
 	if err != nil {
 		return err
 	}
@@ -116,7 +116,7 @@ func (db *DB) QueryNumbers(ctx context.Context, q WindowsQuery, n evaluate.Numbe
 	if len(q.Windows) == 0 {
 		return part, nil
 	}
-	req, err := q.request(db)
+	req, err := q.request(db.Cluster())
 	if err != nil {
 		return part, err
 	}
@@ -268,9 +268,8 @@ func (r *numbersRun) finish(g metricGroup, scan *sketchScan) error {
 }
 
 // request validates q, which has windows, and converts it.
-func (q WindowsQuery) request(db *DB) (req queryRequest, err error) {
-	cluster, ok := db.Cluster()
-	if !ok {
+func (q WindowsQuery) request(cluster Cluster, isInitialised bool) (req queryRequest, err error) {
+	if !isInitialised {
 		return req, unknownMetricError(q.Name, false)
 	}
 	req = queryRequest{query: q.Query, windows: q.Windows, countsOnly: q.Query.Estimates() == 0, onlyNamesMissingNodes: true}

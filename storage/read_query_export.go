@@ -76,7 +76,7 @@ func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) e
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 
-	err = streamParts(ctx, db, onPart, func(ctx context.Context, send sendFunc[[]Row]) error {
+	err = streamParts(ctx, &db.stopSignal, onPart, func(ctx context.Context, send sendFunc[[]Row]) error {
 		return db.withPlanner(ctx, queryRequest{query: q}, limits, func(p *planner) error {
 			reader := &exportReader{pin: p.file.Pin(p.tx), cancel: cancel}
 			defer reader.pin.Release()

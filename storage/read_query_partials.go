@@ -22,7 +22,7 @@ import (
 func (db *DB) QueryPartials(ctx context.Context, q WindowsQuery, o federation.Options, onPart func(federation.Part) error) (err error) {
 	req := queryRequest{query: q.Query}
 	if len(q.Windows) > 0 {
-		if req, err = q.request(db); err != nil {
+		if req, err = q.request(db.Cluster()); err != nil {
 			return err
 		}
 	}
@@ -41,7 +41,7 @@ func (db *DB) QueryPartials(ctx context.Context, q WindowsQuery, o federation.Op
 			InnerWindows: o.InnerWindows, OmitOutages: o.OmitOutages, OnSeries: func(evaluate.Series) error { return nil },
 		}
 	}
-	err = streamParts(ctx, db, onPart, func(ctx context.Context, send sendFunc[federation.Part]) error {
+	err = streamParts(ctx, &db.stopSignal, onPart, func(ctx context.Context, send sendFunc[federation.Part]) error {
 		_, err := db.runQuery(ctx, req, func(r *queryRun) error { return r.sendPartials(db.queryBatching, send) })
 		return err
 	})

@@ -35,7 +35,7 @@ const (
 // open snapshot, and makes new ones wait.
 func (db *DB) QueryStream(ctx context.Context, q window.Query, onPart func(window.Answer) error) error {
 	if q.ByNode {
-		return streamParts(ctx, db, onPart, func(ctx context.Context, send sendFunc[window.Answer]) error {
+		return streamParts(ctx, &db.stopSignal, onPart, func(ctx context.Context, send sendFunc[window.Answer]) error {
 			_, err := db.runQuery(ctx, queryRequest{query: q}, func(r *queryRun) error { return r.streamByNode(db.queryBatching, send) })
 			return err
 		})
@@ -136,7 +136,7 @@ type sendFunc[T any] func(part T, extraWait time.Duration) error
 
 // streamParts runs produce on a new goroutine, and calls onPart for each part that it sends. The
 // goroutine that reads the file thus never runs the consumer's code.
-func streamParts[T any](ctx context.Context, db *DB, onPart func(T) error, produce func(context.Context, sendFunc[T]) error) error {
+func streamParts[T any](ctx context.Context, stop *stopSignal, onPart func(T) error, produce func(context.Context, sendFunc[T]) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	parts, waitBudget := make(chan T), initialWaitBudget
 	send := func(part T, extraWait time.Duration) error {
@@ -147,8 +147,8 @@ func streamParts[T any](ctx context.Context, db *DB, onPart func(T) error, produ
 			return ErrSlowReader
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-db.stopped:
-			return db.stoppedError()
+		case <-stop.stopped:
+			return stop.stoppedError()
 		}
 		waitBudget += extraWait - time.Since(began)
 		return nil

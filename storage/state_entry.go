@@ -299,6 +299,33 @@ type Outcome struct {
 	Removal *Removal
 }
 
+// newOutcomes copies the results of the entry at index. It returns nil if results is nil.
+func (db *DB) newOutcomes(results []commandResult, index uint64) []Outcome {
+	if results == nil {
+		return nil
+	}
+
+	outcomes := make([]Outcome, len(results))
+	for i, result := range results {
+		outcomes[i] = Outcome{Status: result.status, Refused: result.rejected, Index: index}
+		if r := result.removal; r != nil {
+			outcomes[i].Removal = &Removal{Refused: r.isRefused, Aligned: r.alignedSpan, Full: r.isFull, Known: r.isKnown}
+			if r.counts != nil {
+				outcomes[i].Removal.db, outcomes[i].Removal.counts = db, r.counts
+			}
+		}
+	}
+	return outcomes
+}
+
+// commandResult is an Outcome as the state machine reports it. Apply adds the index, and the DB on which
+// a Removal waits.
+type commandResult struct {
+	status   Status
+	rejected uint32 // see Outcome.Refused
+	removal  *removalResult
+}
+
 // MaxTotal bounds the number of values that a cluster can ever ingest.
 const MaxTotal = rows.MaxTotal
 

@@ -26,6 +26,7 @@ type stateMachine struct {
 	currentHead  *head // changes since the last call of freeze
 
 	removalInput removalInput           // of the entry that is being applied
+	resultBuffer []commandResult        // see reuseResults
 	removalRuns  map[uint64]*removalRun // one for each of appliedState.unfinishedRemovals, by log index
 
 	quarantineRuleIndex    *quarantineRuleIndex // compiled form of the active quarantine rules
@@ -64,14 +65,14 @@ func (sm *stateMachine) hasTotalsToPlan() bool {
 }
 
 // applyEntry applies the next log entry. All archived metrics and nodes that it concerns must have been
-// recalled. After an error nothing has changed.
-func (sm *stateMachine) applyEntry(e *Entry) ([]Outcome, error) {
+// recalled. After an error nothing has changed. The results are valid until the next call.
+func (sm *stateMachine) applyEntry(e *Entry) ([]commandResult, error) {
 	if err := sm.checkEntry(e); err != nil {
 		return nil, err
 	}
 	sm.catalogue.mu.Lock()
 	defer sm.catalogue.mu.Unlock()
-	var outcomes []Outcome
+	var results []commandResult
 	sm.appliedState.advanceClock(e.ClockMs)
 	sm.evictExpiredProducers()
 	sm.advanceRetentionCutoffs()
@@ -96,25 +97,33 @@ func (sm *stateMachine) applyEntry(e *Entry) ([]Outcome, error) {
 		sm.appliedState.tokens = sm.appliedState.tokens.withToken(e.Token)
 		sm.currentHead.needsFlush = true
 	case KindDelete, KindQuarantine:
-		outcomes = []Outcome{sm.applyRemoval(e)}
+		results = []commandResult{sm.applyRemoval(e)}
 	case KindRemovalStep:
 		sm.applyRemovalStep(e.RemovalStep, e.Index)
 	case KindBatches:
 		sm.removeBeforeWrite(e.Index)
-		outcomes = make([]Outcome, len(e.Batches))
+		results = sm.reuseResults(len(e.Batches))
 		for i := range e.Batches {
-			outcomes[i] = sm.applyBatch(&e.Batches[i], e.Index)
+			results[i] = sm.applyBatch(&e.Batches[i], e.Index)
 		}
 	case KindMarked:
 		sm.removeBeforeWrite(e.Index)
-		outcomes = make([]Outcome, len(e.Marked))
+		results = sm.reuseResults(len(e.Marked))
 		for i := range e.Marked {
-			outcomes[i] = sm.applyWriteWithMarks(&e.Marked[i], e.Index)
+			results[i] = sm.applyWriteWithMarks(&e.Marked[i], e.Index)
 		}
 	}
 	sm.removalInput = removalInput{}
 	sm.setAppliedIndex(e.Index, e.Term)
-	return outcomes, nil
+	return results, nil
+}
+
+// reuseResults returns room for n results, so that an entry need not allocate them. It never returns nil.
+func (sm *stateMachine) reuseResults(n int) []commandResult {
+	if n >= len(sm.resultBuffer) {
+		sm.resultBuffer = make([]commandResult, n+1)
+	}
+	return sm.resultBuffer[:n]
 }
 
 // checkEntry returns an error for an entry that this member cannot apply. Skipping it instead would
@@ -268,13 +277,13 @@ func (sm *stateMachine) evictExpiredProducers() {
 	}
 }
 
-func (sm *stateMachine) applyBatch(b *Batch, index uint64) Outcome {
+func (sm *stateMachine) applyBatch(b *Batch, index uint64) commandResult {
 	status, rejected := sm.appliedState.classifyBatch(sm.producers, b)
 	if status != dedup.Applied {
-		return Outcome{Status: Status(status), Refused: rejected, Index: index}
+		return commandResult{status: Status(status), rejected: rejected}
 	}
 	if !sm.ingestDeltas(b.Deltas, index, writeOrigin{sender: federation.SenderClient}) {
-		return Outcome{Status: TotalOverflow, Index: index}
+		return commandResult{status: TotalOverflow}
 	}
 	change := sm.producers.Record(b.header(), sm.appliedState.producerLastActiveMs(b), sm.appliedState.expiryClockMs)
 	sm.currentHead.producerChanges = appendDoubling(sm.currentHead.producerChanges, change)
@@ -286,17 +295,17 @@ func (sm *stateMachine) applyBatch(b *Batch, index uint64) Outcome {
 		m := sm.addMetric(b.Sums[i].Metric)
 		sm.currentHead.attachPremergedBatch(m, sm.cluster.Tiers.Base().Floor(b.Sums[i].Start), &b.Sums[i])
 	}
-	return Outcome{Status: Applied, Refused: rejected, Index: index}
+	return commandResult{status: Applied, rejected: rejected}
 }
 
-func (sm *stateMachine) applyWriteWithMarks(m *Marked, index uint64) Outcome {
+func (sm *stateMachine) applyWriteWithMarks(m *Marked, index uint64) commandResult {
 	if !sm.preconditionsHold(m) {
-		return Outcome{Status: Moved, Index: index}
+		return commandResult{status: Moved}
 	}
 
 	origin := writeOrigin{sender: federation.SenderImport, isHistory: m.Forget && len(m.Marks) == 0}
 	if !sm.ingestDeltas(m.Deltas, index, origin) {
-		return Outcome{Status: TotalOverflow, Index: index}
+		return commandResult{status: TotalOverflow}
 	}
 	sm.applyLivenessReports(m.Reports, origin)
 	if s := m.Sender; s != nil {
@@ -305,7 +314,7 @@ func (sm *stateMachine) applyWriteWithMarks(m *Marked, index uint64) Outcome {
 	for _, mark := range m.Marks {
 		sm.editMarks().Set(mark.Key, mark.Value, m.Forget)
 	}
-	return Outcome{Status: Applied, Index: index}
+	return commandResult{status: Applied}
 }
 
 // preconditionsHold reports whether all compare-and-swap conditions of m hold.

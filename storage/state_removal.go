@@ -20,18 +20,18 @@ import (
 
 // applyRemoval applies a delete, quarantine or release. It aligns the span and changes the quarantine rules.
 // It then queues the removal of each metric, or leaves that to later steps.
-func (sm *stateMachine) applyRemoval(e *Entry) Outcome {
+func (sm *stateMachine) applyRemoval(e *Entry) commandResult {
 	c := newRemovalCommand(e)
-	outcome := Outcome{Status: Applied, Index: e.Index, Removal: sm.alignDeleteSpan(&c.Deletion, c.deletesWholeMetric())}
-	result := outcome.Removal
-	if result.Refused || sm.cluster.ID == "" {
+	outcome := commandResult{status: Applied, removal: sm.alignDeleteSpan(&c.Deletion, c.deletesWholeMetric())}
+	result := outcome.removal
+	if result.isRefused || sm.cluster.ID == "" {
 		return outcome
 	}
 
 	// The steps of two commands must not interleave on one metric.
 	if sm.appliedState.unfinishedRemovals.blocks(c.name()) {
-		outcome.Status = Moved
-		result.Refused = true
+		outcome.status = Moved
+		result.isRefused = true
 		return outcome
 	}
 	if !sm.changeQuarantineRules(e, result) {
@@ -39,7 +39,7 @@ func (sm *stateMachine) applyRemoval(e *Entry) Outcome {
 	}
 
 	c.clockMs = sm.appliedState.clockMs
-	c.alignedSpan = result.Aligned
+	c.alignedSpan = result.alignedSpan
 	c.cutoffs = sm.appliedState.forName(c.Metric).cutoffs
 	c.tierCutoffs = sm.appliedState.cutoffs
 	sm.catalogue.recordMetricChange(c.Metric, e.Index)
@@ -54,21 +54,21 @@ func (sm *stateMachine) applyRemoval(e *Entry) Outcome {
 	return outcome
 }
 
-// alignDeleteSpan widens the span of a delete to whole buckets, and returns a Removal that holds
-// the result. It marks the Removal as Refused if the requested span splits a bucket or has expired.
-func (sm *stateMachine) alignDeleteSpan(d *Deletion, whole bool) *Removal {
-	result := new(Removal)
+// alignDeleteSpan widens the span of a delete to whole buckets. It refuses the delete
+// if the requested span splits a bucket or has expired.
+func (sm *stateMachine) alignDeleteSpan(d *Deletion, whole bool) *removalResult {
+	result := new(removalResult)
 	if sm.cluster.ID == "" {
 		return result
 	}
-	result.Aligned = sm.deletableSpan(d.Metric, d.Span)
+	result.alignedSpan = sm.deletableSpan(d.Metric, d.Span)
 	switch {
 	case whole:
-		result.Aligned = allTime
-	case result.Aligned.Empty(),
-		d.Span.From != window.MinTime && result.Aligned.From != d.Span.From,
-		d.Span.To != window.MaxTime && result.Aligned.To != d.Span.To:
-		result.Refused = true
+		result.alignedSpan = allTime
+	case result.alignedSpan.Empty(),
+		d.Span.From != window.MinTime && result.alignedSpan.From != d.Span.From,
+		d.Span.To != window.MaxTime && result.alignedSpan.To != d.Span.To:
+		result.isRefused = true
 	}
 	return result
 }
@@ -93,7 +93,7 @@ func (sm *stateMachine) deletableSpan(metric string, s window.Span) window.Span 
 
 // changeQuarantineRules adds the rule of a quarantine or release. The delete of a whole metric ends its
 // rules. It returns false if the entry is refused.
-func (sm *stateMachine) changeQuarantineRules(e *Entry, result *Removal) bool {
+func (sm *stateMachine) changeQuarantineRules(e *Entry, result *removalResult) bool {
 	s := &sm.appliedState
 	if e.Kind == KindDelete {
 		if e.Deletion.Whole() && s.quarantineRules.countActive() > 0 {
@@ -104,11 +104,11 @@ func (sm *stateMachine) changeQuarantineRules(e *Entry, result *Removal) bool {
 
 	next, known, err := s.quarantineRules.withRule(e.Quarantine, sm.newScopeResolver(), e.Index, s.clockMs)
 	if err != nil {
-		result.Refused, result.Full = true, true
+		result.isRefused, result.isFull = true, true
 		return false
 	}
 
-	result.Known = known
+	result.isKnown = known
 	if !known {
 		sm.setQuarantineRules(next)
 	}

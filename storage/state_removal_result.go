@@ -26,12 +26,20 @@ type Removal struct {
 	// effect.
 	Full, Known bool
 
-	counts *removalCounts // nil if the entry was refused
+	// Both are nil if the entry was refused.
+	db     *DB
+	counts *removalCounts
+}
+
+// removalResult is the state machine's decision on a delete, quarantine or release. Removal explains the fields.
+type removalResult struct {
+	isRefused, isFull, isKnown bool
+	alignedSpan                window.Span
+	counts                     *removalCounts // nil if the entry was refused
 }
 
 // removalCounts adds up the effect of a command on its metrics, as flushes plan their removals.
 type removalCounts struct {
-	db    *DB    // set by Apply
 	index uint64 // of the command
 
 	// DB.mu guards these flags.
@@ -133,13 +141,13 @@ func (r *Removal) Wait(ctx context.Context) (Removed, error) {
 	}
 
 	isReplaced := false
-	err := c.db.waitUntil(ctx, func(db *DB) bool {
+	err := r.db.waitUntil(ctx, func(db *DB) bool {
 		run := db.removalRuns[c.index]
 		isReplaced = c.awaitsSteps && (run == nil || run.counts != c)
 		return !c.awaitsSteps || isReplaced
 	})
 	if err == nil && c.unplannedSegments.Load() > 0 {
-		err = c.db.Flush(ctx)
+		err = r.db.Flush(ctx)
 	}
 
 	switch {

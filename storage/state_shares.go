@@ -2,6 +2,7 @@ package storage
 
 import (
 	"iter"
+	"sync"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/share"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -9,19 +10,22 @@ import (
 )
 
 // Shares returns the usage of the cardinality limits by metric name.
-func (db *DB) Shares() share.Index { return shareIndex{db} }
+func (db *DB) Shares() share.Index { return shareIndex{&db.mu, &db.stateMachine} }
 
 // shareIndex implements share.Index.
-type shareIndex struct{ db *DB }
+type shareIndex struct {
+	mu      *sync.RWMutex // DB.mu
+	machine *stateMachine
+}
 
 func (s shareIndex) Sizes(k share.Kind, name string, source share.Source) share.Sizes {
-	s.db.mu.RLock()
-	defer s.db.mu.RUnlock()
+	s.mu.RLock()
+	defer s.mu.RUnlock()
 
-	x := &s.db.catalogue.recentSeries
+	x := &s.machine.catalogue.recentSeries
 	if k == share.Streams {
-		sizes := s.db.marks.Sizes(name, source.Sender)
-		if s.db.marks.HasUnnamedStreams() {
+		sizes := s.machine.marks.Sizes(name, source.Sender)
+		if s.machine.marks.HasUnnamedStreams() {
 			// A new leader does not know the names yet. Each imported series has at least one stream.
 			sizes = sizes.Max(x.shares.Sizes(share.OpenSeries, name))
 		}
@@ -29,22 +33,22 @@ func (s shareIndex) Sizes(k share.Kind, name string, source share.Source) share.
 	}
 
 	sizes := x.shares.Sizes(k, name)
-	if node, ok := s.db.catalogue.nodeNumber(source.Node); ok {
+	if node, ok := s.machine.catalogue.nodeNumber(source.Node); ok {
 		sizes.Source = x.openSeriesCounts.ofNode(node)
 	}
 	return sizes
 }
 
 func (s shareIndex) Largest(k share.Kind) share.Largest {
-	s.db.mu.RLock()
+	s.mu.RLock()
 	if k != share.Streams {
-		defer s.db.mu.RUnlock()
-		return s.db.catalogue.recentSeries.shares.Largest(k)
+		defer s.mu.RUnlock()
+		return s.machine.catalogue.recentSeries.shares.Largest(k)
 	}
 
-	table, clockMs := s.db.marks, s.db.appliedState.clockMs
-	s.db.mu.RUnlock()
-	return table.Largest(s.db.mu.RLocker(), clockMs)
+	table, clockMs := s.machine.marks, s.machine.appliedState.clockMs
+	s.mu.RUnlock()
+	return table.Largest(s.mu.RLocker(), clockMs)
 }
 
 func (s shareIndex) NameStreams(namesByKey iter.Seq2[MarkKey, string]) {
@@ -52,22 +56,22 @@ func (s shareIndex) NameStreams(namesByKey iter.Seq2[MarkKey, string]) {
 		return // the usual case needs no exclusive lock
 	}
 
-	s.db.mu.Lock()
-	defer s.db.mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	for key, name := range namesByKey {
-		s.db.marks.NameStream(key, name)
+		s.machine.marks.NameStream(key, name)
 	}
 }
 
 func (s shareIndex) hasUnnamedStream(namesByKey iter.Seq2[MarkKey, string]) bool {
-	s.db.mu.RLock()
-	defer s.db.mu.RUnlock()
+	s.mu.RLock()
+	defer s.mu.RUnlock()
 
-	if !s.db.marks.HasUnnamedStreams() {
+	if !s.machine.marks.HasUnnamedStreams() {
 		return false
 	}
 	for key := range namesByKey {
-		if s.db.marks.IsUnnamedStream(key) {
+		if s.machine.marks.IsUnnamedStream(key) {
 			return true
 		}
 	}
@@ -75,11 +79,11 @@ func (s shareIndex) hasUnnamedStream(namesByKey iter.Seq2[MarkKey, string]) bool
 }
 
 func (s shareIndex) OpenMetrics(match func(name string) bool) []window.Metric {
-	s.db.mu.RLock()
-	defer s.db.mu.RUnlock()
+	s.mu.RLock()
+	defer s.mu.RUnlock()
 
 	var found []window.Metric
-	for name, list := range s.db.catalogue.listsByName {
+	for name, list := range s.machine.catalogue.listsByName {
 		if list.recentlyWritten.Count == 0 || !match(name) {
 			continue
 		}
@@ -94,17 +98,17 @@ func (s shareIndex) OpenMetrics(match func(name string) bool) []window.Metric {
 }
 
 func (s shareIndex) OpenSeries(metric window.Metric, limit int) []share.Series {
-	s.db.mu.RLock()
-	defer s.db.mu.RUnlock()
+	s.mu.RLock()
+	defer s.mu.RUnlock()
 
-	m := s.db.catalogue.metricsByName[string(metric)]
+	m := s.machine.catalogue.metricsByName[string(metric)]
 	if m == nil {
 		return nil
 	}
 
 	var found []share.Series
 	for _, g := range m.recentSeries.seriesByNodeGroup {
-		ids := s.db.catalogue.groupOf(g.number * rows.GroupSize).ids
+		ids := s.machine.catalogue.groupOf(g.number * rows.GroupSize).ids
 		for slot := range rows.SetBits(g.nodeMask) {
 			if len(found) == limit {
 				return found
