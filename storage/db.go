@@ -75,13 +75,11 @@ type DB struct {
 
 	mu   sync.RWMutex   // guards the fields below
 	file *boltfile.File // nil while the state file is too damaged to load
-	stateMachine
-	flushedState         state  // state in the file after the last flush
+	memoryState
 	lastFlushIndex       uint64 // applied index at the last flush or file replacement
 	nextRollupAt         int64  // log clock, in seconds, at which the next rollup is due
 	unbuiltTotalSetCount int
 	headGrowthBytes      int64 // added to headLimitBytes; see storagehook.SetHeadGrowth
-	frozenHead           *head // the head that a flush is writing, or nil
 	maintenanceRunning   bool  // maintenance or compaction is running, so the next flush must wait
 	waiters              []*waiter
 

@@ -80,27 +80,32 @@ type Kept struct{ Node, Fleet int64 }
 func (db *DB) Retention(other window.Tiers) (tiers window.Tiers, now, then []Kept, err error) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	if db.cluster.ID == "" {
+	return db.previewRetention(other)
+}
+
+// previewRetention implements DB.Retention.
+func (sm *stateMachine) previewRetention(other window.Tiers) (tiers window.Tiers, now, then []Kept, err error) {
+	if sm.cluster.ID == "" {
 		return nil, nil, nil, ErrNotInitialised
 	}
 	if other == nil {
-		other = db.cluster.Tiers
+		other = sm.cluster.Tiers
 	}
 	if err := other.Check(); err != nil {
 		return nil, nil, nil, err
 	}
-	if !db.cluster.Tiers.SameWidths(other) {
+	if !sm.cluster.Tiers.SameWidths(other) {
 		return nil, nil, nil, &window.InputError{
 			Field: "retention", Reason: window.ReasonBadTiers,
-			Message: "the widths of the tiers are fixed when the cluster is formed; this cluster's tiers are:\n" + db.cluster.Tiers.String(),
+			Message: "the widths of the tiers are fixed when the cluster is formed; this cluster's tiers are:\n" + sm.cluster.Tiers.String(),
 		}
 	}
-	cutoffs, moved := db.appliedState.cutoffs, db.appliedState.cutoffsFor(other)
-	for i := range db.cluster.Tiers {
+	cutoffs, moved := sm.appliedState.cutoffs, sm.appliedState.cutoffsFor(other)
+	for i := range sm.cluster.Tiers {
 		now = append(now, Kept{cutoffs.nodeRows[i], cutoffs.fleetRows[i]})
 		then = append(then, Kept{moved.nodeRows[i], moved.fleetRows[i]})
 	}
-	return slices.Clone(db.cluster.Tiers), now, then, nil
+	return slices.Clone(sm.cluster.Tiers), now, then, nil
 }
 
 // KeptFrom returns the oldest retention cutoff of node rows, in Unix seconds, or window.MinTime if
@@ -127,12 +132,17 @@ func (db *DB) News(list []Coarse) (news []Coarse) {
 	joined := coarseSpanList(slices.Clone(list)).coalesce(0)
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	for _, c := range joined {
-		if !db.appliedState.coarseSpans.covers(c) {
-			news = append(news, c)
+	return db.appliedState.coarseSpans.findUncovered(joined)
+}
+
+// findUncovered returns the spans that l does not cover.
+func (l coarseSpanList) findUncovered(spans []Coarse) (uncovered []Coarse) {
+	for _, c := range spans {
+		if !l.covers(c) {
+			uncovered = append(uncovered, c)
 		}
 	}
-	return news
+	return uncovered
 }
 
 // Deletable widens s to the smallest span in which individual nodes can be deleted now. Each end
@@ -169,12 +179,17 @@ func (db *DB) Rulings() ([]Ruling, uint64) {
 func (db *DB) Exclusions(name string) (list []Quarantine) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	for _, r := range db.appliedState.quarantineRules {
+	return db.appliedState.listExclusions(name)
+}
+
+// listExclusions implements DB.Exclusions.
+func (s *state) listExclusions(name string) (list []Quarantine) {
+	for _, r := range s.quarantineRules {
 		if r.isActive() && window.Metric(r.Metric).Name() == name {
 			list = append(list, r.Quarantine)
 		}
 	}
-	for _, d := range db.appliedState.pastDeletes {
+	for _, d := range s.pastDeletes {
 		if window.Metric(d.Metric).Name() == name {
 			list = append(list, Quarantine{Deletion: d})
 		}
@@ -192,14 +207,19 @@ func (db *DB) ChangedAt(metric window.Metric) (uint64, error) {
 	if err := db.stoppedError(); err != nil {
 		return 0, err
 	}
+	return db.catalogue.lastChangeOf(metric), nil
+}
+
+// lastChangeOf implements DB.ChangedAt. DB.mu is held.
+func (c *catalogue) lastChangeOf(metric window.Metric) uint64 {
 	if metric == "" {
-		return db.catalogue.lastChangeLogIndex, nil
+		return c.lastChangeLogIndex
 	}
-	changed := db.catalogue.lastForgottenChange
-	for _, m := range db.catalogue.metricsAndShadows(metric) {
+	changed := c.lastForgottenChange
+	for _, m := range c.metricsAndShadows(metric) {
 		changed = max(changed, m.lastChangeLogIndex)
 	}
-	return changed, nil
+	return changed
 }
 
 // EscapedNames returns the metric and label names that become old if each escaped character, such as

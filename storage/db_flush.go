@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/query/accpool"
@@ -237,7 +238,12 @@ const (
 func (db *DB) shouldDeferFlush() bool {
 	db.mu.Lock()
 	defer db.mu.Unlock()
-	h := db.currentHead
+	return db.tryDeferFlush()
+}
+
+// tryDeferFlush reports whether a periodic flush can be skipped, and counts it if so. DB.mu is held exclusively.
+func (ms *memoryState) tryDeferFlush() bool {
+	h := ms.currentHead
 	// Checkpoint updates alone would undercount the points, because one update can cover many
 	// points of a stream.
 	points := max(h.changedMarks.UpdateCount(), int(h.deltaCount))
@@ -245,7 +251,7 @@ func (db *DB) shouldDeferFlush() bool {
 		h.deferredPointCount, h.idleFlushAt = points, h.skippedFlushCount+maxIdleDeferredFlushes
 	}
 	if h.changedMarks.Len() < minMarksToDefer || points >= pointsPerMarkToFlush*h.changedMarks.Len() ||
-		h.skippedFlushCount >= min(maxDeferredFlushes, h.idleFlushAt) || len(db.flushedState.pendingRemovals) > 0 {
+		h.skippedFlushCount >= min(maxDeferredFlushes, h.idleFlushAt) || len(ms.flushedState.pendingRemovals) > 0 {
 		return false
 	}
 	h.skippedFlushCount++
@@ -260,16 +266,21 @@ func (db *DB) premergeLargeBuckets() {
 	h, names, precision := db.currentHead, db.catalogue, db.cluster.Precision
 	large := slices.Clip(h.largeBuckets)
 	db.mu.RUnlock()
-	if len(large) == 0 {
+	premergeBuckets(large, db.mu.RLocker(), names, precision)
+}
+
+// premergeBuckets merges the deltas of some buckets, and caches the results. headLock excludes Apply.
+func premergeBuckets(buckets []largeBucket, headLock sync.Locker, names *catalogue, precision int) {
+	if len(buckets) == 0 {
 		return
 	}
 	acc := accpool.Get(precision)
 	defer accpool.Put(acc)
 	var y yielder
-	for _, b := range large {
-		db.mu.RLock()
+	for _, b := range buckets {
+		headLock.Lock()
 		m, deltas := names.metricOrTotalByNumber(b.metricNumber), b.deltas
-		db.mu.RUnlock()
+		headLock.Unlock()
 		m.mergeCacheMu.Lock()
 		// ignore the error: the flush will hit it too, and report it
 		_, _ = b.mergeAndCacheDeltas(deltas, maxUnmergedDeltas, acc, precision, &y)

@@ -160,5 +160,5 @@ func (p pastReader) Archiving() (isPossible, isBehind bool) {
 	defer p.db.mu.RUnlock()
 
 	isPossible = !p.db.holdsLayout || p.db.catalogue.archiveVersion > 0
-	return isPossible, isPossible && p.db.isArchivingBehind()
+	return isPossible, isPossible && p.db.isArchivingBehind(p.db.archivePolicy)
 }

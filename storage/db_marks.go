@@ -70,59 +70,79 @@ func (db *DB) CurrentMarks(ctx context.Context, keys []MarkKey) ([]Mark, error) 
 // without the lock. If a flush changes a mark in between, the mark's checksum does not match, and
 // tryReadMarks returns errMarkReplaced.
 func (db *DB) tryReadMarks(keys []MarkKey) ([]Mark, error) {
-	list, stored := make([]Mark, len(keys)), make([]marks.Read, 0, len(keys))
+	r := markReader{list: make([]Mark, len(keys)), stored: make([]marks.Read, 0, len(keys))}
 	db.mu.RLock()
 	file, err := db.acquireFileLocked()
-	index := db.appliedState.index
-	version := db.catalogue.archiveVersion
-	var maybeArchived []*Mark
-	for i, key := range keys {
-		hash, markVersion := db.marks.Find(key, db.markExpiryClockMs())
-		m := &list[i]
-		m.Key, m.Before = key, hash
-		if hash == 0 {
-			if version > 0 && layout.IsKey(key) && !db.hasUnflushedMark(key) {
-				maybeArchived = append(maybeArchived, m)
-			}
-			continue
-		}
-		if m.Value = db.currentHead.changedMarks.Value(key); m.Value == nil && db.frozenHead != nil {
-			m.Value = db.frozenHead.changedMarks.Value(key)
-		}
-		if m.Value == nil {
-			stored = append(stored, marks.Read{Key: key, Version: markVersion, Into: &m.Value})
-		}
-	}
+	r.readHeads(&db.memoryState, keys)
 	db.mu.RUnlock()
 	if err != nil {
 		return nil, err
 	}
 	defer file.Release()
+
 	db.callViewHook()
-	if len(stored)+len(maybeArchived) == 0 {
-		return list, nil
+	if len(r.stored)+len(r.maybeArchived) == 0 {
+		return r.list, nil
 	}
-	err = file.Read(func(tx *bbolt.Tx) error {
-		var err error
-		if len(stored) > 0 {
-			err = marks.ReadValues(tx, stored, damagedIn(rows.TableMarks))
-		}
-		if err == nil && len(maybeArchived) == 0 {
-			return nil
+	return r.list, db.health.observe(file, file.Read(r.readFile))
+}
+
+// markReader reads marks as of one applied index, first from the heads and then from the file.
+type markReader struct {
+	list []Mark // one for each key
+
+	// The marks that readHeads has left to readFile, and the state that it has seen.
+	stored         []marks.Read
+	maybeArchived  []*Mark
+	index          uint64
+	archiveVersion uint64
+}
+
+// readHeads finds the hashes of the resident marks, and the values that are not flushed yet. DB.mu is held.
+func (r *markReader) readHeads(ms *memoryState, keys []MarkKey) {
+	r.index = ms.appliedState.index
+	r.archiveVersion = ms.catalogue.archiveVersion
+
+	for i, key := range keys {
+		hash, markVersion := ms.marks.Find(key, ms.markExpiryClockMs())
+		m := &r.list[i]
+		m.Key, m.Before = key, hash
+		if hash == 0 {
+			if r.archiveVersion > 0 && layout.IsKey(key) && !ms.hasUnflushedMark(key) {
+				r.maybeArchived = append(r.maybeArchived, m)
+			}
+			continue
 		}
 
-		s, stateErr := readState(tx)
-		if stateErr != nil || s.index > index || s.archive.version != version {
-			return cmp.Or(stateErr, errMarkReplaced)
+		if m.Value = ms.currentHead.changedMarks.Value(key); m.Value == nil && ms.frozenHead != nil {
+			m.Value = ms.frozenHead.changedMarks.Value(key)
 		}
-		return cmp.Or(err, readArchivedLayouts(tx, maybeArchived))
-	})
-	return list, db.health.observe(file, err)
+		if m.Value == nil {
+			r.stored = append(r.stored, marks.Read{Key: key, Version: markVersion, Into: &m.Value})
+		}
+	}
+}
+
+// readFile reads the remaining values. It returns errMarkReplaced if the file may have later ones.
+func (r *markReader) readFile(tx *bbolt.Tx) error {
+	var err error
+	if len(r.stored) > 0 {
+		err = marks.ReadValues(tx, r.stored, damagedIn(rows.TableMarks))
+	}
+	if err == nil && len(r.maybeArchived) == 0 {
+		return nil
+	}
+
+	s, stateErr := readState(tx)
+	if stateErr != nil || s.index > r.index || s.archive.version != r.archiveVersion {
+		return cmp.Or(stateErr, errMarkReplaced)
+	}
+	return cmp.Or(err, readArchivedLayouts(tx, r.maybeArchived))
 }
 
 // hasUnflushedMark reports whether a head has set or deleted a mark. DB.mu is held.
-func (db *DB) hasUnflushedMark(key MarkKey) bool {
-	return db.currentHead.changedMarks.Has(key) || db.frozenHead != nil && db.frozenHead.changedMarks.Has(key)
+func (ms *memoryState) hasUnflushedMark(key MarkKey) bool {
+	return ms.currentHead.changedMarks.Has(key) || ms.frozenHead != nil && ms.frozenHead.changedMarks.Has(key)
 }
 
 func readArchivedLayouts(tx *bbolt.Tx, list []*Mark) error {
@@ -169,8 +189,13 @@ func (db *DB) MarkCount() int {
 func (db *DB) MarkKeys() []MarkKey {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	keys := make([]MarkKey, 0, db.marks.StreamCount())
-	for _, m := range db.marks.Unexpired(db.markExpiryClockMs()) {
+	return db.listStreamKeys()
+}
+
+// listStreamKeys implements DB.MarkKeys.
+func (sm *stateMachine) listStreamKeys() []MarkKey {
+	keys := make([]MarkKey, 0, sm.marks.StreamCount())
+	for _, m := range sm.marks.Unexpired(sm.markExpiryClockMs()) {
 		if IsStreamKey(m.Key) {
 			keys = append(keys, m.Key)
 		}

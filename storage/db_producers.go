@@ -170,24 +170,32 @@ func (b *Books) Producers(fn func(ProducerID, ProducerState)) {
 // passes. The file must not be open for writing, and a file of an earlier release needs Migrate
 // first.
 func (db *DB) CoveredBy(path string) error {
-	var later *dedup.Stored
-	var clockMs int64
-	if err := boltfile.View(path, func(tx *bbolt.Tx, _ *os.File) error {
-		s, err := readState(tx)
-		if err == nil {
-			// the other file has dropped the producers that had expired at this time
-			clockMs = max(s.expiryClockMs, s.peakExpiryClockMs)
-			later, err = readProducers(tx)
-		}
+	table, clockMs, err := readProducersOfFile(path)
+	if err != nil {
 		return err
-	}); err != nil {
-		return fmt.Errorf("read %s: %w", path, err)
 	}
-	table := later.CloneTable()
+
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	if id, missing := db.producers.FindMissing(table, clockMs); missing > 0 {
 		return fmt.Errorf("%w: at least %d batches of producer %s are missing", ErrForgotten, missing, ProducerID(id))
 	}
 	return nil
+}
+
+// readProducersOfFile returns the deduplication table of a closed file. The table lacks the producers that
+// had expired at clockMs.
+func readProducersOfFile(path string) (_ *dedup.Table, clockMs int64, _ error) {
+	var stored *dedup.Stored
+	if err := boltfile.View(path, func(tx *bbolt.Tx, _ *os.File) error {
+		s, err := readState(tx)
+		if err == nil {
+			clockMs = max(s.expiryClockMs, s.peakExpiryClockMs)
+			stored, err = readProducers(tx)
+		}
+		return err
+	}); err != nil {
+		return nil, 0, fmt.Errorf("read %s: %w", path, err)
+	}
+	return stored.CloneTable(), clockMs, nil
 }

@@ -131,27 +131,27 @@ func (db *DB) CensusAt(t int64) Census {
 	return db.censusAt(t)
 }
 
-func (db *DB) census() Census { return db.censusAt(db.censusReferenceTime()) }
+func (sm *stateMachine) census() Census { return sm.censusAt(sm.censusReferenceTime()) }
 
 // censusReferenceTime returns the time for which Census reports its counts. That is the timestamp
 // of recently backfilled data, or else window.MaxTime.
-func (db *DB) censusReferenceTime() int64 {
-	if b := db.catalogue.recentSeries.lastBackfilledSeries; b.minute != 0 && isRecentlyWritten(b.minute, db.appliedState.clockMs/60_000) {
+func (sm *stateMachine) censusReferenceTime() int64 {
+	if b := sm.catalogue.recentSeries.lastBackfilledSeries; b.minute != 0 && isRecentlyWritten(b.minute, sm.appliedState.clockMs/60_000) {
 		return b.dataTime
 	}
 	return window.MaxTime
 }
 
-func (db *DB) censusAt(t int64) Census {
-	a, from := &db.catalogue.recentSeries, db.oldestTimeCountedAsLive(t)
+func (sm *stateMachine) censusAt(t int64) Census {
+	a, from := &sm.catalogue.recentSeries, sm.oldestTimeCountedAsLive(t)
 	return Census{
-		Producers: db.producers.ClientCount(),
+		Producers: sm.producers.ClientCount(),
 		Metrics:   a.metricLastActiveTimes.CountSince(from), Nodes: a.nodeLastActiveTimes.CountSince(from), Series: a.seriesLastActiveTimes.CountSince(from),
 	}
 }
 
-func (db *DB) oldestTimeCountedAsLive(t int64) int64 {
-	return max(AliveFrom(min(t, db.appliedState.clockMs/1000)), db.appliedState.oldestRetainedTime(nodeRows))
+func (sm *stateMachine) oldestTimeCountedAsLive(t int64) int64 {
+	return max(AliveFrom(min(t, sm.appliedState.clockMs/1000)), sm.appliedState.oldestRetainedTime(nodeRows))
 }
 
 // Labelled returns the number of live label sets of a metric name, as counted by Census.
@@ -177,8 +177,13 @@ func (db *DB) LabelledAt(name string, t int64) int {
 func (db *DB) MostLabelled() (name string, metrics int) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	from := db.oldestTimeCountedAsLive(db.censusReferenceTime())
-	for n, counts := range db.catalogue.recentSeries.lastActiveTimesByName {
+	return db.findMostLabelled()
+}
+
+// findMostLabelled implements DB.MostLabelled.
+func (sm *stateMachine) findMostLabelled() (name string, metrics int) {
+	from := sm.oldestTimeCountedAsLive(sm.censusReferenceTime())
+	for n, counts := range sm.catalogue.recentSeries.lastActiveTimesByName {
 		if count := counts.CountSince(from); count > metrics || count == metrics && n < name {
 			name, metrics = n, count
 		}
@@ -225,21 +230,26 @@ func (r *residents) knowsResident(metricNames []string, nodeID string) (known kn
 // treated as new, and any damage shows in Health.
 func (db *DB) addArchivedKnowledge(known *knownSeries, metricNames []string, nodeID string) {
 	err := db.readCatalogue(context.Background(), func(v *view) error {
-		nodes, err := v.lookUpNodes(nodeID)
-		if len(nodes) > 0 && !known.node && v.archive != nil {
-			var bounds archive.NodeBounds
-			bounds, err = v.archive.NodeBounds(nodes[0] / rows.GroupSize)
-			known.node = bounds.WithValues&(1<<(nodes[0]%rows.GroupSize)) != 0
-		}
-
-		for _, name := range metricNames {
-			err = cmp.Or(err, v.addKnowledgeOfMetric(known, name, nodes))
-		}
-		return err
+		return v.addKnowledge(known, metricNames, nodeID)
 	})
 	if err != nil {
 		db.log.Debug("cannot look up a series in the archive", "error", err)
 	}
+}
+
+// addKnowledge adds the facts from the archive to known.
+func (v *view) addKnowledge(known *knownSeries, metricNames []string, nodeID string) error {
+	nodes, err := v.lookUpNodes(nodeID)
+	if len(nodes) > 0 && !known.node && v.archive != nil {
+		var bounds archive.NodeBounds
+		bounds, err = v.archive.NodeBounds(nodes[0] / rows.GroupSize)
+		known.node = bounds.WithValues&(1<<(nodes[0]%rows.GroupSize)) != 0
+	}
+
+	for _, name := range metricNames {
+		err = cmp.Or(err, v.addKnowledgeOfMetric(known, name, nodes))
+	}
+	return err
 }
 
 func (v *view) addKnowledgeOfMetric(known *knownSeries, name string, nodes []uint32) error {
@@ -291,7 +301,11 @@ func (db *DB) TrackedLabelled(metric window.Metric) int {
 // of Tracked. It returns true for all three if the series ever had values, because the limits
 // always accept such a series.
 func (db *DB) Tracks(metricName, nodeID string) (metric, node, series bool) {
-	tracked, hasArchive := db.tracksResident(metricName, nodeID)
+	db.mu.RLock()
+	tracked := db.tracksResident(metricName, nodeID)
+	hasArchive := db.catalogue.archiveVersion > 0
+	db.mu.RUnlock()
+
 	if !tracked.series && hasArchive {
 		known := knownSeries{node: true} // only the series matters
 		db.addArchivedKnowledge(&known, []string{metricName}, nodeID)
@@ -300,18 +314,16 @@ func (db *DB) Tracks(metricName, nodeID string) (metric, node, series bool) {
 	return tracked.metric || tracked.series, tracked.node || tracked.series, tracked.series
 }
 
-func (db *DB) tracksResident(metricName, nodeID string) (tracked knownSeries, hasArchive bool) {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-
-	m := db.catalogue.metricsByName[metricName]
-	n, named := db.catalogue.nodeNumber(nodeID)
+// tracksResident is DB.Tracks as far as memory can tell.
+func (sm *stateMachine) tracksResident(metricName, nodeID string) (tracked knownSeries) {
+	m := sm.catalogue.metricsByName[metricName]
+	n, named := sm.catalogue.nodeNumber(nodeID)
 	tracked.metric = m != nil && m.recentSeries.openSeriesCount > 0
-	tracked.node = named && db.catalogue.recentSeries.openSeriesCounts.hasNode(n)
+	tracked.node = named && sm.catalogue.recentSeries.openSeriesCounts.hasNode(n)
 
 	if m != nil && named {
 		s := m.recentSeries.find(n)
 		tracked.series = s != nil && s.hasNotEnded() || m.nodesWithValues.Has(n)
 	}
-	return tracked, db.catalogue.archiveVersion > 0
+	return tracked
 }

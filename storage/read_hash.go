@@ -47,18 +47,7 @@ type pinnedState struct {
 func (db *DB) Pin(ctx context.Context) (*Pin, error) {
 	p := &Pin{new(pinnedState)}
 	for {
-		v, err := db.openViewAndCapture(ctx, nil, func() {
-			p.encodedProducers = db.producers.Append(nil, db.appliedState.expiryClockMs)
-			p.marks = db.marks.Unexpired(db.markExpiryClockMs())
-			p.recalledMetrics.Reset()
-			for _, h := range []*head{db.frozenHead, db.currentHead} {
-				if h != nil {
-					for _, m := range h.recalledMetrics {
-						p.recalledMetrics.Add(m.number)
-					}
-				}
-			}
-		})
+		v, err := db.openViewAndCapture(ctx, nil, func() { p.capture(&db.memoryState) })
 		if err != nil {
 			return nil, err
 		}
@@ -72,6 +61,20 @@ func (db *DB) Pin(ctx context.Context) (*Pin, error) {
 			return nil, err
 		}
 		// A flush of later entries committed in between, so the producers and marks are outdated.
+	}
+}
+
+// capture copies the hashed state that a view does not have. DB.mu is held.
+func (p *pinnedState) capture(ms *memoryState) {
+	p.encodedProducers = ms.producers.Append(nil, ms.appliedState.expiryClockMs)
+	p.marks = ms.marks.Unexpired(ms.markExpiryClockMs())
+	p.recalledMetrics.Reset()
+	for _, h := range []*head{ms.frozenHead, ms.currentHead} {
+		if h != nil {
+			for _, m := range h.recalledMetrics {
+				p.recalledMetrics.Add(m.number)
+			}
+		}
 	}
 }
 

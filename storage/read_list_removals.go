@@ -23,17 +23,17 @@ func (db *DB) RemovalsInProgress() map[uint64]string {
 }
 
 // removalsInProgress is RemovalsInProgress with DB.mu held.
-func (db *DB) removalsInProgress() namesByCommand {
+func (ms *memoryState) removalsInProgress() namesByCommand {
 	names := make(namesByCommand)
-	names.addUnfinished(db.appliedState.unfinishedRemovals)
-	names.addPending(db.catalogue, db.flushedState.pendingRemovals)
+	names.addUnfinished(ms.appliedState.unfinishedRemovals)
+	names.addPending(ms.catalogue, ms.flushedState.pendingRemovals)
 
-	for _, h := range []*head{db.frozenHead, db.currentHead} {
+	for _, h := range []*head{ms.frozenHead, ms.currentHead} {
 		if h == nil {
 			continue
 		}
 		for i := range h.segmentsBeforeRemovals {
-			names.addPending(db.catalogue, h.segmentsBeforeRemovals[i].removals)
+			names.addPending(ms.catalogue, h.segmentsBeforeRemovals[i].removals)
 		}
 	}
 	return names

@@ -19,17 +19,22 @@ import (
 func (db *DB) NeededReports(list []SeriesReport) []SeriesReport {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	if db.cluster.Format < ClusterFormat2 {
+	return db.dropRedundantReports(list)
+}
+
+// dropRedundantReports implements DB.NeededReports.
+func (sm *stateMachine) dropRedundantReports(list []SeriesReport) []SeriesReport {
+	if sm.cluster.Format < ClusterFormat2 {
 		return list[:0]
 	}
-	base := db.cluster.Tiers.Base()
+	base := sm.cluster.Tiers.Base()
 	return slices.DeleteFunc(list, func(r SeriesReport) bool {
-		m := db.catalogue.metricsByName[r.Metric]
-		node, ok := db.catalogue.nodeNumber(r.Node)
+		m := sm.catalogue.metricsByName[r.Metric]
+		node, ok := sm.catalogue.nodeNumber(r.Node)
 		if m == nil || !ok {
 			// Keep a report that an unknown series has ended. The same request may contain the
 			// series' first values.
-			return !r.Ended && db.cluster.Format < ClusterFormat6
+			return !r.Ended && sm.cluster.Format < ClusterFormat6
 		}
 		s := m.recentSeries.find(node)
 		switch {
@@ -59,7 +64,9 @@ const (
 // was silent. It sets 0 if that silence was short or is usual for the series, and below
 // ClusterFormat7.
 func (db *DB) ConfirmGaps(ctx context.Context, list []Marked) error {
+	db.mu.RLock()
 	series := db.findSilentSeries(list)
+	db.mu.RUnlock()
 	if len(series) == 0 {
 		return nil
 	}
@@ -75,36 +82,38 @@ func (db *DB) ConfirmGaps(ctx context.Context, list []Marked) error {
 	}
 
 	for i := range series {
-		spans := stored[i]
-		reports := list[i].Reports
-		for k := range list[i].Deltas {
-			d := &list[i].Deltas[k]
-			for ; len(reports) > 0 && reports[0].At < d.Start; reports = reports[1:] {
-				spans = addLivenessSignal(spans, reports[0].At, reports[0].signal(), base)
-			}
-			spans = addLivenessSignal(spans, d.Start, rows.SignalValue, base)
-			if d.GapSeconds > 0 {
-				d.GapSeconds = measureGap(d, spans, base)
-			}
-		}
+		measureGaps(&list[i], stored[i], base)
 	}
 	return nil
 }
 
+// measureGaps confirms the gaps of a write, given the stored live spans of its series.
+func measureGaps(write *Marked, spans []rows.LiveSpan, base window.Width) {
+	reports := write.Reports
+	for k := range write.Deltas {
+		d := &write.Deltas[k]
+		for ; len(reports) > 0 && reports[0].At < d.Start; reports = reports[1:] {
+			spans = addLivenessSignal(spans, reports[0].At, reports[0].signal(), base)
+		}
+		spans = addLivenessSignal(spans, d.Start, rows.SignalValue, base)
+		if d.GapSeconds > 0 {
+			d.GapSeconds = measureGap(d, spans, base)
+		}
+	}
+}
+
 // findSilentSeries clears the gaps that can be ruled out without reading the file. It returns the
-// series of each write that has other gaps, by index in list.
-func (db *DB) findSilentSeries(list []Marked) map[int]Series {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
+// series of each write that has other gaps, by index in list. DB.mu is held.
+func (sm *stateMachine) findSilentSeries(list []Marked) map[int]Series {
 	series := make(map[int]Series)
 	for i := range list {
 		for k := range list[i].Deltas {
 			d := &list[i].Deltas[k]
-			if db.cluster.Format < ClusterFormat7 || int64(d.GapSeconds) <= maxLiveGapSeconds+int64(db.cluster.Tiers.Base()) {
+			if sm.cluster.Format < ClusterFormat7 || int64(d.GapSeconds) <= maxLiveGapSeconds+int64(sm.cluster.Tiers.Base()) {
 				d.GapSeconds = 0
 				continue
 			}
-			if db.wasLiveBefore(d) {
+			if sm.wasLiveBefore(d) {
 				d.GapSeconds = 0
 			} else {
 				series[i] = Series{window.Metric(d.Metric), d.Node}
@@ -115,15 +124,15 @@ func (db *DB) findSilentSeries(list []Marked) map[int]Series {
 }
 
 // wasLiveBefore reports whether the census shows that a delta follows no gap. DB.mu is held.
-func (db *DB) wasLiveBefore(d *Delta) bool {
-	m := db.catalogue.metricsByName[d.Metric]
-	node, ok := db.catalogue.nodeNumber(d.Node)
+func (sm *stateMachine) wasLiveBefore(d *Delta) bool {
+	m := sm.catalogue.metricsByName[d.Metric]
+	node, ok := sm.catalogue.nodeNumber(d.Node)
 	if m == nil || !ok {
 		return false
 	}
 
 	s := m.recentSeries.find(node)
-	base := db.cluster.Tiers.Base()
+	base := sm.cluster.Tiers.Base()
 	age := int64(d.GapSeconds)
 	return s != nil && age <= maxIdleCheckpointSeconds && s.First <= d.Start+int64(base)-age && isWithinLiveGap(s.Last, d.Start, base)
 }

@@ -86,11 +86,7 @@ func (db *DB) findNeeds(e *Entry) (*entryNeeds, error) {
 	}
 	db.mu.RUnlock()
 
-	removal := removalOf(e)
-	meetsUnfinished := slices.ContainsFunc(unfinished, func(u unfinishedRemoval) bool {
-		return e.Kind == KindRemovalStep || len(metricsWrittenBy(e, u.name())) > 0
-	})
-	if !isApplicable || absent.isEmpty() && removal == nil && !meetsUnfinished {
+	if !isApplicable || absent.isEmpty() && !involvesRemoval(e, unfinished) {
 		return needs, nil
 	}
 
@@ -99,20 +95,32 @@ func (db *DB) findNeeds(e *Entry) (*entryNeeds, error) {
 			return nil // the caller begins again
 		}
 
-		f := newNeedsFinder(v, needs)
-		switch {
-		case removal != nil:
-			return findNeedsOfRemoval(context.Background(), f, e, math.MaxInt)
-		case e.Kind == KindRemovalStep && e.RemovalStep != nil:
-			return f.findNeedsOfStep(e.RemovalStep)
-		}
-		return cmp.Or(f.findNames(absent), f.findNeedsOfWrite(e))
+		return newNeedsFinder(v, needs).findNeedsOfEntry(e, absent)
 	})
 }
 
+// involvesRemoval reports whether an entry begins a delete, quarantine or release, or may advance an
+// unfinished one.
+func involvesRemoval(e *Entry, unfinished unfinishedRemovalList) bool {
+	return removalOf(e) != nil || slices.ContainsFunc(unfinished, func(u unfinishedRemoval) bool {
+		return e.Kind == KindRemovalStep || len(metricsWrittenBy(e, u.name())) > 0
+	})
+}
+
+// findNeedsOfEntry finds the needs of any entry, given its names that are not resident.
+func (f needsFinder) findNeedsOfEntry(e *Entry, absent absentNames) error {
+	switch {
+	case removalOf(e) != nil:
+		return findNeedsOfRemoval(context.Background(), f, e, math.MaxInt)
+	case e.Kind == KindRemovalStep && e.RemovalStep != nil:
+		return f.findNeedsOfStep(e.RemovalStep)
+	}
+	return cmp.Or(f.findNames(absent), f.findNeedsOfWrite(e))
+}
+
 // findAbsentNames looks up the names in the values, reports and marks of an entry. DB.mu is held.
-func (db *DB) findAbsentNames(e *Entry) absentNames {
-	f := absentNameFinder{stateMachine: &db.stateMachine}
+func (sm *stateMachine) findAbsentNames(e *Entry) absentNames {
+	f := absentNameFinder{stateMachine: sm}
 	for i := range e.Batches {
 		f.addDeltas(e.Batches[i].Deltas)
 		for _, s := range e.Batches[i].Sums {
@@ -131,7 +139,7 @@ func (db *DB) findAbsentNames(e *Entry) absentNames {
 			if !layout.IsKey(m.Key) {
 				continue
 			}
-			if hash, _ := db.marks.Find(m.Key, 0); hash == 0 {
+			if hash, _ := sm.marks.Find(m.Key, 0); hash == 0 {
 				f.absent.layouts = append(f.absent.layouts, m.Key)
 			}
 		}

@@ -406,20 +406,28 @@ func (db *DB) captureHeads(v *view, capture func()) (err error) {
 	if v.file, err = db.acquireFileLocked(); err != nil {
 		return err
 	}
-	if db.cluster.ID == "" {
+	if err := v.captureHeads(&db.memoryState); err != nil {
+		return err
+	}
+	capture()
+	return nil
+}
+
+// captureHeads records the applied state and the current length of both heads. DB.mu is held.
+func (v *view) captureHeads(ms *memoryState) error {
+	if ms.cluster.ID == "" {
 		return ErrNotInitialised
 	}
-	if !v.selection.isEmpty() && db.hasPendingRemoval(db.catalogue.dependsOn(v.selection)) {
+	if !v.selection.isEmpty() && ms.hasPendingRemoval(ms.catalogue.dependsOn(v.selection)) {
 		return errRemovalPending
 	}
-	v.cluster, v.catalogue, v.appliedState = db.cluster, db.catalogue, db.appliedState
-	v.residents = db.catalogue.residents
-	if h := db.frozenHead; h != nil {
+	v.cluster, v.catalogue, v.appliedState = ms.cluster, ms.catalogue, ms.appliedState
+	v.residents = ms.catalogue.residents
+	if h := ms.frozenHead; h != nil {
 		v.heads[0] = headView{h, h.stateAtFreeze.index, h.deltaCount, h.liveness, h.gaps}
 	}
-	h := db.currentHead
-	v.heads[1] = headView{h, db.appliedState.index, h.deltaCount, h.liveness, h.gaps}
-	capture()
+	h := ms.currentHead
+	v.heads[1] = headView{h, ms.appliedState.index, h.deltaCount, h.liveness, h.gaps}
 	return nil
 }
 
@@ -458,11 +466,11 @@ func (db *DB) openSelectorView(ctx context.Context, sel window.Selector, quarant
 
 // hasPendingRemoval reports whether a delete or quarantine is pending for a metric for which
 // isRelevant returns true. DB.mu is held.
-func (db *DB) hasPendingRemoval(isRelevant func(metric uint32) bool) bool {
+func (ms *memoryState) hasPendingRemoval(isRelevant func(metric uint32) bool) bool {
 	affects := func(s headSegment) bool { return anyRemovalAffects(s.removals, isRelevant) }
-	return slices.ContainsFunc(db.currentHead.segmentsBeforeRemovals, affects) ||
-		db.frozenHead != nil && slices.ContainsFunc(db.frozenHead.segmentsBeforeRemovals, affects) ||
-		anyRemovalAffects(db.flushedState.pendingRemovals, isRelevant)
+	return slices.ContainsFunc(ms.currentHead.segmentsBeforeRemovals, affects) ||
+		ms.frozenHead != nil && slices.ContainsFunc(ms.frozenHead.segmentsBeforeRemovals, affects) ||
+		anyRemovalAffects(ms.flushedState.pendingRemovals, isRelevant)
 }
 
 // Settled waits until a new delete or quarantine of the metrics that a selector matches can begin: the last
@@ -489,6 +497,6 @@ func (db *DB) Removing() int {
 }
 
 // countPendingRemovals is Removing with DB.mu held.
-func (db *DB) countPendingRemovals() int {
-	return len(db.flushedState.pendingRemovals) + db.currentHead.countRemovals() + db.frozenHead.countRemovals()
+func (ms *memoryState) countPendingRemovals() int {
+	return len(ms.flushedState.pendingRemovals) + ms.currentHead.countRemovals() + ms.frozenHead.countRemovals()
 }

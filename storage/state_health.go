@@ -202,14 +202,19 @@ func (db *DB) verify(v *verifier, check func(*verifier, *bbolt.Tx, *os.File) err
 	if damage := db.findDeletion(); damage != nil {
 		v.addCorruptRecord(damage)
 	}
-	if len(v.Damaged) > 0 {
-		db.health.recordDamage(file, v.Damaged[0], errors.Is(v.Damaged[0], boltfile.ErrAllocation))
-		return v.Report, nil
+	db.health.recordVerification(file, v.Damaged, before)
+	return v.Report, nil
+}
+
+// recordVerification records the findings of a check. before is the health when the check began.
+func (m *healthMonitor) recordVerification(file *boltfile.File, findings []*DamagedError, before Health) {
+	if len(findings) > 0 {
+		m.recordDamage(file, findings[0], errors.Is(findings[0], boltfile.ErrAllocation))
+		return
 	}
-	db.health.update(file, func(h *Health) {
+	m.update(file, func(h *Health) {
 		if !h.Halted && h.FoundAt.Equal(before.FoundAt) { // the check may have missed later damage
 			*h = Health{VerifiedAt: time.Now()}
 		}
 	})
-	return v.Report, nil
 }

@@ -206,7 +206,7 @@ func TestArchive_LeavesTheMetricsOfPendingRemovals(t *testing.T) {
 	db.leavePending()
 
 	pending := metricsOfRemovals(db.flushedState.pendingRemovals)
-	idle, _ := db.findIdle()
+	idle, _ := db.findIdle(db.archivePolicy, db.flusher.cluster.Format)
 	for _, m := range idle {
 		if pending.Has(m.number) {
 			t.Errorf("findIdle returns %s, whose removal is pending", m.name)

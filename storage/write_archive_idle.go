@@ -59,7 +59,7 @@ func (db *DB) archiveIfDue() error {
 	now := db.archiveScheduleNow()
 	last := db.lastArchiveSearch
 	db.mu.RLock()
-	isBehind := db.isArchivingBehind()
+	isBehind := db.isArchivingBehind(db.archivePolicy)
 	db.mu.RUnlock()
 
 	if since := now.minute - last.minute; 0 <= since && since < evictionIntervalMinutes &&
@@ -79,10 +79,10 @@ func (db *DB) archiveIfDue() error {
 // isArchivingBehind reports whether an import has left more metrics outside the census than two passes
 // archive. The import then waits, so the catalogue does not grow, and that must not postpone the next search.
 // DB.mu is held.
-func (db *DB) isArchivingBehind() bool {
-	c := db.catalogue
-	hasImported := db.appliedState.clockMs-c.recentSeries.lastHistory.clockMs <= time.Hour.Milliseconds()
-	return hasImported && len(c.metricsByNumber)-c.recentSeries.metricsWithSeries.Count > 2*db.archivePolicy.maxPerPass
+func (sm *stateMachine) isArchivingBehind(policy archivePolicy) bool {
+	c := sm.catalogue
+	hasImported := sm.appliedState.clockMs-c.recentSeries.lastHistory.clockMs <= time.Hour.Milliseconds()
+	return hasImported && len(c.metricsByNumber)-c.recentSeries.metricsWithSeries.Count > 2*policy.maxPerPass
 }
 
 func (db *DB) archiveScheduleNow() archiveSchedule {
@@ -178,17 +178,20 @@ type archivePass struct {
 func (db *DB) chooseIdle() *archivePass {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
+	return db.planArchivePass(db.archivePolicy, db.flusher.cluster.Format, db.holdsLayout)
+}
 
-	c := db.catalogue
+// planArchivePass returns a pass, or nil if none is possible or worth it. DB.mu is held, and no head is frozen.
+func (ms *memoryState) planArchivePass(policy archivePolicy, fileFormat ClusterFormat, holdsLayout bool) *archivePass {
+	c := ms.catalogue
 	hasArchive := c.archiveVersion > 0
 	// Queries wait for a pending removal, so it comes first. But steps may keep some pending all the time.
-	isLastPending := len(db.flushedState.pendingRemovals) > 0 && len(db.appliedState.unfinishedRemovals) == 0
-	if db.flusher.cluster.Format < ClusterFormat7 || isLastPending || db.holdsLayout && !hasArchive {
+	isLastPending := len(ms.flushedState.pendingRemovals) > 0 && len(ms.appliedState.unfinishedRemovals) == 0
+	if fileFormat < ClusterFormat7 || isLastPending || holdsLayout && !hasArchive {
 		return nil
 	}
 
-	metrics, groups := db.findIdle()
-	policy := db.archivePolicy
+	metrics, groups := ms.findIdle(policy, fileFormat)
 	if !policy.isWorthAPass(len(metrics), len(c.metricsByNumber), hasArchive) &&
 		!policy.isWorthAPass(rows.GroupSize*len(groups), len(c.nodeNumbersByID), hasArchive) {
 		return nil
@@ -203,20 +206,20 @@ func (db *DB) chooseIdle() *archivePass {
 
 // findIdle returns the metrics and node groups that have no current series, and that the head does not use.
 // DB.mu is held, and no head is frozen.
-func (db *DB) findIdle() (metrics []*metric, groups []uint32) {
-	c := db.catalogue
-	currentHead := db.currentHead.sequenceNumber
-	hourAgo := AliveFrom(db.appliedState.clockMs / 1000)
-	currentFrom := db.oldestTimeOfCurrentSeries()
+func (ms *memoryState) findIdle(policy archivePolicy, fileFormat ClusterFormat) (metrics []*metric, groups []uint32) {
+	c := ms.catalogue
+	currentHead := ms.currentHead.sequenceNumber
+	hourAgo := AliveFrom(ms.appliedState.clockMs / 1000)
+	currentFrom := ms.oldestTimeOfCurrentSeries()
 
-	pending := metricsOfRemovals(db.flushedState.pendingRemovals)
-	hasRoom := !db.isArchivingBehind()
+	pending := metricsOfRemovals(ms.flushedState.pendingRemovals)
+	hasRoom := !ms.isArchivingBehind(policy)
 	var busyGroups rows.NodeSet
 	for _, list := range c.listsByName {
 		for _, m := range list.metrics {
 			isBusy := m.lastUsedHead >= currentHead || m.hasCorruptSeries || pending.Has(m.number) ||
-				m.hasLowResolutionSpans && !db.flusher.cluster.Format.archivesLowResolution() ||
-				hasRoom && c.recentSeries.lastHistory.mayContinue(m, db.appliedState.clockMs)
+				m.hasLowResolutionSpans && !fileFormat.archivesLowResolution() ||
+				hasRoom && c.recentSeries.lastHistory.mayContinue(m, ms.appliedState.clockMs)
 			for _, g := range m.recentSeries.seriesByNodeGroup {
 				if slices.ContainsFunc(g.series, func(s recentSeries) bool { return s.Last >= currentFrom }) {
 					isBusy = true
@@ -254,11 +257,11 @@ func (p historyPosition) mayContinue(m *metric, clockMs int64) bool {
 
 // oldestTimeOfCurrentSeries returns a time before which the census no longer needs the series that were
 // written in the last hour: their data has expired, or a backfill has moved past it. DB.mu is held.
-func (db *DB) oldestTimeOfCurrentSeries() int64 {
-	if backfilled := db.censusReferenceTime(); backfilled != window.MaxTime {
-		return db.oldestTimeCountedAsLive(backfilled)
+func (sm *stateMachine) oldestTimeOfCurrentSeries() int64 {
+	if backfilled := sm.censusReferenceTime(); backfilled != window.MaxTime {
+		return sm.oldestTimeCountedAsLive(backfilled)
 	}
-	return db.appliedState.oldestRetainedTime(nodeRows)
+	return sm.appliedState.oldestRetainedTime(nodeRows)
 }
 
 func (p *archivePass) copyFrom(c *catalogue) {

@@ -85,38 +85,50 @@ func (db *DB) planTotals() (changed []*totalSet, _ error) {
 		return nil, nil
 	}
 
-	err := db.file.Read(func(tx *bbolt.Tx) error {
+	err := db.file.Read(func(tx *bbolt.Tx) (err error) {
 		cluster, _ := db.Cluster()
-		v := newFileView(&rows.Reader{Tx: tx}, db.flusher.catalogue, cluster, db.flusher.state)
-		for _, f := range families {
-			p := &totalsPlanner{
-				totalsPolicy: db.totalsPolicy, family: f, catalogue: v.catalogue, records: &db.flusher.totalSets, modify: db.modifyTotals,
-			}
-			err := p.plan(v)
-			changed = append(changed, p.changedTotalSets...)
-
-			if isDamage(err) { // the totals stay as they are
-				db.flusher.reportCorruption(err)
-			} else if err != nil {
-				return err
-			}
-		}
-		return nil
+		changed, err = db.flusher.planTotals(tx, cluster, families, db.totalsPolicy, db.modifyTotals)
+		return err
 	})
 	return changed, err
 }
 
-func (db *DB) takeFamiliesToPlan() (families []*metricFamily) {
+// planTotals runs a totalsPlanner for each family, and returns the sets that were switched on or off.
+func (f *flusher) planTotals(
+	tx *bbolt.Tx, cluster Cluster, families []*metricFamily, policy totalsPolicy, modify func(func() *totalSet),
+) (changed []*totalSet, _ error) {
+	v := newFileView(&rows.Reader{Tx: tx}, f.catalogue, cluster, f.state)
+	for _, family := range families {
+		p := &totalsPlanner{
+			totalsPolicy: policy, family: family, catalogue: v.catalogue, records: &f.totalSets, modify: modify,
+		}
+		err := p.plan(v)
+		changed = append(changed, p.changedTotalSets...)
+
+		if isDamage(err) { // the totals stay as they are
+			f.reportCorruption(err)
+		} else if err != nil {
+			return changed, err
+		}
+	}
+	return changed, nil
+}
+
+func (db *DB) takeFamiliesToPlan() []*metricFamily {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	if !db.hasTotalsToPlan() {
 		return nil
 	}
+	return db.catalogue.takeTotalsPlanRequests()
+}
 
-	c := db.catalogue
+// takeTotalsPlanRequests returns the families that await a plan, and clears their requests. DB.mu is held.
+func (c *catalogue) takeTotalsPlanRequests() []*metricFamily {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	families = c.familiesAwaitingTotalsPlan
+
+	families := c.familiesAwaitingTotalsPlan
 	c.familiesAwaitingTotalsPlan = nil
 	for _, f := range families {
 		f.needsTotalsPlan = false
