@@ -18,7 +18,7 @@ func init() {
 	storagehook.SetHeadGrowth = func(db any, bytes int64) { db.(*DB).setHeadGrowth(bytes) }
 }
 
-// pastReader implements storagehook.Past.
+// pastReader implements storagehook.Past. Its methods are those of DB that only this module may call.
 type pastReader struct{ db *DB }
 
 func (p pastReader) Seams(ctx context.Context, series []storagehook.Series) ([]storagehook.Seam, error) {
@@ -117,42 +117,47 @@ func addDeletedSpans(seams []storagehook.Seam, series []storagehook.Series, hist
 
 func (p pastReader) EachSeries(ctx context.Context, name string, span window.Span, visit func(storagehook.Series, int64)) error {
 	return p.db.eachFamily(ctx, Filter{Names: []string{name}, Span: span}, nil, func(l *familyLister) error {
-		metrics, err := metricsAt(l.sets, l.selected)
+		return l.eachSeriesIn(ctx, span, visit)
+	})
+}
+
+// eachSeriesIn implements storagehook.Past.EachSeries for one part of a name.
+func (l *familyLister) eachSeriesIn(ctx context.Context, span window.Span, visit func(storagehook.Series, int64)) error {
+	metrics, err := metricsAt(l.sets, l.selected)
+	if err != nil {
+		return err
+	}
+
+	// A series whose first and last values enclose the span may have been absent in it.
+	enclosing := make(map[int]Series)
+	var firsts []int64
+	for _, m := range metrics {
+		valuesByNode, err := l.valueSpansOf(m)
 		if err != nil {
 			return err
 		}
 
-		// A series whose first and last values enclose the span may have been absent in it.
-		enclosing := make(map[int]Series)
-		var firsts []int64
-		for _, m := range metrics {
-			valuesByNode, err := l.valueSpansOf(m)
-			if err != nil {
-				return err
-			}
-
-			for node, values := range valuesByNode {
-				s := Series{m.nameWithLabels(), l.nodes.ID(node)}
-				if span.Contains(values.From) || span.Contains(values.To-1) {
-					visit(storagehook.Series(s), values.From)
-				} else if values.Overlaps(span) {
-					enclosing[len(firsts)] = s
-					firsts = append(firsts, values.From)
-				}
+		for node, values := range valuesByNode {
+			s := Series{m.nameWithLabels(), l.nodes.ID(node)}
+			if span.Contains(values.From) || span.Contains(values.To-1) {
+				visit(storagehook.Series(s), values.From)
+			} else if values.Overlaps(span) {
+				enclosing[len(firsts)] = s
+				firsts = append(firsts, values.From)
 			}
 		}
+	}
 
-		live, err := l.readLiveSpans(ctx, enclosing)
-		for i, spans := range live {
-			if len(spans) == rows.MaxLiveSpans { // the older ones may have been joined
-				spans = spans[len(spans)-arrival.ExactLiveSpans:]
-			}
-			if slices.ContainsFunc(spans, func(s rows.LiveSpan) bool { return s.First < span.To && span.From <= s.Last }) {
-				visit(storagehook.Series(enclosing[i]), firsts[i])
-			}
+	live, err := l.readLiveSpans(ctx, enclosing)
+	for i, spans := range live {
+		if len(spans) == rows.MaxLiveSpans { // the older ones may have been joined
+			spans = spans[len(spans)-arrival.ExactLiveSpans:]
 		}
-		return err
-	})
+		if slices.ContainsFunc(spans, func(s rows.LiveSpan) bool { return s.First < span.To && span.From <= s.Last }) {
+			visit(storagehook.Series(enclosing[i]), firsts[i])
+		}
+	}
+	return err
 }
 
 func (p pastReader) Archiving() (isPossible, isBehind bool) {

@@ -149,35 +149,40 @@ func (l *listingEvaluator) hasUnexpiredValues(row *rows.MetricRow) bool {
 // returned metrics, so it is fast enough for search-as-you-type with 100,000 metrics.
 func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, all map[string]int, err error) {
 	all = make(map[string]int)
-	err = db.withListingEvaluator(ctx, Filter{}, func(l *listingEvaluator) error {
-		chosen := &firstMetricsChooser{limit: most}
-		err := l.eachFamily(nil, func(f *familyLister) error {
-			if err := f.deselectEmptyMetrics(); err != nil {
-				return err
-			}
-			if f.selected.Count == 0 {
-				return nil
-			}
-
-			all[f.name] += f.selected.Count
-			return chosen.addPart(f)
-		})
-
-		if err = cmp.Or(err, l.memory.Need(querymem.List, len(chosen.metrics), listedRecordBytes)); err != nil {
-			return err
-		}
-
-		list := &metricInfoList{listingEvaluator: l}
-		for _, m := range chosen.metrics {
-			l.restrictToName(m.name)
-			if err := list.add(m); err != nil {
-				return err
-			}
-		}
-		first = list.infos
-		return nil
+	err = db.withListingEvaluator(ctx, Filter{}, func(l *listingEvaluator) (err error) {
+		first, err = l.listFirstMetrics(most, all)
+		return err
 	})
 	return first, all, err
+}
+
+// listFirstMetrics implements DB.FirstMetrics. It counts all metrics in countsByName.
+func (l *listingEvaluator) listFirstMetrics(most int, countsByName map[string]int) ([]MetricInfo, error) {
+	chosen := &firstMetricsChooser{limit: most}
+	err := l.eachFamily(nil, func(f *familyLister) error {
+		if err := f.deselectEmptyMetrics(); err != nil {
+			return err
+		}
+		if f.selected.Count == 0 {
+			return nil
+		}
+
+		countsByName[f.name] += f.selected.Count
+		return chosen.addPart(f)
+	})
+
+	if err = cmp.Or(err, l.memory.Need(querymem.List, len(chosen.metrics), listedRecordBytes)); err != nil {
+		return nil, err
+	}
+
+	list := &metricInfoList{listingEvaluator: l}
+	for _, m := range chosen.metrics {
+		l.restrictToName(m.name)
+		if err := list.add(m); err != nil {
+			return nil, err
+		}
+	}
+	return list.infos, nil
 }
 
 // deselectEmptyMetrics removes the metrics without unexpired values from the selection. It reads only
@@ -297,12 +302,17 @@ func (db *DB) Nodes(ctx context.Context, name window.Metric) ([]NodeInfo, uint64
 		return nil, 0, err
 	}
 	defer v.close()
+	return v.listNodes(ctx, name)
+}
+
+// listNodes implements DB.Nodes for a view that was opened for name.
+func (v *view) listNodes(ctx context.Context, name window.Metric) ([]NodeInfo, uint64, error) {
 	all := nodeInfoList{view: v, infos: []NodeInfo{}, indexByNode: make(map[uint32]int)}
 	known := false
 	span := allTime
 	span.From = min(v.snapshotState.oldestRetainedTime(fleetRows), v.snapshotState.oldestRetainedTime(nodeRows))
 
-	err = v.guard(func() error {
+	err := v.guard(func() error {
 		return v.selection.selected.eachIn(span, nil, forEachMetric(func(m *metric) error {
 			series, err := v.seriesCounters(ctx, m)
 			memoryErr := querymem.From(ctx).Need(querymem.List, len(all.infos)+len(series), listedRecordBytes)
@@ -420,26 +430,31 @@ func (v *view) storedNodesInBucket(m *metric, row *rows.MetricRow, start int64) 
 // Names returns the names of the selected metrics, each with the sorted units that they
 // declare.
 func (db *DB) Names(ctx context.Context, f Filter) (map[string][]string, error) {
+	return runListing(ctx, db, f, (*listingEvaluator).listNames)
+}
+
+// listNames implements DB.Names.
+func (l *listingEvaluator) listNames() (map[string][]string, error) {
 	unitsByName := make(map[string]map[string]bool) // has the listed names
 	needsArchive := func(a *archive.Family) bool {
 		return unitsByName[a.Name] == nil || lacksAny(unitsByName[a.Name], a.Units)
 	}
 
-	err := db.eachFamily(ctx, f, needsArchive, func(l *familyLister) error {
-		units := unitsByName[l.name]
+	err := l.eachFamily(needsArchive, func(f *familyLister) error {
+		units := unitsByName[f.name]
 		listed := units != nil
 		if !listed {
 			units = make(map[string]bool)
 		}
 
-		err := l.collectLabelValues(window.UnitLabel, units)
+		err := f.collectLabelValues(window.UnitLabel, units)
 		if listed = listed || len(units) > 0; err == nil && !listed {
-			listed, err = l.anyMetricSelected(positionList{l.sets.count(), func(i int) uint32 { return uint32(i) }})
+			listed, err = f.anyMetricSelected(positionList{f.sets.count(), func(i int) uint32 { return uint32(i) }})
 		}
 		if listed {
-			unitsByName[l.name] = units
+			unitsByName[f.name] = units
 		}
-		return cmp.Or(err, l.needEntries(len(unitsByName)))
+		return cmp.Or(err, f.needEntries(len(unitsByName)))
 	})
 	if err != nil {
 		return nil, err
@@ -460,25 +475,37 @@ func lacksAny(set map[string]bool, keys []string) bool {
 // LabelNames returns the sorted names of the labels of the selected metrics. Resource
 // labels have their prefix.
 func (db *DB) LabelNames(ctx context.Context, f Filter) ([]string, error) {
+	found, err := runListing(ctx, db, f, (*listingEvaluator).findLabelNames)
+	return slices.Sorted(maps.Keys(found)), err
+}
+
+// findLabelNames returns the result of DB.LabelNames as a set.
+func (l *listingEvaluator) findLabelNames() (map[string]bool, error) {
 	found := make(map[string]bool)
 	needsArchive := func(a *archive.Family) bool { return lacksAny(found, a.Labels) }
 
-	err := db.eachFamily(ctx, f, needsArchive, func(l *familyLister) error {
-		postings, err := l.sets.namePostings(found)
+	err := l.eachFamily(needsArchive, func(f *familyLister) error {
+		postings, err := f.sets.namePostings(found)
 		if err != nil {
 			return err
 		}
-		return l.collectKeys(postings, found)
+		return f.collectKeys(postings, found)
 	})
 	if err != nil {
 		return nil, err
 	}
-	return slices.Sorted(maps.Keys(found)), nil
+	return found, nil
 }
 
 // LabelValues returns the sorted values of a label in the selected metrics that have it.
 // As in a selector, the label may stand for a resource label.
 func (db *DB) LabelValues(ctx context.Context, f Filter, label string) ([]string, error) {
+	found, err := runListing(ctx, db, f, func(l *listingEvaluator) (map[string]bool, error) { return l.findLabelValues(label) })
+	return slices.Sorted(maps.Keys(found)), err
+}
+
+// findLabelValues returns the result of DB.LabelValues as a set.
+func (l *listingEvaluator) findLabelValues(label string) (map[string]bool, error) {
 	found := make(map[string]bool)
 	needsArchive := func(a *archive.Family) bool {
 		if label == window.UnitLabel {
@@ -487,37 +514,48 @@ func (db *DB) LabelValues(ctx context.Context, f Filter, label string) ([]string
 		return slices.Contains(a.Labels, label) || slices.Contains(a.Labels, window.ResourcePrefix+label)
 	}
 
-	if err := db.eachFamily(ctx, f, needsArchive, func(l *familyLister) error { return l.collectLabelValues(label, found) }); err != nil {
+	if err := l.eachFamily(needsArchive, func(f *familyLister) error { return f.collectLabelValues(label, found) }); err != nil {
 		return nil, err
 	}
-	return slices.Sorted(maps.Keys(found)), nil
+	return found, nil
 }
 
 // NodeIDs returns the sorted ids of the selected nodes that have unexpired rows of a
 // selected metric, or were live in one.
 func (db *DB) NodeIDs(ctx context.Context, f Filter) ([]string, error) {
+	ids, err := runListing(ctx, db, f, (*listingEvaluator).listNodeIDs)
+	slices.Sort(ids)
+	return ids, err
+}
+
+// listNodeIDs returns the result of DB.NodeIDs, unsorted.
+func (l *listingEvaluator) listNodeIDs() ([]string, error) {
 	var ids []string
-	err := db.eachFamily(ctx, f, nil, func(l *familyLister) (err error) {
-		if ids, err = l.appendIDsWithValues(ids, math.MaxInt); err != nil {
+	err := l.eachFamily(nil, func(f *familyLister) (err error) {
+		if ids, err = f.appendIDsWithValues(ids, math.MaxInt); err != nil {
 			return err
 		}
-		ids, err = l.appendLiveIDs(ids)
-		return cmp.Or(err, l.needEntries(len(ids)))
+		ids, err = f.appendLiveIDs(ids)
+		return cmp.Or(err, f.needEntries(len(ids)))
 	})
 	if err != nil {
 		return nil, err
 	}
-	slices.Sort(ids)
 	return ids, nil
 }
 
 // SomeNodeIDs returns the IDs of up to limit selected nodes that have unexpired rows, unsorted.
 // Unlike NodeIDs, it omits nodes that were live without values, and stops reading at the limit.
 func (db *DB) SomeNodeIDs(ctx context.Context, f Filter, limit int) ([]string, error) {
+	return runListing(ctx, db, f, func(l *listingEvaluator) ([]string, error) { return l.listSomeNodeIDs(limit) })
+}
+
+// listSomeNodeIDs implements DB.SomeNodeIDs.
+func (l *listingEvaluator) listSomeNodeIDs(limit int) ([]string, error) {
 	var ids []string
 	needsArchive := func(*archive.Family) bool { return len(ids) < limit }
-	err := db.eachFamily(ctx, f, needsArchive, func(l *familyLister) (err error) {
-		ids, err = l.appendIDsWithValues(ids, limit)
+	err := l.eachFamily(needsArchive, func(f *familyLister) (err error) {
+		ids, err = f.appendIDsWithValues(ids, limit)
 		return err
 	})
 	if err != nil {
@@ -599,24 +637,32 @@ func (c *firstSeriesChooser) truncate() {
 func (db *DB) FirstValue(ctx context.Context, f Filter) (int64, error) {
 	first := window.MaxTime
 	f.Span = allTime
-	err := db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error {
-		retainedFrom := func(s window.Span) int64 { return max(s.From, l.snapshotState.oldestRetainedTime(fleetRows)) }
-		mayBeEarlier := func(e archive.Extent) bool { return !e.Span.Empty() && retainedFrom(e.Span) < first }
-		visit := func(sets labelSets, positions *rows.NodeSet) error {
-			l.catalogue.mu.RLock()
-			defer l.catalogue.mu.RUnlock()
+	err := db.withListingEvaluator(ctx, f, func(l *listingEvaluator) (err error) {
+		first, err = l.findFirstValue()
+		return err
+	})
+	return first, err
+}
 
-			for position := range positions.All {
-				if values, _ := sets.boundsAt(position); !values.Empty() {
-					first = min(first, retainedFrom(values))
-				}
+// findFirstValue implements DB.FirstValue.
+func (l *listingEvaluator) findFirstValue() (int64, error) {
+	first := window.MaxTime
+	retainedFrom := func(s window.Span) int64 { return max(s.From, l.snapshotState.oldestRetainedTime(fleetRows)) }
+	mayBeEarlier := func(e archive.Extent) bool { return !e.Span.Empty() && retainedFrom(e.Span) < first }
+	visit := func(sets labelSets, positions *rows.NodeSet) error {
+		l.catalogue.mu.RLock()
+		defer l.catalogue.mu.RUnlock()
+
+		for position := range positions.All {
+			if values, _ := sets.boundsAt(position); !values.Empty() {
+				first = min(first, retainedFrom(values))
 			}
-			return nil
 		}
+		return nil
+	}
 
-		return l.eachReader(anyTime, func(r *familyReader) error {
-			return cmp.Or(r.visitResident(anyTime, visit), r.eachChunk(anyTime, mayBeEarlier, visit))
-		})
+	err := l.eachReader(anyTime, func(r *familyReader) error {
+		return cmp.Or(r.visitResident(anyTime, visit), r.eachChunk(anyTime, mayBeEarlier, visit))
 	})
 	return first, err
 }
@@ -633,15 +679,22 @@ func (db *DB) FirstValue(ctx context.Context, f Filter) (int64, error) {
 // all time also deletes the series' liveness. After a delete of a shorter span, the series is still
 // live there, without values.
 func (db *DB) LiveGroups(ctx context.Context, f Filter, groupBy []string, byNode bool) ([]LiveGroup, error) {
-	g := liveSeriesGrouper{groupBy: groupBy, byNode: byNode, maxGroups: db.queryLimits.maxLiveSeriesGroups, labelSetIndexByValues: make(map[string]uint32), groupIndexByLabelsAndNode: make(map[uint64]int)}
-	if f.PendingSince == 0 { // otherwise a series may be live beyond its recorded bounds
-		g.need = liveneed.From(ctx)
-	}
-
+	g := newLiveSeriesGrouper(ctx, f, groupBy, byNode, db.queryLimits.maxLiveSeriesGroups)
 	if err := db.withListingEvaluator(ctx, f, g.addSelected); err != nil {
 		return nil, err
 	}
 	return g.groups, nil
+}
+
+func newLiveSeriesGrouper(ctx context.Context, f Filter, groupBy []string, byNode bool, maxGroups int) liveSeriesGrouper {
+	g := liveSeriesGrouper{
+		groupBy: groupBy, byNode: byNode, maxGroups: maxGroups,
+		labelSetIndexByValues: make(map[string]uint32), groupIndexByLabelsAndNode: make(map[uint64]int),
+	}
+	if f.PendingSince == 0 { // otherwise a series may be live beyond its recorded bounds
+		g.need = liveneed.From(ctx)
+	}
+	return g
 }
 
 // LiveUntil returns, by node, the time up to which all its selected series are known to be live. A
@@ -653,38 +706,43 @@ func (db *DB) LiveGroups(ctx context.Context, f Filter, groupBy []string, byNode
 // that were not live in f.Span.
 func (db *DB) LiveUntil(ctx context.Context, f Filter, since int64) (map[string]int64, error) {
 	untilByNode := make(map[string]int64)
-	err := db.eachRecentFamily(ctx, f, func(l *familyLister, metrics []*metric) error {
-		groups := make(map[uint32]*nodeGroupProgress)
-		l.catalogue.eachRecentGroup(metrics, func(g *nodeGroupRecentSeries) {
-			progress := groups[g.number]
-			if progress == nil {
-				progress = new(nodeGroupProgress)
-				groups[g.number] = progress
-			}
-			progress.add(g, since, l.snapshotState.clockMs/60_000, l.catalogue.recentSeries.baseWidth)
-		})
-
-		for number, g := range groups {
-			for slot := range rows.SetBits(g.nodeMask) {
-				node := number*rows.GroupSize + uint32(slot)
-				if l.selectsNode(node) {
-					untilByNode[l.nodes.ID(node)] = g.nodes[slot].until
-				}
-			}
-		}
-		return cmp.Or(l.needEntries(len(untilByNode)), ctx.Err())
+	err := db.eachFamily(ctx, f, needsNoArchive, func(l *familyLister) error {
+		return cmp.Or(l.addLiveUntil(untilByNode, since), ctx.Err())
 	})
 	return untilByNode, err
 }
 
-// eachRecentFamily calls fn for each selected name, with its selected metrics that were recently written.
-func (db *DB) eachRecentFamily(ctx context.Context, f Filter, fn func(*familyLister, []*metric) error) error {
-	needsArchive := func(*archive.Family) bool { return false }
-	return db.eachFamily(ctx, f, needsArchive, func(l *familyLister) error {
-		resident := l.sets.(*residentSets)
-		written := l.catalogue.keepRecentlyWritten(resident.list, l.selected)
-		return fn(l, lists.Map(written.AppendTo(nil), func(position uint32) *metric { return resident.metrics[position] }))
+// addLiveUntil adds the nodes of one name to the result of DB.LiveUntil.
+func (l *familyLister) addLiveUntil(untilByNode map[string]int64, since int64) error {
+	groups := make(map[uint32]*nodeGroupProgress)
+	l.catalogue.eachRecentGroup(l.recentMetrics(), func(g *nodeGroupRecentSeries) {
+		progress := groups[g.number]
+		if progress == nil {
+			progress = new(nodeGroupProgress)
+			groups[g.number] = progress
+		}
+		progress.add(g, since, l.snapshotState.clockMs/60_000, l.catalogue.recentSeries.baseWidth)
 	})
+
+	for number, g := range groups {
+		for slot := range rows.SetBits(g.nodeMask) {
+			node := number*rows.GroupSize + uint32(slot)
+			if l.selectsNode(node) {
+				untilByNode[l.nodes.ID(node)] = g.nodes[slot].until
+			}
+		}
+	}
+	return l.needEntries(len(untilByNode))
+}
+
+// needsNoArchive makes eachFamily visit only resident metrics.
+func needsNoArchive(*archive.Family) bool { return false }
+
+// recentMetrics returns the selected metrics that were recently written. l must list resident metrics.
+func (l *familyLister) recentMetrics() []*metric {
+	resident := l.sets.(*residentSets)
+	written := l.catalogue.keepRecentlyWritten(resident.list, l.selected)
+	return lists.Map(written.AppendTo(nil), func(position uint32) *metric { return resident.metrics[position] })
 }
 
 // selectsNode reports whether the filter selects a node of recentSeriesIndex, which may be newer than
@@ -701,6 +759,22 @@ func (db *DB) withListingEvaluator(ctx context.Context, f Filter, fn func(*listi
 		return err
 	}
 	defer v.close()
+
+	l := newListingEvaluator(ctx, v, f, db.queryLimits, omitted)
+	return v.guard(func() error { return fn(l) })
+}
+
+// runListing is withListingEvaluator for a function with a result.
+func runListing[R any](ctx context.Context, db *DB, f Filter, list func(*listingEvaluator) (R, error)) (result R, _ error) {
+	err := db.withListingEvaluator(ctx, f, func(l *listingEvaluator) (err error) {
+		result, err = list(l)
+		return err
+	})
+	return result, err
+}
+
+// newListingEvaluator returns an evaluator that skips the omitted names.
+func newListingEvaluator(ctx context.Context, v *view, f Filter, limits queryLimits, omitted []string) *listingEvaluator {
 	if f.Span.IsAll() {
 		f.Span = allTime
 	}
@@ -708,8 +782,7 @@ func (db *DB) withListingEvaluator(ctx context.Context, f Filter, fn func(*listi
 	if f.Labels, onNode = splitConditions(f.Labels, f.Node); onNode != nil {
 		f.Node = onNode.match
 	}
-	l := &listingEvaluator{scanner: newScanner(ctx, v, db.queryLimits.withoutRowLimit()), filter: f, metricVisibility: metricVisibilityOf(ctx).withoutNames(omitted)}
-	return v.guard(func() error { return fn(l) })
+	return &listingEvaluator{scanner: newScanner(ctx, v, limits.withoutRowLimit()), filter: f, metricVisibility: metricVisibilityOf(ctx).withoutNames(omitted)}
 }
 
 // eachFamily opens a snapshot and calls listingEvaluator.eachFamily.

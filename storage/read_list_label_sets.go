@@ -13,23 +13,24 @@ import (
 // MatchLabelSets previews a delete, quarantine or release: it counts the label sets of the selector's name, and
 // those that the selector matches. Its memory does not grow with their number.
 func (db *DB) MatchLabelSets(ctx context.Context, sel window.Selector) (window.LabelSetMatch, error) {
-	match := window.LabelSetMatch{Quarantined: new(window.LabelSetCount)}
+	f := Filter{Names: []string{sel.Name()}}
+	return runListing(ctx, db, f, func(l *listingEvaluator) (window.LabelSetMatch, error) { return l.matchLabelSets(sel) })
+}
+
+// matchLabelSets implements DB.MatchLabelSets.
+func (l *listingEvaluator) matchLabelSets(sel window.Selector) (window.LabelSetMatch, error) {
+	l.restrictToName(sel.Name())
 	labels := make(map[string]bool)
 
-	err := db.withListingEvaluator(ctx, Filter{Names: []string{sel.Name()}}, func(l *listingEvaluator) (err error) {
-		l.restrictToName(sel.Name())
-		if match.Visible, err = l.countLabelSets("", sel, labels); err != nil {
-			return err
-		}
-		*match.Quarantined, err = l.countLabelSets(rows.ShadowMark, sel, labels)
-		return err
-	})
+	visible, err := l.countLabelSets("", sel, labels)
 	if err != nil {
 		return window.LabelSetMatch{}, err
 	}
-
-	match.Labels = slices.Sorted(maps.Keys(labels))
-	return match, nil
+	quarantined, err := l.countLabelSets(rows.ShadowMark, sel, labels)
+	if err != nil {
+		return window.LabelSetMatch{}, err
+	}
+	return window.LabelSetMatch{Visible: visible, Quarantined: &quarantined, Labels: slices.Sorted(maps.Keys(labels))}, nil
 }
 
 // countLabelSets counts ordinary metrics, or their shadows if prefix is rows.ShadowMark. It adds the label

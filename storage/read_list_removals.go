@@ -79,13 +79,7 @@ func (db *DB) openListingView(ctx context.Context, names []string) (_ *view, omi
 			return nil, nil, err
 		}
 
-		// The file may have commands that were not yet known when the heads were captured.
-		inProgress.addUnfinished(v.snapshotState.unfinishedRemovals)
-		inProgress.addPending(v.catalogue, v.fileState.pendingRemovals)
-
-		selected := slices.DeleteFunc(inProgress.sortedNames(), func(name string) bool {
-			return names != nil && !slices.Contains(names, name) || metricVisibilityOf(ctx).hidesName(name)
-		})
+		selected := v.selectNamesInProgress(ctx, inProgress, names)
 		needed, err := v.findNeededName(ctx, selected)
 		if err == nil && needed == "" {
 			return v, selected, nil
@@ -99,6 +93,18 @@ func (db *DB) openListingView(ctx context.Context, names []string) (_ *view, omi
 			return nil, nil, err
 		}
 	}
+}
+
+// selectNamesInProgress returns the visible names with a command in progress, among names unless that is nil.
+// inProgress has the commands as of the capture of the heads.
+func (v *view) selectNamesInProgress(ctx context.Context, inProgress namesByCommand, names []string) []string {
+	// The file may have commands that were not yet known when the heads were captured.
+	inProgress.addUnfinished(v.snapshotState.unfinishedRemovals)
+	inProgress.addPending(v.catalogue, v.fileState.pendingRemovals)
+
+	return slices.DeleteFunc(inProgress.sortedNames(), func(name string) bool {
+		return names != nil && !slices.Contains(names, name) || metricVisibilityOf(ctx).hidesName(name)
+	})
 }
 
 // findNeededName returns the first of some names that the context does not let a listing omit, or "".

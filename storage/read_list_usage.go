@@ -21,38 +21,47 @@ func (db *DB) Usage(ctx context.Context, isSelected func(name string) bool, limi
 }
 
 func (db *DB) sampleUsage(ctx context.Context, isSelected func(string) bool, limit int, budget usageBudget) (r usage.Report, _ error) {
-	err := db.readCatalogue(ctx, func(v *view) error {
-		names, err := db.listUsedNames(v)
-		if err != nil {
-			return err
-		}
-		r.UnnamedStreams = names.countStreams(v.appliedState.clockMs)
-		if r.Forecast, err = names.measureBytes(ctx, budget); err != nil {
-			return err
-		}
+	err := db.readCatalogue(ctx, func(v *view) (err error) {
+		db.mu.RLock()
+		table := db.marks
+		db.mu.RUnlock()
 
-		for name, n := range names.byName {
-			if isSelected(name) {
-				r.Names = append(r.Names, usage.Name{
-					Name: name, Bytes: int64(math.Round(n.bytes)), GrowthBytes: int64(math.Round(n.growthBytes)), Streams: n.streams,
-				})
-			}
-		}
-		slices.SortFunc(r.Names, func(a, b usage.Name) int {
-			return cmp.Or(cmp.Compare(b.Bytes, a.Bytes), strings.Compare(a.Name, b.Name))
-		})
-		r.NameCount = len(r.Names)
-		r.Names = r.Names[:min(limit, len(r.Names))]
-
-		for i := range r.Names {
-			if err := v.describeLabelSets(ctx, &r.Names[i], budget.chunks); err != nil {
-				return err
-			}
-		}
-		return nil
+		r, err = v.reportUsage(ctx, table, isSelected, limit, budget)
+		return err
 	})
+	return r, err
+}
+
+// reportUsage implements DB.Usage. v.headLock guards the table.
+func (v *view) reportUsage(
+	ctx context.Context, table *marks.Table, isSelected func(string) bool, limit int, budget usageBudget,
+) (r usage.Report, _ error) {
+	names, err := v.listUsedNames(table)
 	if err != nil {
 		return usage.Report{}, err
+	}
+	r.UnnamedStreams = names.countStreams(v.appliedState.clockMs)
+	if r.Forecast, err = names.measureBytes(ctx, budget); err != nil {
+		return usage.Report{}, err
+	}
+
+	for name, n := range names.byName {
+		if isSelected(name) {
+			r.Names = append(r.Names, usage.Name{
+				Name: name, Bytes: int64(math.Round(n.bytes)), GrowthBytes: int64(math.Round(n.growthBytes)), Streams: n.streams,
+			})
+		}
+	}
+	slices.SortFunc(r.Names, func(a, b usage.Name) int {
+		return cmp.Or(cmp.Compare(b.Bytes, a.Bytes), strings.Compare(a.Name, b.Name))
+	})
+	r.NameCount = len(r.Names)
+	r.Names = r.Names[:min(limit, len(r.Names))]
+
+	for i := range r.Names {
+		if err := v.describeLabelSets(ctx, &r.Names[i], budget.chunks); err != nil {
+			return usage.Report{}, err
+		}
 	}
 	return r, nil
 }
@@ -74,12 +83,8 @@ type usedName struct {
 	maxAgeSeconds      int64 // by the retention rules; 0 without one
 }
 
-func (db *DB) listUsedNames(v *view) (*usedNames, error) {
-	u := &usedNames{view: v, byName: make(map[string]*usedName), byGroup: make(map[uint32]*usedName)}
-	db.mu.RLock()
-	u.marks = db.marks
-	db.mu.RUnlock()
-
+func (v *view) listUsedNames(table *marks.Table) (*usedNames, error) {
+	u := &usedNames{view: v, marks: table, byName: make(map[string]*usedName), byGroup: make(map[uint32]*usedName)}
 	names, err := v.allFamilyNames(anyTime)
 	for _, name := range names {
 		u.ensureName(name)

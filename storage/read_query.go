@@ -24,14 +24,17 @@ func (db *DB) Query(ctx context.Context, q window.Query) (window.Answer, error) 
 		req.presenceOnly, req.countsOnly = true, true
 	}
 
-	return db.runQuery(ctx, req, func(r *queryRun) error {
-		if presence := newPresenceRun(r); presence != nil {
-			return presence.evaluate()
-		}
+	return db.runQuery(ctx, req, (*queryRun).evaluateAll)
+}
 
-		err := r.evaluate(math.MaxInt, func() error { return nil })
-		return r.evaluator.AdviseOnSteps(err, r.plan.countSeries(), r.plan.span)
-	})
+// evaluateAll leaves all results of the query in the evaluator.
+func (r *queryRun) evaluateAll() error {
+	if presence := newPresenceRun(r); presence != nil {
+		return presence.evaluate()
+	}
+
+	err := r.evaluate(math.MaxInt, func() error { return nil })
+	return r.evaluator.AdviseOnSteps(err, r.plan.countSeries(), r.plan.span)
 }
 
 // Outliers returns the nodes that move the overall median the most. q must be validated. Like
@@ -40,32 +43,45 @@ func (db *DB) Query(ctx context.Context, q window.Query) (window.Answer, error) 
 //
 // It holds one encoded sketch per node, up to 128 MiB in all.
 func (db *DB) Outliers(ctx context.Context, q window.OutliersQuery) (window.Outliers, error) {
-	var collected *evaluate.Outliers
-	var units []string
+	var finder outlierFinder
 	byNode := q.Query
 	byNode.ByNode = true
-	a, err := db.runQuery(ctx, queryRequest{query: byNode, laterParts: evaluate.LaterPartsIn(ctx)}, func(r *queryRun) error {
-		collected = r.evaluator.NewOutliers()
-		for _, g := range r.plan.groups {
-			units = g.units // there is only one group
-			for nodes := range slices.Chunk(g.nodes, maxNodesPerScan(r.plan.passes)) {
-				collected.SetNodes(r.scanner.idsOf(nodes))
-				if err := runPasses(r.scanner.newSketchScan(g.metrics, nodeRows, nodes), collected, r.plan.passes...); err != nil {
-					return err
-				}
-			}
-		}
-		return nil
-	})
+	a, err := db.runQuery(ctx, queryRequest{query: byNode, laterParts: evaluate.LaterPartsIn(ctx)}, finder.collect)
 	if err != nil {
 		return window.Outliers{}, err
 	}
-	o, err := collected.Rank(q)
+	return finder.rank(q, a)
+}
+
+// outlierFinder implements DB.Outliers.
+type outlierFinder struct {
+	collected *evaluate.Outliers
+	units     []string
+}
+
+// collect reads the sketch of each node.
+func (f *outlierFinder) collect(r *queryRun) error {
+	f.collected = r.evaluator.NewOutliers()
+	for _, g := range r.plan.groups {
+		f.units = g.units // there is only one group
+		for nodes := range slices.Chunk(g.nodes, maxNodesPerScan(r.plan.passes)) {
+			f.collected.SetNodes(r.scanner.idsOf(nodes))
+			if err := runPasses(r.scanner.newSketchScan(g.metrics, nodeRows, nodes), f.collected, r.plan.passes...); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// rank returns the outliers, with the metadata of the query that collected them. It needs no open view.
+func (f *outlierFinder) rank(q window.OutliersQuery, a window.Answer) (window.Outliers, error) {
+	o, err := f.collected.Rank(q)
 	o.Metric, o.Asked, o.Span, o.Read = a.Metric, a.Asked, a.Span, a.Read
 	o.AppliedIndex, o.BucketsMerged, o.Units = a.AppliedIndex, a.BucketsMerged, a.Units
 	o.ExpiredBefore = a.ExpiredBefore
 	if o.Nodes > 0 {
-		o.AllUnits = units
+		o.AllUnits = f.units
 	}
 	return o, err
 }
@@ -87,32 +103,33 @@ func (db *DB) withPlanner(ctx context.Context, req queryRequest, limits queryLim
 	}
 	defer v.close()
 	return v.guard(func() error {
-		if req.blocks != nil {
-			req.blocks.shared.PassTo(v.rowReader)
-		}
-
-		nodes, err := newNodeFilter(v, matcher, req.nodeConditions)
+		p, err := newPlanner(ctx, v, req, matcher, limits)
 		if err != nil {
 			return err
 		}
-		return fn(&planner{queryRequest: req, scanner: newScanner(ctx, v, limits), probe: newScanner(ctx, v, limits), nodeFilter: nodes})
+		return fn(p)
 	})
+}
+
+func newPlanner(ctx context.Context, v *view, req queryRequest, matcher window.NodeMatcher, limits queryLimits) (*planner, error) {
+	if req.blocks != nil {
+		req.blocks.shared.PassTo(v.rowReader)
+	}
+
+	nodes, err := newNodeFilter(v, matcher, req.nodeConditions)
+	if err != nil {
+		return nil, err
+	}
+	return &planner{queryRequest: req, scanner: newScanner(ctx, v, limits), probe: newScanner(ctx, v, limits), nodeFilter: nodes}, nil
 }
 
 // runQuery plans a request, calls run, and returns the results that run has left in the evaluator.
 func (db *DB) runQuery(ctx context.Context, req queryRequest, run func(*queryRun) error) (a window.Answer, err error) {
 	err = db.withPlanner(ctx, req, db.queryLimits, func(p *planner) error {
-		plan, err := p.plan(db.queryBatching.maxSubwindows)
+		r, err := p.beginRun(db.queryBatching, db.dayMergePolicy)
 		if err != nil {
 			return err
 		}
-		r := &queryRun{plan: plan, scanner: p.scanner, probe: p.probe, nodeFilter: p.nodeFilter}
-		r.days = p.newDayReader(plan, db.dayMergePolicy)
-		r.coverage = evaluate.NewCoverage(&plan.query, plan.selectedTime)
-		r.evaluator = evaluate.New(r.scanner, evaluate.Options{
-			Query: plan.query, Precision: p.cluster.Precision, CountsOnly: req.countsOnly, Batching: db.queryBatching.merging,
-			Memory: p.memory, Numbers: req.numbers, LaterParts: req.laterParts,
-		})
 		defer r.evaluator.Close()
 		if err = run(r); err == nil {
 			a = r.answer()
@@ -125,6 +142,23 @@ func (db *DB) runQuery(ctx context.Context, req queryRequest, run func(*queryRun
 		err = cmp.Or(db.checkTimeOfUnknownMetric(ctx, req), err)
 	}
 	return a, err
+}
+
+// beginRun plans the request. The caller must close the evaluator of the result.
+func (p *planner) beginRun(batching queryBatching, days dayMergePolicy) (*queryRun, error) {
+	plan, err := p.plan(batching.maxSubwindows)
+	if err != nil {
+		return nil, err
+	}
+
+	r := &queryRun{plan: plan, scanner: p.scanner, probe: p.probe, nodeFilter: p.nodeFilter}
+	r.days = p.newDayReader(plan, days)
+	r.coverage = evaluate.NewCoverage(&plan.query, plan.selectedTime)
+	r.evaluator = evaluate.New(r.scanner, evaluate.Options{
+		Query: plan.query, Precision: p.cluster.Precision, CountsOnly: p.countsOnly, Batching: batching.merging,
+		Memory: p.memory, Numbers: p.numbers, LaterParts: p.laterParts,
+	})
+	return r, nil
 }
 
 // queryRun connects the three parts of a query: it scans the rows of a plan into an evaluator.

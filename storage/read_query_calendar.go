@@ -208,7 +208,11 @@ func (db *DB) checkTimeOfUnknownMetric(ctx context.Context, req queryRequest) er
 		return err
 	}
 	defer v.close()
+	return v.checkTimeWithoutPlan(req)
+}
 
+// checkTimeWithoutPlan is checkSelectedTime for a request whose metric is unknown.
+func (v *view) checkTimeWithoutPlan(req queryRequest) error {
 	// A gateway may relay the advice, so it should suit the clusters that know the metric.
 	kind := fleetRows
 	if q := &req.query; q.ByNode || q.Weighs() || len(q.Nodes)+len(q.Exclude) > 0 {

@@ -80,34 +80,40 @@ func (db *DB) QueryWindows(ctx context.Context, q WindowsQuery, onPart func(Wind
 	var stored []StoredWindow
 	a, err := db.runQuery(ctx, req, func(r *queryRun) error {
 		stored = r.plan.storedWindows
-		sendPart := func(minResults int) error {
-			if len(r.evaluator.Results) < max(1, minResults) {
-				return nil
-			}
-			part := WindowsPart{r.answer(), stored}
-			r.evaluator.Results = r.evaluator.Results[:0]
-			return callUnguarded(onPart, part)
-		}
-
-		var err error
-		resultsPerPart := db.queryBatching.maxEstimatesPerPart / max(1, req.query.Estimates())
-		switch counts := newCountsRun(r); {
-		case counts != nil:
-			err = counts.evaluate(func() error { return sendPart(1) })
-		case req.query.ByNode:
-			err = r.evaluate(resultsPerPart/len(stored), func() error { return sendPart(1) })
-		default:
-			err = r.evaluate(resultsPerPart/len(stored), func() error { return sendPart(resultsPerPart) })
-		}
-		if err != nil || q.OnGap == nil {
-			return err
-		}
-		return r.evaluateGaps(q.OnGap)
+		return r.sendWindows(&q, db.queryBatching, onPart)
 	})
 	if err != nil {
 		return err
 	}
 	return onPart(WindowsPart{a, stored})
+}
+
+// sendWindows evaluates q, and passes all parts but the last to onPart.
+func (r *queryRun) sendWindows(q *WindowsQuery, batching queryBatching, onPart func(WindowsPart) error) error {
+	stored := r.plan.storedWindows
+	sendPart := func(minResults int) error {
+		if len(r.evaluator.Results) < max(1, minResults) {
+			return nil
+		}
+		part := WindowsPart{r.answer(), stored}
+		r.evaluator.Results = r.evaluator.Results[:0]
+		return callUnguarded(onPart, part)
+	}
+
+	var err error
+	resultsPerPart := batching.maxEstimatesPerPart / max(1, r.plan.query.Estimates())
+	switch counts := newCountsRun(r); {
+	case counts != nil:
+		err = counts.evaluate(func() error { return sendPart(1) })
+	case r.plan.query.ByNode:
+		err = r.evaluate(resultsPerPart/len(stored), func() error { return sendPart(1) })
+	default:
+		err = r.evaluate(resultsPerPart/len(stored), func() error { return sendPart(resultsPerPart) })
+	}
+	if err != nil || q.OnGap == nil {
+		return err
+	}
+	return r.evaluateGaps(q.OnGap)
 }
 
 // QueryNumbers is QueryWindows for this module's PromQL evaluation. It passes the results to n.OnSeries
@@ -123,18 +129,23 @@ func (db *DB) QueryNumbers(ctx context.Context, q WindowsQuery, n evaluate.Numbe
 	req.numbers, req.countsOnly = &n, req.countsOnly && !n.Extremes
 	part.Answer, err = db.runQuery(ctx, req, func(r *queryRun) error {
 		part.Windows = r.plan.storedWindows
-		run := newNumbersRun(r, db.queryBatching)
-		for _, g := range r.plan.groups {
-			if err := run.eachBatch(g, run.batchSize(), run.addUp); err != nil {
-				return err
-			}
-		}
-		if q.OnGap == nil {
-			return nil
-		}
-		return r.evaluateGaps(q.OnGap)
+		return r.evaluateNumbers(&q, db.queryBatching)
 	})
 	return part, err
+}
+
+// evaluateNumbers implements DB.QueryNumbers.
+func (r *queryRun) evaluateNumbers(q *WindowsQuery, batching queryBatching) error {
+	run := newNumbersRun(r, batching)
+	for _, g := range r.plan.groups {
+		if err := run.eachBatch(g, run.batchSize(), run.addUp); err != nil {
+			return err
+		}
+	}
+	if q.OnGap == nil {
+		return nil
+	}
+	return r.evaluateGaps(q.OnGap)
 }
 
 // numbersRun scans the rows of a plan into an evaluate.Table.

@@ -61,12 +61,8 @@ const (
 // It returns the same errors as Query. If onPart is too slow, or BoundExports aborts the export, it
 // returns ErrSlowReader once onPart returns. onPart owns the rows, and must not read from the DB.
 func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) error) (index uint64, err error) {
-	if q.OmitsTime() {
-		field := "hours"
-		if len(q.Hours) == 0 {
-			field = "except"
-		}
-		return 0, &window.InputError{Field: field, Reason: window.ReasonConflict, Message: "an export needs a window without gaps"}
+	if err := checkExportWindow(q); err != nil {
+		return 0, err
 	}
 	q.Period, q.CalendarStep = "", 0 // so that the span is only widened
 
@@ -93,6 +89,18 @@ func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) e
 		err = cause
 	}
 	return index, err
+}
+
+// checkExportWindow rejects a query that omits time from its span.
+func checkExportWindow(q window.Query) error {
+	if q.OmitsTime() {
+		field := "hours"
+		if len(q.Hours) == 0 {
+			field = "except"
+		}
+		return &window.InputError{Field: field, Reason: window.ReasonConflict, Message: "an export needs a window without gaps"}
+	}
+	return nil
 }
 
 // Walk calls fn for every row of the logical content, with head and file merged, and returns the

@@ -80,32 +80,38 @@ func (db *DB) UnmatchedNodes(ctx context.Context, q window.Query) ([]window.Node
 	}
 
 	resolved := db.resolveNodePatterns(ctx, q)
-	texts := slices.Concat(q.Nodes, q.Exclude)
 	var unmatched []window.NodeMatch
-	err = db.withNodesOfMetrics(ctx, func(known *nodesOfMetrics) error {
-		if err := known.addName(sel.Name(), metricVisibilityOf(ctx)); err != nil {
-			return err
-		}
-
-		patterns := slices.Concat(resolved.Nodes, resolved.Exclude)
-		if err := known.findNamedNodes(texts, patterns); err != nil {
-			return err
-		}
-
-		for i, pattern := range patterns {
-			m, err := known.matchPattern(q.NodeSyntax, texts[i], pattern, true)
-			if err != nil {
-				return err
-			}
-
-			m.Exclude = i >= len(q.Nodes)
-			if m.Count == 0 {
-				unmatched = append(unmatched, m)
-			}
-		}
-		return nil
+	err = db.withNodesOfMetrics(ctx, func(known *nodesOfMetrics) (err error) {
+		unmatched, err = known.findUnmatched(ctx, sel.Name(), q, resolved)
+		return err
 	})
 	return unmatched, err
+}
+
+// findUnmatched implements DB.UnmatchedNodes. resolved is q with its nodes in pattern syntax.
+func (n *nodesOfMetrics) findUnmatched(ctx context.Context, name string, q, resolved window.Query) (unmatched []window.NodeMatch, _ error) {
+	if err := n.addName(name, metricVisibilityOf(ctx)); err != nil {
+		return unmatched, err
+	}
+
+	texts := slices.Concat(q.Nodes, q.Exclude)
+	patterns := slices.Concat(resolved.Nodes, resolved.Exclude)
+	if err := n.findNamedNodes(texts, patterns); err != nil {
+		return unmatched, err
+	}
+
+	for i, pattern := range patterns {
+		m, err := n.matchPattern(q.NodeSyntax, texts[i], pattern, true)
+		if err != nil {
+			return unmatched, err
+		}
+
+		m.Exclude = i >= len(q.Nodes)
+		if m.Count == 0 {
+			unmatched = append(unmatched, m)
+		}
+	}
+	return unmatched, nil
 }
 
 // ResolveDeletion replaces the node names in d.Nodes with escaped patterns. It returns a NodeMatch
@@ -144,24 +150,28 @@ func (db *DB) MatchNodes(ctx context.Context, sel window.Selector, syntax window
 // matchNodesOfSelector returns the matching nodes for each requested name or pattern in texts, among those
 // of the metrics that a delete or quarantine applies to. patterns[i] is texts[i] in pattern syntax.
 func (db *DB) matchNodesOfSelector(ctx context.Context, sel window.Selector, syntax window.NodeSyntax, texts, patterns []string) ([]window.NodeMatch, error) {
-	matches := make([]window.NodeMatch, len(texts))
+	var matches []window.NodeMatch
 	err := db.withNodesOfMetrics(ctx, func(known *nodesOfMetrics) (err error) {
-		if err := known.addSelector(sel); err != nil {
-			return err
-		}
-		if err := known.findNamedNodes(texts, patterns); err != nil {
-			return err
-		}
-
-		for i, text := range texts {
-			if matches[i], err = known.matchPattern(syntax, text, patterns[i], false); err != nil {
-				return err
-			}
-		}
-		return nil
+		matches, err = known.matchInSelector(sel, syntax, texts, patterns)
+		return err
 	})
-	if err != nil {
+	return matches, err
+}
+
+// matchInSelector implements DB.matchNodesOfSelector.
+func (n *nodesOfMetrics) matchInSelector(sel window.Selector, syntax window.NodeSyntax, texts, patterns []string) (_ []window.NodeMatch, err error) {
+	if err := n.addSelector(sel); err != nil {
 		return nil, err
+	}
+	if err := n.findNamedNodes(texts, patterns); err != nil {
+		return nil, err
+	}
+
+	matches := make([]window.NodeMatch, len(texts))
+	for i, text := range texts {
+		if matches[i], err = n.matchPattern(syntax, text, patterns[i], false); err != nil {
+			return nil, err
+		}
 	}
 	return matches, nil
 }

@@ -48,17 +48,24 @@ func (db *DB) QueryPartials(ctx context.Context, q WindowsQuery, o federation.Op
 	if !errors.Is(err, window.ErrUnknownMetric) {
 		return err
 	}
-	// Coarse values of other label sets would widen the windows of a single cluster with all the data.
+
 	v, viewErr := db.openView(ctx, &metricSelection{})
 	if viewErr != nil {
 		return viewErr
 	}
-	head := &federation.Head{Unknown: err, Index: v.index}
-	if metric := req.query.Metric; metricVisibilityOf(ctx).isVisible == nil || metricVisibilityOf(ctx).isVisible(metric) {
-		head.Grid.Wide = v.snapshotState.coarseSpans.forName(metric.Name()).runs()
-	}
+	head := v.describeUnknownMetric(ctx, req.query.Metric, err)
 	v.close()
 	return onPart(federation.Part{Head: head, End: &federation.End{}})
+}
+
+// describeUnknownMetric returns the head of a partial result without data.
+func (v *view) describeUnknownMetric(ctx context.Context, metric window.Metric, err error) *federation.Head {
+	head := &federation.Head{Unknown: err, Index: v.index}
+	// Coarse values of other label sets would widen the windows of a single cluster with all the data.
+	if metricVisibilityOf(ctx).isVisible == nil || metricVisibilityOf(ctx).isVisible(metric) {
+		head.Grid.Wide = v.snapshotState.coarseSpans.forName(metric.Name()).runs()
+	}
+	return head
 }
 
 // sendPartials evaluates the plan. The head goes with the first partials, by when the memory of a batch

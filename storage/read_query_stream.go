@@ -47,6 +47,11 @@ func (db *DB) QueryStream(ctx context.Context, q window.Query, onPart func(windo
 	if err != nil {
 		return err
 	}
+	return sendInParts(a, later, onPart)
+}
+
+// sendInParts passes a complete response to onPart: its metadata, its own results, and then the later ones.
+func sendInParts(a window.Answer, later *evaluate.LaterParts, onPart func(window.Answer) error) error {
 	header := a
 	header.Results = nil
 	if err := onPart(header); err != nil || len(a.Results) == 0 {

@@ -57,18 +57,26 @@ func (db *DB) Arrivals(ctx context.Context, f Filter) (federation.Arrivals, erro
 	f.Span = window.Span{} // a series may be due in a span in which it is not live yet
 
 	until := window.MaxTime
-	err := db.eachRecentFamily(ctx, f, func(l *familyLister, metrics []*metric) error {
-		base := l.catalogue.recentSeries.baseWidth
-		selected := l.selectRecentNodes(metrics)
-		l.catalogue.eachRecentGroup(metrics, func(g *nodeGroupRecentSeries) {
-			for slot := range rows.SetBits(g.nodeMask & selected[g.number]) {
-				s := &g.series[g.indexOfNode(uint32(slot))]
-				until = min(until, s.arrivedUntil(span, base))
-			}
-		})
+	err := db.eachFamily(ctx, f, needsNoArchive, func(l *familyLister) error {
+		until = min(until, l.arrivedUntil(span))
 		return ctx.Err()
 	})
 	return federation.Arrivals{Until: until}, err
+}
+
+// arrivedUntil returns the least recentSeries.arrivedUntil of the selected series, or window.MaxTime.
+func (l *familyLister) arrivedUntil(span window.Span) int64 {
+	until := window.MaxTime
+	metrics := l.recentMetrics()
+	base := l.catalogue.recentSeries.baseWidth
+	selected := l.selectRecentNodes(metrics)
+	l.catalogue.eachRecentGroup(metrics, func(g *nodeGroupRecentSeries) {
+		for slot := range rows.SetBits(g.nodeMask & selected[g.number]) {
+			s := &g.series[g.indexOfNode(uint32(slot))]
+			until = min(until, s.arrivedUntil(span, base))
+		}
+	})
+	return until
 }
 
 // selectRecentNodes returns the selected nodes that have recently written one of the metrics, as masks

@@ -32,31 +32,34 @@ func (db *DB) KeptFromOf(name string) int64 {
 
 // ExpiredNames returns the sorted names that may have lost values of an absolute span, because their fleet rows have
 // expired. Unlike other listings, it includes names without any values left.
-func (db *DB) ExpiredNames(ctx context.Context, span window.Span) (names []string, _ error) {
-	err := db.withListingEvaluator(ctx, Filter{Span: span}, func(l *listingEvaluator) error {
-		if s := l.snapshotState; span.From >= max(s.oldestRetainedTime(fleetRows), s.retentionRules.LatestCutoff()) {
+func (db *DB) ExpiredNames(ctx context.Context, span window.Span) ([]string, error) {
+	return runListing(ctx, db, Filter{Span: span}, func(l *listingEvaluator) ([]string, error) { return l.listExpiredNames(span) })
+}
+
+// listExpiredNames implements DB.ExpiredNames.
+func (l *listingEvaluator) listExpiredNames(span window.Span) (names []string, _ error) {
+	if s := l.snapshotState; span.From >= max(s.oldestRetainedTime(fleetRows), s.retentionRules.LatestCutoff()) {
+		return nil, nil
+	}
+
+	err := l.eachReader(overlapping(span), func(r *familyReader) error {
+		expired := span.Intersect(window.Span{From: window.MinTime, To: l.snapshotState.oldestRetainedTime(fleetRows)})
+		if expired.Empty() {
 			return nil
 		}
 
-		return l.eachReader(overlapping(span), func(r *familyReader) error {
-			expired := span.Intersect(window.Span{From: window.MinTime, To: l.snapshotState.oldestRetainedTime(fleetRows)})
-			if expired.Empty() {
-				return nil
+		// As in a query, the replicated counters decide.
+		isFound, err := wasFound(r.eachIn(expired, nil, forEachMetric(func(m *metric) error {
+			row, err := l.metricRow(m)
+			if err == nil && row.Count > 0 && row.Span(l.cluster.Tiers.Base()).Overlaps(expired) {
+				return errFound
 			}
-
-			// As in a query, the replicated counters decide.
-			isFound, err := wasFound(r.eachIn(expired, nil, forEachMetric(func(m *metric) error {
-				row, err := l.metricRow(m)
-				if err == nil && row.Count > 0 && row.Span(l.cluster.Tiers.Base()).Overlaps(expired) {
-					return errFound
-				}
-				return err
-			})))
-			if isFound {
-				names = append(names, r.name)
-			}
-			return cmp.Or(err, l.needEntries(len(names)))
-		})
+			return err
+		})))
+		if isFound {
+			names = append(names, r.name)
+		}
+		return cmp.Or(err, l.needEntries(len(names)))
 	})
 	return names, err
 }
@@ -83,7 +86,11 @@ func (db *DB) Older(ctx context.Context, d *Deletion, t int64) (bool, error) {
 		return false, err
 	}
 	defer v.close()
+	return v.hadValueBefore(ctx, nodes, t)
+}
 
+// hadValueBefore reports whether a selected metric ever had a value of one of the nodes before t.
+func (v *view) hadValueBefore(ctx context.Context, nodes window.NodeMatcher, t int64) (bool, error) {
 	selected := v.selectNodes(nodes)
 	return wasFound(v.guard(func() error {
 		return v.selection.selected.eachIn(window.Span{From: window.MinTime, To: t}, nil, forEachMetric(func(m *metric) error {
