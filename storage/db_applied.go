@@ -3,6 +3,7 @@ package storage
 import (
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -70,10 +71,6 @@ func (db *DB) CheckSetClock(ms int64) error {
 	return db.appliedState.checkSetClock(ms)
 }
 
-// Kept holds the retention cutoffs of a tier for node rows and fleet rows, in Unix seconds. A
-// cutoff is window.MinTime if nothing has ever expired.
-type Kept struct{ Node, Fleet int64 }
-
 // Retention previews a change of retention. It returns the current tiers, their retention cutoffs,
 // and the cutoffs that the given tiers would have. A nil argument stands for the current tiers.
 // Making the change immediately hides the data between the old and the new cutoffs.
@@ -83,37 +80,38 @@ func (db *DB) Retention(other window.Tiers) (tiers window.Tiers, now, then []Kep
 	return db.previewRetention(other)
 }
 
-// previewRetention implements DB.Retention.
-func (sm *stateMachine) previewRetention(other window.Tiers) (tiers window.Tiers, now, then []Kept, err error) {
-	if sm.cluster.ID == "" {
-		return nil, nil, nil, ErrNotInitialised
-	}
-	if other == nil {
-		other = sm.cluster.Tiers
-	}
-	if err := other.Check(); err != nil {
-		return nil, nil, nil, err
-	}
-	if !sm.cluster.Tiers.SameWidths(other) {
-		return nil, nil, nil, &window.InputError{
-			Field: "retention", Reason: window.ReasonBadTiers,
-			Message: "the widths of the tiers are fixed when the cluster is formed; this cluster's tiers are:\n" + sm.cluster.Tiers.String(),
-		}
-	}
-	cutoffs, moved := sm.appliedState.cutoffs, sm.appliedState.cutoffsFor(other)
-	for i := range sm.cluster.Tiers {
-		now = append(now, Kept{cutoffs.nodeRows[i], cutoffs.fleetRows[i]})
-		then = append(then, Kept{moved.nodeRows[i], moved.fleetRows[i]})
-	}
-	return slices.Clone(sm.cluster.Tiers), now, then, nil
-}
-
 // KeptFrom returns the oldest retention cutoff of node rows, in Unix seconds, or window.MinTime if
 // nothing has expired. Older values must be rejected.
 func (db *DB) KeptFrom() int64 {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	return db.appliedState.oldestRetainedTime(nodeRows)
+}
+
+// RetentionRules returns the retention rules as of the last applied entry.
+func (db *DB) RetentionRules() retention.Rules {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.appliedState.retentionRules
+}
+
+// KeptFromOf is KeptFrom for one metric name, for which retention rules may give a later time.
+func (db *DB) KeptFromOf(name string) int64 {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.appliedState.oldestRetainedTimeOf(name, nodeRows)
+}
+
+// PreviewRetentionRule returns the rules that a KindRetentionRule entry would leave now, or the
+// *window.InputError for which that entry would be ignored.
+func (db *DB) PreviewRetentionRule(rule retention.Rule) (retention.Rules, error) {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+
+	if db.cluster.ID == "" {
+		return retention.Rules{}, ErrNotInitialised
+	}
+	return db.retentionRulesWith(rule)
 }
 
 // Coarse returns the recorded spans of coarse values.
@@ -133,16 +131,6 @@ func (db *DB) News(list []Coarse) (news []Coarse) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	return db.appliedState.coarseSpans.findUncovered(joined)
-}
-
-// findUncovered returns the spans that l does not cover.
-func (l coarseSpanList) findUncovered(spans []Coarse) (uncovered []Coarse) {
-	for _, c := range spans {
-		if !l.covers(c) {
-			uncovered = append(uncovered, c)
-		}
-	}
-	return uncovered
 }
 
 // Deletable widens s to the smallest span in which individual nodes can be deleted now. Each end
@@ -182,21 +170,6 @@ func (db *DB) Exclusions(name string) (list []Quarantine) {
 	return db.appliedState.listExclusions(name)
 }
 
-// listExclusions implements DB.Exclusions.
-func (s *state) listExclusions(name string) (list []Quarantine) {
-	for _, r := range s.quarantineRules {
-		if r.isActive() && window.Metric(r.Metric).Name() == name {
-			list = append(list, r.Quarantine)
-		}
-	}
-	for _, d := range s.pastDeletes {
-		if window.Metric(d.Metric).Name() == name {
-			list = append(list, Quarantine{Deletion: d})
-		}
-	}
-	return list
-}
-
 // ChangedAt returns the index of the last log entry that ingested, deleted or quarantined values of
 // the metric, with any resource labels. The result is at least the applied index at which the state
 // file was opened or installed, and that of the last change of any archived metric. An empty metric
@@ -208,18 +181,6 @@ func (db *DB) ChangedAt(metric window.Metric) (uint64, error) {
 		return 0, err
 	}
 	return db.catalogue.lastChangeOf(metric), nil
-}
-
-// lastChangeOf implements DB.ChangedAt. DB.mu is held.
-func (c *catalogue) lastChangeOf(metric window.Metric) uint64 {
-	if metric == "" {
-		return c.lastChangeLogIndex
-	}
-	changed := c.lastForgottenChange
-	for _, m := range c.metricsAndShadows(metric) {
-		changed = max(changed, m.lastChangeLogIndex)
-	}
-	return changed
 }
 
 // EscapedNames returns the metric and label names that become old if each escaped character, such as

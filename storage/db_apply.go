@@ -52,6 +52,81 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	return db.newOutcomes(results, e.Index), nil
 }
 
+// Outcome is the result of applying one batch, write with marks (see Marked), delete or quarantine.
+type Outcome struct {
+	Status Status
+	// Refused is the number of entries that were rejected when the batch was first applied. It is 0
+	// if the batch is so old that its record has been dropped.
+	Refused uint32
+	// Index is the log entry that produced the outcome. A reader that waits for this index sees all
+	// data ingested up to it.
+	Index uint64
+	// Removal is set for KindDelete and KindQuarantine.
+	Removal *Removal
+}
+
+// newOutcomes copies the results of the entry at index. It returns nil if results is nil.
+func (db *DB) newOutcomes(results []commandResult, index uint64) []Outcome {
+	if results == nil {
+		return nil
+	}
+
+	outcomes := make([]Outcome, len(results))
+	for i, result := range results {
+		outcomes[i] = Outcome{Status: result.status, Refused: result.rejected, Index: index}
+		if r := result.removal; r != nil {
+			outcomes[i].Removal = &Removal{Refused: r.isRefused, Aligned: r.alignedSpan, Full: r.isFull, Known: r.isKnown}
+			if r.counts != nil {
+				outcomes[i].Removal.db, outcomes[i].Removal.counts = db, r.counts
+			}
+		}
+	}
+	return outcomes
+}
+
+// lockWithNeedsOf returns the needs of an entry, and holds DB.mu unless it fails. Damage halts the DB.
+func (db *DB) lockWithNeedsOf(e *Entry) (*entryNeeds, error) {
+	for {
+		needs, err := db.findNeeds(e)
+		if isDamage(err) {
+			return nil, db.fail(err)
+		}
+		if err != nil {
+			return nil, err
+		}
+
+		db.mu.Lock()
+		if needs.residents == db.catalogue.residents {
+			return needs, nil
+		}
+		db.mu.Unlock() // metrics or nodes were archived meanwhile
+	}
+}
+
+func (db *DB) findNeeds(e *Entry) (*entryNeeds, error) {
+	db.mu.RLock()
+	needs := &entryNeeds{residents: db.catalogue.residents}
+	isApplicable := e.Index > db.appliedState.index && db.cluster.ID != ""
+	unfinished := db.appliedState.unfinishedRemovals
+	var absent absentNames
+	if isApplicable && needs.residents.archiveVersion > 0 {
+		absent = db.findAbsentNames(e)
+	}
+	db.mu.RUnlock()
+
+	if !isApplicable || absent.isEmpty() && !involvesRemoval(e, unfinished) {
+		return needs, nil
+	}
+
+	return needs, db.readCatalogue(context.Background(), func(v *view) error {
+		if v.residents != needs.residents {
+			return nil // the caller begins again
+		}
+
+		return newNeedsFinder(v, needs).findNeedsOfEntry(e, absent)
+	})
+}
+
 // notifyApplied wakes the callers of WaitApplied, and starts a flush if the head is full. DB.mu is held.
 func (db *DB) notifyApplied() {
 	db.wakeWaiters()

@@ -5,10 +5,8 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/accpool"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -211,51 +209,11 @@ func (db *DB) hasDataToFlush() bool {
 		db.appliedState.index > db.lastFlushIndex && db.cluster.ID != "" && db.appliedState.clockMs/1000 >= db.nextRollupAt
 }
 
-// A flush is deferred while the head has many streams with few points each. Every flush writes the
-// checkpoint and the counters of each changed stream, and these are much larger than a point.
-// Flushing less often spreads that cost over more points. The Raft log keeps the data durable
-// meanwhile.
-const (
-	// minMarksToDefer is the number of changed marks below which a flush is never deferred. This
-	// many marks fill about one page of the file.
-	minMarksToDefer = 64
-
-	// pointsPerMarkToFlush ends the deferral: the flush runs once the changed streams average this
-	// many points each. A larger value writes less, but enlarges the head and the replay after a
-	// crash.
-	pointsPerMarkToFlush = 4
-
-	// maxDeferredFlushes is how many periodic flushes in a row may be skipped. With the default
-	// interval, flushes are then at most three minutes apart.
-	maxDeferredFlushes = 35
-
-	// maxIdleDeferredFlushes is how many may be skipped after the last point. With a smaller value,
-	// a flush would follow each scrape of a lone target.
-	maxIdleDeferredFlushes = 11
-)
-
 // shouldDeferFlush reports whether the periodic flush should wait for the next tick.
 func (db *DB) shouldDeferFlush() bool {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	return db.tryDeferFlush()
-}
-
-// tryDeferFlush reports whether a periodic flush can be skipped, and counts it if so. DB.mu is held exclusively.
-func (ms *memoryState) tryDeferFlush() bool {
-	h := ms.currentHead
-	// Checkpoint updates alone would undercount the points, because one update can cover many
-	// points of a stream.
-	points := max(h.changedMarks.UpdateCount(), int(h.deltaCount))
-	if points > h.deferredPointCount {
-		h.deferredPointCount, h.idleFlushAt = points, h.skippedFlushCount+maxIdleDeferredFlushes
-	}
-	if h.changedMarks.Len() < minMarksToDefer || points >= pointsPerMarkToFlush*h.changedMarks.Len() ||
-		h.skippedFlushCount >= min(maxDeferredFlushes, h.idleFlushAt) || len(ms.flushedState.pendingRemovals) > 0 {
-		return false
-	}
-	h.skippedFlushCount++
-	return true
 }
 
 // premergeLargeBuckets merges the deltas of each head bucket that has many, and caches the result.
@@ -267,25 +225,6 @@ func (db *DB) premergeLargeBuckets() {
 	large := slices.Clip(h.largeBuckets)
 	db.mu.RUnlock()
 	premergeBuckets(large, db.mu.RLocker(), names, precision)
-}
-
-// premergeBuckets merges the deltas of some buckets, and caches the results. headLock excludes Apply.
-func premergeBuckets(buckets []largeBucket, headLock sync.Locker, names *catalogue, precision int) {
-	if len(buckets) == 0 {
-		return
-	}
-	acc := accpool.Get(precision)
-	defer accpool.Put(acc)
-	var y yielder
-	for _, b := range buckets {
-		headLock.Lock()
-		m, deltas := names.metricOrTotalByNumber(b.metricNumber), b.deltas
-		headLock.Unlock()
-		m.mergeCacheMu.Lock()
-		// ignore the error: the flush will hit it too, and report it
-		_, _ = b.mergeAndCacheDeltas(deltas, maxUnmergedDeltas, acc, precision, &y)
-		m.mergeCacheMu.Unlock()
-	}
 }
 
 // isHeadFillingUp reports whether maintenance should yield to the next flush.
@@ -318,46 +257,4 @@ func (db *DB) setHeadGrowth(bytes int64) {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	db.headGrowthBytes = bytes
-}
-
-// totalsBuilderTxPerTick is how many transactions the totals builder may run between two periodic
-// flushes. Each reads about DB.maintenanceRowsPerTx rows, in some 0.15 s. A larger value builds
-// faster, and leaves less CPU for other work.
-const totalsBuilderTxPerTick = 8
-
-// buildTotals computes missing rows of totals, in up to the given number of transactions. It stops
-// early when there is nothing to build or the head fills up. It checks the head only after the
-// first transaction, so that even a busy member makes progress.
-func (db *DB) buildTotals(transactions int) error {
-	for range transactions {
-		if more, err := db.runTotalsBuilderTx(); err != nil || !more {
-			return err
-		}
-		if db.isHeadFillingUp() || len(db.flushRequests) > 0 {
-			break
-		}
-	}
-	return nil
-}
-
-func (db *DB) runTotalsBuilderTx() (more bool, err error) {
-	if db.isClosing() {
-		return false, nil
-	}
-	if err := db.lockWriter(context.Background()); err != nil {
-		return false, err
-	}
-	defer db.unlockWriter()
-	b := db.flusher.newTotalsBuilder(db.maintenanceRowsPerTx)
-	if b == nil || db.isDiskLow() {
-		return false, nil
-	}
-	db.beginMaintenance()
-	defer db.endWrite()
-	db.totalsBuilderTxCount.Add(1)
-	if err := b.run(db.file); err != nil {
-		return false, db.fail(err)
-	}
-	db.requestTotalsPlans(b.familiesToPlan)
-	return true, nil
 }

@@ -223,22 +223,6 @@ func OpenReadOnly(path string) (*DB, error) {
 	return db, nil
 }
 
-// openMigratedCopy closes a file of an earlier release and opens a converted copy. It returns the
-// copy's path, or "" if the open copy could already be unlinked.
-func openMigratedCopy(old *boltfile.File) (g *boltfile.File, path string, err error) {
-	path, err = migrateToTempFile(newLayoutMigration(context.Background(), old))
-	if err = errors.Join(err, old.Close()); err == nil {
-		g, err = boltfile.OpenToRead(path)
-	}
-	if err != nil {
-		return nil, "", errors.Join(err, boltfile.RemoveCopy(path))
-	}
-	if os.Remove(path) == nil {
-		path = ""
-	}
-	return g, path, nil
-}
-
 // Close flushes the head, aborts snapshot readers and queries, and closes the file. Data that could
 // not be flushed remains in the Raft log. Later calls return the same result.
 func (db *DB) Close() error {

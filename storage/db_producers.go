@@ -2,11 +2,7 @@ package storage
 
 import (
 	"fmt"
-	"os"
 
-	"go.etcd.io/bbolt"
-
-	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
 )
 
@@ -25,20 +21,6 @@ const (
 	// MaxRequests is the maximum number of idempotency keys that are remembered: about 4 million.
 	MaxRequests = dedup.MaxRequests
 )
-
-// ProducerState is the deduplication state of a producer.
-type ProducerState struct {
-	// Low is the sequence number up to which all batches have been applied.
-	Low uint64
-	// LastMs is the log clock of the last batch that was applied.
-	LastMs int64
-	// Ahead lists the sequence numbers above Low that were applied out of order.
-	Ahead []uint64
-	// Hashes[i] is the content hash of the batch with sequence number Ahead[i]. The number alone
-	// may not identify a batch: after a recovery, the cluster can assign it to a different request
-	// with an idempotency key.
-	Hashes []uint64
-}
 
 // KnowsProducer reports whether a producer is in the deduplication table.
 func (db *DB) KnowsProducer(id ProducerID) bool {
@@ -115,54 +97,11 @@ func (db *DB) PlaceRequest(r RequestName) RequestPlace {
 	return place
 }
 
-// Books replays the deduplication table to determine which batches of a log were ingested. It
-// starts from a copy of a DB's producers and follows later entries as Apply would, ignoring their
-// deltas.
-type Books struct {
-	state     state
-	producers *dedup.Table
-}
-
 // Books returns a copy of the current deduplication table, for replay.
 func (db *DB) Books() *Books {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	return &Books{state: db.appliedState, producers: db.producers.Clone()}
-}
-
-// Index returns the index of the last entry that was replayed.
-func (b *Books) Index() uint64 { return b.state.index }
-
-// Has reports whether the batch was ingested at or before Index. For old sequence numbers the
-// content hash is no longer known, so only the number is compared.
-func (b *Books) Has(x *Batch) bool { return b.producers.HasBatch(x.header()) }
-
-// Follow replays the next entry after Index and returns the status of each of its batches. It
-// ignores MaxTotal, and also clock rewinds, which matter only for producers that were idle for
-// days.
-func (b *Books) Follow(e *Entry) []Status {
-	s := &b.state
-	s.index = e.Index
-	s.advanceClock(e.ClockMs)
-	if e.Kind == KindAcceptClock {
-		s.expirySuspendedAtMs, s.expiryClockMs = 0, s.clockMs
-		s.forgetRewindIfCaughtUp()
-	}
-	statuses := make([]Status, len(e.Batches))
-	for i := range e.Batches {
-		x := &e.Batches[i]
-		status, _ := s.classifyBatch(b.producers, x)
-		statuses[i] = Status(status)
-		if status == dedup.Applied {
-			b.producers.Record(x.header(), s.producerLastActiveMs(x), s.expiryClockMs)
-		}
-	}
-	return statuses
-}
-
-// Producers calls fn for every unexpired producer, in no order.
-func (b *Books) Producers(fn func(ProducerID, ProducerState)) {
-	b.producers.Each(b.state.expiryClockMs, func(id dedup.ProducerID, s dedup.ProducerState) { fn(id, ProducerState(s)) })
 }
 
 // CoveredBy returns ErrForgotten if the state file at path lacks batches that this DB has ingested.
@@ -181,21 +120,4 @@ func (db *DB) CoveredBy(path string) error {
 		return fmt.Errorf("%w: at least %d batches of producer %s are missing", ErrForgotten, missing, ProducerID(id))
 	}
 	return nil
-}
-
-// readProducersOfFile returns the deduplication table of a closed file. The table lacks the producers that
-// had expired at clockMs.
-func readProducersOfFile(path string) (_ *dedup.Table, clockMs int64, _ error) {
-	var stored *dedup.Stored
-	if err := boltfile.View(path, func(tx *bbolt.Tx, _ *os.File) error {
-		s, err := readState(tx)
-		if err == nil {
-			clockMs = max(s.expiryClockMs, s.peakExpiryClockMs)
-			stored, err = readProducers(tx)
-		}
-		return err
-	}); err != nil {
-		return nil, 0, fmt.Errorf("read %s: %w", path, err)
-	}
-	return stored.CloneTable(), clockMs, nil
 }

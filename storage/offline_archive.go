@@ -14,7 +14,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
-	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -38,20 +37,6 @@ type archiveConversion struct {
 	idleMetrics, busyMetrics rows.NodeSet // those that are not archived yet
 	boundsByGroup            []archive.NodeBounds
 	idleGroups               []uint32
-}
-
-// archiveBeforeLoad converts a file that has no archive but many idle metrics or nodes, or finishes its
-// conversion. It leaves the reporting of any damage that it meets before its first write to the loading.
-func (db *DB) archiveBeforeLoad(file *boltfile.File) error {
-	return db.newArchiveConversion(file).runIfNeeded(db.holdsLayout || hasAlarm(file.Path()) || db.isDiskFull())
-}
-
-func (db *DB) newArchiveConversion(file *boltfile.File) *archiveConversion {
-	return &archiveConversion{
-		archiveWriter: archiveWriter{file: file, catalogue: newCatalogue()},
-		policy:        db.archivePolicy, log: db.log.With("path", file.Path()),
-		afterTx: func() { db.releaseMapped(file) }, loggedAt: time.Now(),
-	}
 }
 
 // runIfNeeded is archiveBeforeLoad. With onlyFinish, it begins no conversion.

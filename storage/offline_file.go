@@ -12,6 +12,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
@@ -112,4 +113,21 @@ func MeasureFile(path string) ([]TableSpace, error) {
 		return nil, fmt.Errorf("measure %s: %w", path, err)
 	}
 	return tables, nil
+}
+
+// readProducersOfFile returns the deduplication table of a closed file. The table lacks the producers that
+// had expired at clockMs.
+func readProducersOfFile(path string) (_ *dedup.Table, clockMs int64, _ error) {
+	var stored *dedup.Stored
+	if err := boltfile.View(path, func(tx *bbolt.Tx, _ *os.File) error {
+		s, err := readState(tx)
+		if err == nil {
+			clockMs = max(s.expiryClockMs, s.peakExpiryClockMs)
+			stored, err = readProducers(tx)
+		}
+		return err
+	}); err != nil {
+		return nil, 0, fmt.Errorf("read %s: %w", path, err)
+	}
+	return stored.CloneTable(), clockMs, nil
 }

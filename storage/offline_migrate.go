@@ -198,6 +198,22 @@ func migrateToTempFile(c *layoutMigration) (path string, err error) {
 	return path, nil
 }
 
+// openMigratedCopy closes a file of an earlier release and opens a converted copy. It returns the
+// copy's path, or "" if the open copy could already be unlinked.
+func openMigratedCopy(old *boltfile.File) (g *boltfile.File, path string, err error) {
+	path, err = migrateToTempFile(newLayoutMigration(context.Background(), old))
+	if err = errors.Join(err, old.Close()); err == nil {
+		g, err = boltfile.OpenToRead(path)
+	}
+	if err != nil {
+		return nil, "", errors.Join(err, boltfile.RemoveCopy(path))
+	}
+	if os.Remove(path) == nil {
+		path = ""
+	}
+	return g, path, nil
+}
+
 // layoutMigration copies a file with the table layout of earlier releases into an empty file. It
 // verifies every record that it re-encodes, and that no fleet row is missing, so that new checksums
 // do not hide old corruption. Other records keep their checksums.

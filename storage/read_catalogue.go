@@ -3,7 +3,6 @@ package storage
 import (
 	"context"
 	"fmt"
-	"math"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
@@ -301,14 +300,6 @@ func (v *view) describeMetric(number uint32) string {
 		return nil
 	})
 	return name
-}
-
-// maxArchivedMetrics returns how many archived metrics a request may hold, if each needs the given memory.
-func (db *DB) maxArchivedMetrics(bytesEach int64) int {
-	if db.archiveMemoryBytes <= 0 {
-		return math.MaxInt32
-	}
-	return int(min(db.archiveMemoryBytes/bytesEach, math.MaxInt32))
 }
 
 func tooManyPastLabelSetsError(field, subject string, most int) error {

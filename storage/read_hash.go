@@ -17,19 +17,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Hash returns a SHA-256 of the logical content, and the index that it reflects. It covers the
-// cluster settings, log clock, catalogue, producers and every row. Members that applied the same
-// entries have the same hash, regardless of when they flushed.
-func (db *DB) Hash(ctx context.Context) ([32]byte, uint64, error) {
-	p, err := db.Pin(ctx)
-	if err != nil {
-		return [32]byte{}, 0, err
-	}
-	defer p.Close()
-	sum, _, err := p.Hash(ctx, nil)
-	return sum, p.Index(), err
-}
-
 // Pin is a snapshot of the content at one index, which stays valid while entries are applied and
 // flushed. It prevents the reuse of freed pages and keeps the head in memory, so close it promptly.
 type Pin struct{ *pinnedState } // a pointer keeps Pin comparable
@@ -39,29 +26,6 @@ type pinnedState struct {
 	encodedProducers []byte
 	marks            []marks.Record
 	recalledMetrics  rows.NodeSet // their layout records are in marks, although the archive still has them
-}
-
-// Pin takes a snapshot at the applied index. If it is called between two Apply calls on the same
-// goroutine, that is exactly the last entry's index. It costs as much as starting a query, plus
-// encoding the producers. Any pending delete is executed first.
-func (db *DB) Pin(ctx context.Context) (*Pin, error) {
-	p := &Pin{new(pinnedState)}
-	for {
-		v, err := db.openViewAndCapture(ctx, nil, func() { p.capture(&db.memoryState) })
-		if err != nil {
-			return nil, err
-		}
-		p.view = v
-		err = v.checkAborted(ctx)
-		if err == nil && v.fileState.index <= v.appliedState.index {
-			return p, nil
-		}
-		v.close()
-		if err != nil {
-			return nil, err
-		}
-		// A flush of later entries committed in between, so the producers and marks are outdated.
-	}
 }
 
 // capture copies the hashed state that a view does not have. DB.mu is held.

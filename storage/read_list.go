@@ -38,45 +38,6 @@ type NodeInfo struct {
 	Buckets uint64
 }
 
-// Metrics returns every metric that has an unexpired row, sorted by name, and the applied index of
-// the list. The counters include expired values and their nodes. It reads no sketches.
-func (db *DB) Metrics(ctx context.Context) ([]MetricInfo, uint64, error) {
-	return db.listMetrics(ctx, Filter{}, nil)
-}
-
-// MetricsOf returns the metrics that match a selector and have an unexpired row, sorted by name,
-// and the applied index of the list. The list is empty if nothing matches.
-func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo, uint64, error) {
-	f := Filter{Names: []string{sel.Name()}}
-	if !isOpen(sel) {
-		return db.listMetrics(ctx, f, &sel)
-	}
-
-	for _, c := range sel.Conditions() {
-		f.Labels = append(f.Labels, c)
-	}
-	return db.listMetrics(ctx, f, nil)
-}
-
-// listMetrics lists the metrics of a closed selector, or those of the filter if that is nil. It returns a
-// *window.InputError if they include more past label sets than Options.ArchiveMemoryBytes allows.
-func (db *DB) listMetrics(ctx context.Context, f Filter, closed *window.Selector) ([]MetricInfo, uint64, error) {
-	list := &metricInfoList{closed: closed}
-	err := db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error {
-		list.listingEvaluator = l
-		if err := list.checkSize(db.maxArchivedMetrics(pastMetricBytes)); err != nil {
-			return err
-		}
-		return list.eachPart(forEachMetric(list.add))
-	})
-	if err != nil {
-		return nil, 0, err
-	}
-
-	slices.SortFunc(list.infos, func(a, b MetricInfo) int { return cmp.Compare(a.Metric, b.Metric) })
-	return list.infos, list.index, nil
-}
-
 // metricInfoList collects the metrics that have unexpired rows.
 type metricInfoList struct {
 	*listingEvaluator
@@ -142,18 +103,6 @@ func (l *metricInfoList) add(m *metric) error {
 // hasUnexpiredValues is false if a metric was deleted, has expired, or is newer than the snapshot.
 func (l *listingEvaluator) hasUnexpiredValues(row *rows.MetricRow) bool {
 	return row.Count > 0 && row.Last >= l.snapshotState.oldestRetainedTime(fleetRows)
-}
-
-// FirstMetrics returns the first metrics in alphabetical order; the argument most limits their
-// number. It also returns the total number of metrics per name. It reads only the counters of the
-// returned metrics, so it is fast enough for search-as-you-type with 100,000 metrics.
-func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, all map[string]int, err error) {
-	all = make(map[string]int)
-	err = db.withListingEvaluator(ctx, Filter{}, func(l *listingEvaluator) (err error) {
-		first, err = l.listFirstMetrics(most, all)
-		return err
-	})
-	return first, all, err
 }
 
 // listFirstMetrics implements DB.FirstMetrics. It counts all metrics in countsByName.
@@ -286,25 +235,6 @@ func (v *view) metricRow(m *metric) (rows.MetricRow, error) {
 	return row, err
 }
 
-// Nodes returns the nodes that have unexpired rows of the metric, sorted by ID, and the applied
-// index of the list. It returns window.ErrUnknownMetric if the metric has no unexpired rows.
-//
-// name may be any selector. The result includes all metrics that it matches, and sums each node's
-// counters over them. NodeInfo.Buckets may therefore count a bucket more than once. It is capped at
-// the number of buckets in the node's span.
-func (db *DB) Nodes(ctx context.Context, name window.Metric) ([]NodeInfo, uint64, error) {
-	sel, err := window.ParseSelector(string(name))
-	if err != nil {
-		return nil, 0, err
-	}
-	v, err := db.openSelectorView(ctx, sel, false)
-	if err != nil {
-		return nil, 0, err
-	}
-	defer v.close()
-	return v.listNodes(ctx, name)
-}
-
 // listNodes implements DB.Nodes for a view that was opened for name.
 func (v *view) listNodes(ctx context.Context, name window.Metric) ([]NodeInfo, uint64, error) {
 	all := nodeInfoList{view: v, infos: []NodeInfo{}, indexByNode: make(map[uint32]int)}
@@ -427,12 +357,6 @@ func (v *view) storedNodesInBucket(m *metric, row *rows.MetricRow, start int64) 
 	return nodes, nil
 }
 
-// Names returns the names of the selected metrics, each with the sorted units that they
-// declare.
-func (db *DB) Names(ctx context.Context, f Filter) (map[string][]string, error) {
-	return runListing(ctx, db, f, (*listingEvaluator).listNames)
-}
-
 // listNames implements DB.Names.
 func (l *listingEvaluator) listNames() (map[string][]string, error) {
 	unitsByName := make(map[string]map[string]bool) // has the listed names
@@ -472,13 +396,6 @@ func lacksAny(set map[string]bool, keys []string) bool {
 	return slices.ContainsFunc(keys, func(key string) bool { return !set[key] })
 }
 
-// LabelNames returns the sorted names of the labels of the selected metrics. Resource
-// labels have their prefix.
-func (db *DB) LabelNames(ctx context.Context, f Filter) ([]string, error) {
-	found, err := runListing(ctx, db, f, (*listingEvaluator).findLabelNames)
-	return slices.Sorted(maps.Keys(found)), err
-}
-
 // findLabelNames returns the result of DB.LabelNames as a set.
 func (l *listingEvaluator) findLabelNames() (map[string]bool, error) {
 	found := make(map[string]bool)
@@ -497,13 +414,6 @@ func (l *listingEvaluator) findLabelNames() (map[string]bool, error) {
 	return found, nil
 }
 
-// LabelValues returns the sorted values of a label in the selected metrics that have it.
-// As in a selector, the label may stand for a resource label.
-func (db *DB) LabelValues(ctx context.Context, f Filter, label string) ([]string, error) {
-	found, err := runListing(ctx, db, f, func(l *listingEvaluator) (map[string]bool, error) { return l.findLabelValues(label) })
-	return slices.Sorted(maps.Keys(found)), err
-}
-
 // findLabelValues returns the result of DB.LabelValues as a set.
 func (l *listingEvaluator) findLabelValues(label string) (map[string]bool, error) {
 	found := make(map[string]bool)
@@ -520,14 +430,6 @@ func (l *listingEvaluator) findLabelValues(label string) (map[string]bool, error
 	return found, nil
 }
 
-// NodeIDs returns the sorted ids of the selected nodes that have unexpired rows of a
-// selected metric, or were live in one.
-func (db *DB) NodeIDs(ctx context.Context, f Filter) ([]string, error) {
-	ids, err := runListing(ctx, db, f, (*listingEvaluator).listNodeIDs)
-	slices.Sort(ids)
-	return ids, err
-}
-
 // listNodeIDs returns the result of DB.NodeIDs, unsorted.
 func (l *listingEvaluator) listNodeIDs() ([]string, error) {
 	var ids []string
@@ -542,12 +444,6 @@ func (l *listingEvaluator) listNodeIDs() ([]string, error) {
 		return nil, err
 	}
 	return ids, nil
-}
-
-// SomeNodeIDs returns the IDs of up to limit selected nodes that have unexpired rows, unsorted.
-// Unlike NodeIDs, it omits nodes that were live without values, and stops reading at the limit.
-func (db *DB) SomeNodeIDs(ctx context.Context, f Filter, limit int) ([]string, error) {
-	return runListing(ctx, db, f, func(l *listingEvaluator) ([]string, error) { return l.listSomeNodeIDs(limit) })
 }
 
 // listSomeNodeIDs implements DB.SomeNodeIDs.
@@ -568,18 +464,6 @@ func (l *listingEvaluator) listSomeNodeIDs(limit int) ([]string, error) {
 type Series struct {
 	Metric window.Metric
 	Node   string
-}
-
-// FirstSeries returns the selected series that have unexpired rows or were live, sorted by
-// metric and node, and at most limit of them.
-func (db *DB) FirstSeries(ctx context.Context, f Filter, limit int) ([]Series, error) {
-	chooser := &firstSeriesChooser{limit: limit}
-	if err := db.eachFamily(ctx, f, nil, chooser.addPart); err != nil {
-		return nil, err
-	}
-
-	chooser.truncate()
-	return chooser.series, nil
 }
 
 // firstSeriesChooser keeps the alphabetically first series, in memory proportional to its limit.
@@ -631,19 +515,6 @@ func (c *firstSeriesChooser) truncate() {
 	}
 }
 
-// FirstValue returns a lower bound on the time of the oldest unexpired value. It considers the
-// metrics that f.Names and f.Labels select. The bound is the start of their first bucket, unless
-// values were deleted. It is window.MaxTime if the metrics never had a value.
-func (db *DB) FirstValue(ctx context.Context, f Filter) (int64, error) {
-	first := window.MaxTime
-	f.Span = allTime
-	err := db.withListingEvaluator(ctx, f, func(l *listingEvaluator) (err error) {
-		first, err = l.findFirstValue()
-		return err
-	})
-	return first, err
-}
-
 // findFirstValue implements DB.FirstValue.
 func (l *listingEvaluator) findFirstValue() (int64, error) {
 	first := window.MaxTime
@@ -667,25 +538,6 @@ func (l *listingEvaluator) findFirstValue() (int64, error) {
 	return first, err
 }
 
-// LiveGroups groups the selected series that were live in f.Span by the labels in groupBy, and by
-// node if byNode is set. The groups are in no particular order, and an unknown metric name gives no
-// groups. More than 524,288 groups give a *window.InputError.
-//
-// A series is live in each bucket in which it had a value, had a liveness report, or ended. It is
-// also live for 30 s after a report, and during gaps of up to 150 s. For the time before
-// ClusterFormat2 was enabled, it is live from its first to its last value.
-//
-// A quarantined series is not live, because its values are hidden rather than absent. A delete of
-// all time also deletes the series' liveness. After a delete of a shorter span, the series is still
-// live there, without values.
-func (db *DB) LiveGroups(ctx context.Context, f Filter, groupBy []string, byNode bool) ([]LiveGroup, error) {
-	g := newLiveSeriesGrouper(ctx, f, groupBy, byNode, db.queryLimits.maxLiveSeriesGroups)
-	if err := db.withListingEvaluator(ctx, f, g.addSelected); err != nil {
-		return nil, err
-	}
-	return g.groups, nil
-}
-
 func newLiveSeriesGrouper(ctx context.Context, f Filter, groupBy []string, byNode bool, maxGroups int) liveSeriesGrouper {
 	g := liveSeriesGrouper{
 		groupBy: groupBy, byNode: byNode, maxGroups: maxGroups,
@@ -695,21 +547,6 @@ func newLiveSeriesGrouper(ctx context.Context, f Filter, groupBy []string, byNod
 		g.need = liveneed.From(ctx)
 	}
 	return g
-}
-
-// LiveUntil returns, by node, the time up to which all its selected series are known to be live. A
-// sender that keeps up moves this time within one of its intervals. The time is window.MaxTime if
-// the series have ended.
-//
-// Series that fell silent before since do not count, unless the node has none that reported later.
-// LiveUntil reads only the in-memory index of the series written in the last hour. It may skip series
-// that were not live in f.Span.
-func (db *DB) LiveUntil(ctx context.Context, f Filter, since int64) (map[string]int64, error) {
-	untilByNode := make(map[string]int64)
-	err := db.eachFamily(ctx, f, needsNoArchive, func(l *familyLister) error {
-		return cmp.Or(l.addLiveUntil(untilByNode, since), ctx.Err())
-	})
-	return untilByNode, err
 }
 
 // addLiveUntil adds the nodes of one name to the result of DB.LiveUntil.
@@ -751,28 +588,6 @@ func (l *familyLister) selectsNode(node uint32) bool {
 	return node < l.nodes.Len() && (l.filter.Node == nil || l.filter.Node(l.nodes.ID(node)))
 }
 
-// withListingEvaluator opens a snapshot and calls fn with an evaluator of the filter for that
-// snapshot.
-func (db *DB) withListingEvaluator(ctx context.Context, f Filter, fn func(*listingEvaluator) error) error {
-	v, omitted, err := db.openListingView(ctx, f.Names)
-	if err != nil {
-		return err
-	}
-	defer v.close()
-
-	l := newListingEvaluator(ctx, v, f, db.queryLimits, omitted)
-	return v.guard(func() error { return fn(l) })
-}
-
-// runListing is withListingEvaluator for a function with a result.
-func runListing[R any](ctx context.Context, db *DB, f Filter, list func(*listingEvaluator) (R, error)) (result R, _ error) {
-	err := db.withListingEvaluator(ctx, f, func(l *listingEvaluator) (err error) {
-		result, err = list(l)
-		return err
-	})
-	return result, err
-}
-
 // newListingEvaluator returns an evaluator that skips the omitted names.
 func newListingEvaluator(ctx context.Context, v *view, f Filter, limits queryLimits, omitted []string) *listingEvaluator {
 	if f.Span.IsAll() {
@@ -783,9 +598,4 @@ func newListingEvaluator(ctx context.Context, v *view, f Filter, limits queryLim
 		f.Node = onNode.match
 	}
 	return &listingEvaluator{scanner: newScanner(ctx, v, limits.withoutRowLimit()), filter: f, metricVisibility: metricVisibilityOf(ctx).withoutNames(omitted)}
-}
-
-// eachFamily opens a snapshot and calls listingEvaluator.eachFamily.
-func (db *DB) eachFamily(ctx context.Context, f Filter, needsArchive func(*archive.Family) bool, fn func(*familyLister) error) error {
-	return db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error { return l.eachFamily(needsArchive, fn) })
 }

@@ -1,42 +1,13 @@
 package storage
 
 import (
-	"context"
-	"slices"
-
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // layoutsPerRead is the number of layout records that share a read transaction. More need more memory.
 const layoutsPerRead = 256
-
-// BucketEdges calls fn for each selected series, with the ascending edges of the explicit buckets
-// that it sent in f.Span, or nil if none are recorded. Unless f selects nodes, it calls fn once for
-// each metric, with window.AllNodes. f.Span must be set.
-func (db *DB) BucketEdges(ctx context.Context, f Filter, fn func(s Series, edges []float64)) error {
-	finder := &edgesFinder{seen: make(map[edgesClass]bool)}
-	if err := db.eachFamily(ctx, f, nil, finder.addPart); err != nil {
-		return err
-	}
-
-	for chunk := range slices.Chunk(finder.found, layoutsPerRead) {
-		marks, err := db.CurrentMarks(ctx, lists.Map(chunk, func(s seriesOfMetric) MarkKey { return layout.Key(s.metric) }))
-		if err != nil {
-			return err
-		}
-
-		for i, s := range chunk {
-			record := layout.Decode(marks[i].Value)
-			for _, node := range s.nodes {
-				fn(Series{s.metric, node}, record.Edges(node, f.Span))
-			}
-		}
-	}
-	return ctx.Err()
-}
 
 // edgesFinder collects the series whose edges BucketEdges reports.
 type edgesFinder struct {

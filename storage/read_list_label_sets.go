@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"context"
 	"maps"
 	"slices"
 
@@ -9,13 +8,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
-
-// MatchLabelSets previews a delete, quarantine or release: it counts the label sets of the selector's name, and
-// those that the selector matches. Its memory does not grow with their number.
-func (db *DB) MatchLabelSets(ctx context.Context, sel window.Selector) (window.LabelSetMatch, error) {
-	f := Filter{Names: []string{sel.Name()}}
-	return runListing(ctx, db, f, func(l *listingEvaluator) (window.LabelSetMatch, error) { return l.matchLabelSets(sel) })
-}
 
 // matchLabelSets implements DB.MatchLabelSets.
 func (l *listingEvaluator) matchLabelSets(sel window.Selector) (window.LabelSetMatch, error) {

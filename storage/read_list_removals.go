@@ -2,7 +2,6 @@ package storage
 
 import (
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 
@@ -13,14 +12,6 @@ import (
 
 // A listing must not show a delete, quarantine or release half done. It therefore waits for the commands of the
 // names that it selects, or omits those names if its context permits that; see package removalwait.
-
-// RemovalsInProgress returns the metric name of each delete, quarantine and release that readers must wait
-// for, by the log index of the command.
-func (db *DB) RemovalsInProgress() map[uint64]string {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.removalsInProgress()
-}
 
 // removalsInProgress is RemovalsInProgress with DB.mu held.
 func (ms *memoryState) removalsInProgress() namesByCommand {
@@ -62,38 +53,6 @@ func (n namesByCommand) addPending(c *catalogue, list []removal) {
 }
 
 func (n namesByCommand) sortedNames() []string { return slices.Compact(slices.Sorted(maps.Values(n))) }
-
-// openListingView opens a snapshot for the listing of some names, or of all if names is nil. The listing must
-// skip the omitted names, because the snapshot may show their commands half done.
-func (db *DB) openListingView(ctx context.Context, names []string) (_ *view, omitted []string, _ error) {
-	// No step will follow in a backup, and a list of several names must not fail because of one.
-	if db.readOnly && len(names) != 1 {
-		v, err := db.openView(ctx, nil)
-		return v, nil, err
-	}
-
-	for {
-		var inProgress namesByCommand
-		v, err := db.openViewAndCapture(ctx, new(metricSelection), func() { inProgress = db.removalsInProgress() })
-		if err != nil {
-			return nil, nil, err
-		}
-
-		selected := v.selectNamesInProgress(ctx, inProgress, names)
-		needed, err := v.findNeededName(ctx, selected)
-		if err == nil && needed == "" {
-			return v, selected, nil
-		}
-
-		v.close()
-		if err == nil {
-			err = db.awaitRemovalOf(ctx, needed, v.snapshotState.unfinishedRemovals)
-		}
-		if err != nil {
-			return nil, nil, err
-		}
-	}
-}
 
 // selectNamesInProgress returns the visible names with a command in progress, among names unless that is nil.
 // inProgress has the commands as of the capture of the heads.
@@ -149,19 +108,6 @@ func (v *view) addLabelsAndUnits(ctx context.Context, n *removalwait.Name) error
 		for _, p := range units {
 			n.Units = append(n.Units, p.key)
 		}
-	}
-	return nil
-}
-
-// awaitRemovalOf waits for the last step if a name has one of the unfinished commands. Otherwise only rows are left
-// to rewrite, and it flushes once.
-func (db *DB) awaitRemovalOf(ctx context.Context, name string, unfinished unfinishedRemovalList) error {
-	if unfinished.ofName(name) >= 0 {
-		return db.awaitSteps(ctx, func(l unfinishedRemovalList) bool { return l.ofName(name) >= 0 })
-	}
-
-	if err := db.Flush(ctx); err != nil {
-		return fmt.Errorf("wait for a delete: %w", err)
 	}
 	return nil
 }

@@ -13,25 +13,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
-// Usage returns the cost of the metric names that isSelected accepts, at most limit of them. It ignores
-// Visible and VisibleNames. It reads a bounded sample of the file, writes nothing, and waits for no flush
-// or delete. Unflushed values have no bytes yet.
-func (db *DB) Usage(ctx context.Context, isSelected func(name string) bool, limit int) (usage.Report, error) {
-	return db.sampleUsage(ctx, isSelected, limit, defaultUsageBudget)
-}
-
-func (db *DB) sampleUsage(ctx context.Context, isSelected func(string) bool, limit int, budget usageBudget) (r usage.Report, _ error) {
-	err := db.readCatalogue(ctx, func(v *view) (err error) {
-		db.mu.RLock()
-		table := db.marks
-		db.mu.RUnlock()
-
-		r, err = v.reportUsage(ctx, table, isSelected, limit, budget)
-		return err
-	})
-	return r, err
-}
-
 // reportUsage implements DB.Usage. v.headLock guards the table.
 func (v *view) reportUsage(
 	ctx context.Context, table *marks.Table, isSelected func(string) bool, limit int, budget usageBudget,

@@ -13,15 +13,6 @@ import (
 // Before the leader proposes a write, it compares the write with the live spans. It drops the reports that
 // they already imply, and the gaps that they disprove.
 
-// NeededReports removes the redundant liveness reports from list, in place, and returns the rest. A
-// report is redundant if the applied state already implies it. A series without values needs a
-// report about every 40 s. Below ClusterFormat2 the result is empty.
-func (db *DB) NeededReports(list []SeriesReport) []SeriesReport {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.dropRedundantReports(list)
-}
-
 // dropRedundantReports implements DB.NeededReports.
 func (sm *stateMachine) dropRedundantReports(list []SeriesReport) []SeriesReport {
 	if sm.cluster.Format < ClusterFormat2 {
@@ -57,35 +48,6 @@ const (
 	// more slow senders for a gap.
 	assumedIntervalSeconds = 300
 )
-
-// ConfirmGaps decides which deltas follow a gap, before the leader proposes them. Each write holds
-// one stream's deltas and ascending reports, with GapSeconds reaching back to the stream's
-// previous checkpoint. ConfirmGaps shortens GapSeconds in place to the time for which the series
-// was silent. It sets 0 if that silence was short or is usual for the series, and below
-// ClusterFormat7.
-func (db *DB) ConfirmGaps(ctx context.Context, list []Marked) error {
-	db.mu.RLock()
-	series := db.findSilentSeries(list)
-	db.mu.RUnlock()
-	if len(series) == 0 {
-		return nil
-	}
-	var stored map[int][]rows.LiveSpan
-	var base window.Width
-	err := db.readCatalogue(ctx, func(v *view) (err error) {
-		base = v.cluster.Tiers.Base()
-		stored, err = v.readLiveSpans(ctx, series)
-		return err
-	})
-	if err != nil {
-		return err
-	}
-
-	for i := range series {
-		measureGaps(&list[i], stored[i], base)
-	}
-	return nil
-}
 
 // measureGaps confirms the gaps of a write, given the stored live spans of its series.
 func measureGaps(write *Marked, spans []rows.LiveSpan, base window.Width) {

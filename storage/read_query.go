@@ -1,9 +1,7 @@
 package storage
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"math"
 	"slices"
 
@@ -11,21 +9,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/window"
 )
-
-// Query evaluates a validated query with an absolute span. The result reflects exactly the entries
-// up to its AppliedIndex. A query that finds no data returns an Answer without results.
-//
-// It returns window.ErrUnknownMetric for a metric that has no values, a *window.InputError if the
-// query exceeds a limit on memory, rows, groups or points, and a *DamagedError if it needs a
-// corrupt record. Memory use depends on the size of the result, not on the rows read.
-func (db *DB) Query(ctx context.Context, q window.Query) (window.Answer, error) {
-	req := queryRequest{query: q, laterParts: evaluate.LaterPartsIn(ctx)}
-	if evaluate.IsPresenceOnly(ctx, q) {
-		req.presenceOnly, req.countsOnly = true, true
-	}
-
-	return db.runQuery(ctx, req, (*queryRun).evaluateAll)
-}
 
 // evaluateAll leaves all results of the query in the evaluator.
 func (r *queryRun) evaluateAll() error {
@@ -35,22 +18,6 @@ func (r *queryRun) evaluateAll() error {
 
 	err := r.evaluate(math.MaxInt, func() error { return nil })
 	return r.evaluator.AdviseOnSteps(err, r.plan.countSeries(), r.plan.span)
-}
-
-// Outliers returns the nodes that move the overall median the most. q must be validated. Like
-// Query, it reads one snapshot, and it returns the same errors. Without data the result has no
-// nodes.
-//
-// It holds one encoded sketch per node, up to 128 MiB in all.
-func (db *DB) Outliers(ctx context.Context, q window.OutliersQuery) (window.Outliers, error) {
-	var finder outlierFinder
-	byNode := q.Query
-	byNode.ByNode = true
-	a, err := db.runQuery(ctx, queryRequest{query: byNode, laterParts: evaluate.LaterPartsIn(ctx)}, finder.collect)
-	if err != nil {
-		return window.Outliers{}, err
-	}
-	return finder.rank(q, a)
 }
 
 // outlierFinder implements DB.Outliers.
@@ -86,31 +53,6 @@ func (f *outlierFinder) rank(q window.OutliersQuery, a window.Answer) (window.Ou
 	return o, err
 }
 
-// withPlanner opens a view for a request, and closes it when fn returns.
-func (db *DB) withPlanner(ctx context.Context, req queryRequest, limits queryLimits, fn func(*planner) error) error {
-	req.query = db.resolveNodePatterns(ctx, req.query)
-	matcher, err := req.query.NodeMatcher()
-	if err != nil {
-		return err
-	}
-	sel, err := window.ParseSelector(string(req.query.Metric))
-	if err != nil {
-		return err
-	}
-	v, err := db.openSelectorView(ctx, sel, req.query.Quarantined, req.labelConditions...)
-	if err != nil {
-		return err
-	}
-	defer v.close()
-	return v.guard(func() error {
-		p, err := newPlanner(ctx, v, req, matcher, limits)
-		if err != nil {
-			return err
-		}
-		return fn(p)
-	})
-}
-
 func newPlanner(ctx context.Context, v *view, req queryRequest, matcher window.NodeMatcher, limits queryLimits) (*planner, error) {
 	if req.blocks != nil {
 		req.blocks.shared.PassTo(v.rowReader)
@@ -121,27 +63,6 @@ func newPlanner(ctx context.Context, v *view, req queryRequest, matcher window.N
 		return nil, err
 	}
 	return &planner{queryRequest: req, scanner: newScanner(ctx, v, limits), probe: newScanner(ctx, v, limits), nodeFilter: nodes}, nil
-}
-
-// runQuery plans a request, calls run, and returns the results that run has left in the evaluator.
-func (db *DB) runQuery(ctx context.Context, req queryRequest, run func(*queryRun) error) (a window.Answer, err error) {
-	err = db.withPlanner(ctx, req, db.queryLimits, func(p *planner) error {
-		r, err := p.beginRun(db.queryBatching, db.dayMergePolicy)
-		if err != nil {
-			return err
-		}
-		defer r.evaluator.Close()
-		if err = run(r); err == nil {
-			a = r.answer()
-		}
-		return err
-	})
-
-	// An invalid request takes precedence over an unknown metric.
-	if errors.Is(err, window.ErrUnknownMetric) && req.query.OmitsTime() {
-		err = cmp.Or(db.checkTimeOfUnknownMetric(ctx, req), err)
-	}
-	return a, err
 }
 
 // beginRun plans the request. The caller must close the evaluator of the result.

@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"context"
 	"fmt"
 	"slices"
 	"strconv"
@@ -199,16 +198,6 @@ func (p *planner) checkSelectedTime(plan *queryPlan) error {
 		return err
 	}
 	return plan.splitBucketError(firstEnd, earliest)
-}
-
-// checkTimeOfUnknownMetric is checkSelectedTime for a request that has no plan, because its metric is unknown.
-func (db *DB) checkTimeOfUnknownMetric(ctx context.Context, req queryRequest) error {
-	v, err := db.openView(ctx, &metricSelection{})
-	if err != nil {
-		return err
-	}
-	defer v.close()
-	return v.checkTimeWithoutPlan(req)
 }
 
 // checkTimeWithoutPlan is checkSelectedTime for a request whose metric is unknown.

@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"context"
 	"errors"
 	"math"
 
@@ -10,19 +9,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
-
-// queryExpiry returns the result of findExpiry, without planning the rest of a request.
-func (db *DB) queryExpiry(ctx context.Context, req queryRequest) (before int64, _ error) {
-	err := db.withPlanner(ctx, req, db.queryLimits, func(p *planner) (err error) {
-		plan := new(queryPlan)
-		if plan.rowKind, err = p.chooseRowKind(); err != nil {
-			return err
-		}
-		before, err = p.findExpiry(plan)
-		return err
-	})
-	return before, err
-}
 
 // findExpiry returns the cutoff of the plan's rows if the requested time has lost values before it, and
 // otherwise 0; see window.Answer.ExpiredBefore.

@@ -2,7 +2,6 @@ package storage
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"maps"
 	"slices"
@@ -66,28 +65,6 @@ type WindowsPart struct {
 	Windows []StoredWindow
 }
 
-// QueryWindows evaluates q and passes the results to onPart, in one or more parts. It returns the
-// same errors as Query. onPart runs while the snapshot is open, so it must not block or retain the
-// results.
-func (db *DB) QueryWindows(ctx context.Context, q WindowsQuery, onPart func(WindowsPart) error) error {
-	if len(q.Windows) == 0 {
-		return onPart(WindowsPart{})
-	}
-	req, err := q.request(db.Cluster())
-	if err != nil {
-		return err
-	}
-	var stored []StoredWindow
-	a, err := db.runQuery(ctx, req, func(r *queryRun) error {
-		stored = r.plan.storedWindows
-		return r.sendWindows(&q, db.queryBatching, onPart)
-	})
-	if err != nil {
-		return err
-	}
-	return onPart(WindowsPart{a, stored})
-}
-
 // sendWindows evaluates q, and passes all parts but the last to onPart.
 func (r *queryRun) sendWindows(q *WindowsQuery, batching queryBatching, onPart func(WindowsPart) error) error {
 	stored := r.plan.storedWindows
@@ -114,24 +91,6 @@ func (r *queryRun) sendWindows(q *WindowsQuery, batching queryBatching, onPart f
 		return err
 	}
 	return r.evaluateGaps(q.OnGap)
-}
-
-// QueryNumbers is QueryWindows for this module's PromQL evaluation. It passes the results to n.OnSeries
-// as plain numbers, and returns only their metadata. The query must not weight nodes.
-func (db *DB) QueryNumbers(ctx context.Context, q WindowsQuery, n evaluate.Numbers) (part WindowsPart, _ error) {
-	if len(q.Windows) == 0 {
-		return part, nil
-	}
-	req, err := q.request(db.Cluster())
-	if err != nil {
-		return part, err
-	}
-	req.numbers, req.countsOnly = &n, req.countsOnly && !n.Extremes
-	part.Answer, err = db.runQuery(ctx, req, func(r *queryRun) error {
-		part.Windows = r.plan.storedWindows
-		return r.evaluateNumbers(&q, db.queryBatching)
-	})
-	return part, err
 }
 
 // evaluateNumbers implements DB.QueryNumbers.

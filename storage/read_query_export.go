@@ -3,8 +3,6 @@ package storage
 import (
 	"cmp"
 	"context"
-	"errors"
-	"math"
 	"slices"
 	"strings"
 	"time"
@@ -53,44 +51,6 @@ const (
 	exportKeepAlive = 5 * time.Second
 )
 
-// Sketches exports the stored sketches for the metrics, nodes and span of a validated query, and
-// returns the index of the snapshot. Hours and Except are rejected, and other fields are ignored. There is one
-// row per metric, node and bucket of the finest retained tier, sorted by metric, time and node. A row with
-// coarse values has their bucket width; see Coarse.
-//
-// It returns the same errors as Query. If onPart is too slow, or BoundExports aborts the export, it
-// returns ErrSlowReader once onPart returns. onPart owns the rows, and must not read from the DB.
-func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) error) (index uint64, err error) {
-	if err := checkExportWindow(q); err != nil {
-		return 0, err
-	}
-	q.Period, q.CalendarStep = "", 0 // so that the span is only widened
-
-	limits := db.queryLimits.withoutRowLimit()
-	limits.maxLabelSets = math.MaxInt // an export has one cursor at a time, and the resident metrics are in memory anyway
-
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-
-	err = streamParts(ctx, &db.stopSignal, onPart, func(ctx context.Context, send sendFunc[[]Row]) error {
-		return db.withPlanner(ctx, queryRequest{query: q}, limits, func(p *planner) error {
-			reader := &exportReader{pin: p.file.Pin(p.tx), cancel: cancel}
-			defer reader.pin.Release()
-			db.exportReaders.add(reader)
-			defer db.exportReaders.remove(reader)
-
-			e := &sketchExporter{rowMerger: newRowMerger(p.scanner), send: send, lastSentAt: time.Now()}
-			defer accpool.Put(e.acc)
-			index = p.index
-			return e.run(p)
-		})
-	})
-	if cause := context.Cause(ctx); err != nil && errors.Is(cause, ErrSlowReader) {
-		err = cause
-	}
-	return index, err
-}
-
 // checkExportWindow rejects a query that omits time from its span.
 func checkExportWindow(q window.Query) error {
 	if q.OmitsTime() {
@@ -101,19 +61,6 @@ func checkExportWindow(q window.Query) error {
 		return &window.InputError{Field: field, Reason: window.ReasonConflict, Message: "an export needs a window without gaps"}
 	}
 	return nil
-}
-
-// Walk calls fn for every row of the logical content, with head and file merged, and returns the
-// index of the snapshot. Fleet rows come first, by metric and time, and then node rows, by time,
-// metric and node. Metrics and nodes are ordered by their first appearance in the log. Each time is
-// covered once, in the finest tier that retains it. Walk stops at the first error from fn.
-func (db *DB) Walk(ctx context.Context, fn func(Row) error) (index uint64, err error) {
-	v, err := db.openView(ctx, nil)
-	if err != nil {
-		return 0, err
-	}
-	defer v.close()
-	return v.index, v.walk(ctx, fn)
 }
 
 // rowMerger builds logical rows.

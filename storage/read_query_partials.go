@@ -2,7 +2,6 @@ package storage
 
 import (
 	"context"
-	"errors"
 	"math"
 	"slices"
 	"time"
@@ -14,49 +13,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
-
-// QueryPartials computes this cluster's part of a query for this module's gateway: merged sketches instead
-// of estimates. Without listed windows, q.Query is a validated query, and the other fields of q are
-// ignored. An unknown metric is reported in the head. Otherwise errors and a slow onPart are handled as
-// in QueryStream.
-func (db *DB) QueryPartials(ctx context.Context, q WindowsQuery, o federation.Options, onPart func(federation.Part) error) (err error) {
-	req := queryRequest{query: q.Query}
-	if len(q.Windows) > 0 {
-		if req, err = q.request(db.Cluster()); err != nil {
-			return err
-		}
-	}
-	req.partial, req.countsOnly = &o, o.CountsOnly
-	req.presenceOnly = o.CountsOnly && len(q.Windows) == 0 && evaluate.IsPresenceOnly(ctx, q.Query)
-	if o.OnlyExpiry {
-		before, err := db.queryExpiry(ctx, req)
-		if err != nil {
-			return err
-		}
-		return onPart(federation.Part{Head: &federation.Head{ExpiredBefore: before}, End: &federation.End{}})
-	}
-
-	if o.Numbers && len(q.Windows) > 0 && !q.Query.Weighs() {
-		req.numbers = &evaluate.Numbers{
-			InnerWindows: o.InnerWindows, OmitOutages: o.OmitOutages, OnSeries: func(evaluate.Series) error { return nil },
-		}
-	}
-	err = streamParts(ctx, &db.stopSignal, onPart, func(ctx context.Context, send sendFunc[federation.Part]) error {
-		_, err := db.runQuery(ctx, req, func(r *queryRun) error { return r.sendPartials(db.queryBatching, send) })
-		return err
-	})
-	if !errors.Is(err, window.ErrUnknownMetric) {
-		return err
-	}
-
-	v, viewErr := db.openView(ctx, &metricSelection{})
-	if viewErr != nil {
-		return viewErr
-	}
-	head := v.describeUnknownMetric(ctx, req.query.Metric, err)
-	v.close()
-	return onPart(federation.Part{Head: head, End: &federation.End{}})
-}
 
 // describeUnknownMetric returns the head of a partial result without data.
 func (v *view) describeUnknownMetric(ctx context.Context, metric window.Metric, err error) *federation.Head {

@@ -23,33 +23,6 @@ const (
 	waitPerEstimate   = 50 * time.Microsecond
 )
 
-// QueryStream evaluates a query as Query does, and passes the response to onPart in parts as they
-// become ready. The first part has no results. Each later part has the next results, and all parts
-// have the metadata. All parts come from one snapshot.
-//
-// Memory is bounded by one part, so a response by node may be larger than Query allows. If onPart
-// is too slow, the snapshot is released, and QueryStream returns ErrSlowReader once onPart returns.
-// A slow onPart blocks neither Close nor writers.
-//
-// For a query by node, onPart must not read from the DB. A flush that maps the file again waits for the
-// open snapshot, and makes new ones wait.
-func (db *DB) QueryStream(ctx context.Context, q window.Query, onPart func(window.Answer) error) error {
-	if q.ByNode {
-		return streamParts(ctx, &db.stopSignal, onPart, func(ctx context.Context, send sendFunc[window.Answer]) error {
-			_, err := db.runQuery(ctx, queryRequest{query: q}, func(r *queryRun) error { return r.streamByNode(db.queryBatching, send) })
-			return err
-		})
-	}
-
-	// The metadata of other queries is complete only after their last result.
-	partsCtx, later := evaluate.WithLaterParts(ctx)
-	a, err := db.Query(partsCtx, q)
-	if err != nil {
-		return err
-	}
-	return sendInParts(a, later, onPart)
-}
-
 // sendInParts passes a complete response to onPart: its metadata, its own results, and then the later ones.
 func sendInParts(a window.Answer, later *evaluate.LaterParts, onPart func(window.Answer) error) error {
 	header := a

@@ -56,49 +56,6 @@ type absentNames struct {
 
 func (a *absentNames) isEmpty() bool { return len(a.metrics)+len(a.nodes)+len(a.layouts) == 0 }
 
-// lockWithNeedsOf returns the needs of an entry, and holds DB.mu unless it fails. Damage halts the DB.
-func (db *DB) lockWithNeedsOf(e *Entry) (*entryNeeds, error) {
-	for {
-		needs, err := db.findNeeds(e)
-		if isDamage(err) {
-			return nil, db.fail(err)
-		}
-		if err != nil {
-			return nil, err
-		}
-
-		db.mu.Lock()
-		if needs.residents == db.catalogue.residents {
-			return needs, nil
-		}
-		db.mu.Unlock() // metrics or nodes were archived meanwhile
-	}
-}
-
-func (db *DB) findNeeds(e *Entry) (*entryNeeds, error) {
-	db.mu.RLock()
-	needs := &entryNeeds{residents: db.catalogue.residents}
-	isApplicable := e.Index > db.appliedState.index && db.cluster.ID != ""
-	unfinished := db.appliedState.unfinishedRemovals
-	var absent absentNames
-	if isApplicable && needs.residents.archiveVersion > 0 {
-		absent = db.findAbsentNames(e)
-	}
-	db.mu.RUnlock()
-
-	if !isApplicable || absent.isEmpty() && !involvesRemoval(e, unfinished) {
-		return needs, nil
-	}
-
-	return needs, db.readCatalogue(context.Background(), func(v *view) error {
-		if v.residents != needs.residents {
-			return nil // the caller begins again
-		}
-
-		return newNeedsFinder(v, needs).findNeedsOfEntry(e, absent)
-	})
-}
-
 // involvesRemoval reports whether an entry begins a delete, quarantine or release, or may advance an
 // unfinished one.
 func involvesRemoval(e *Entry, unfinished unfinishedRemovalList) bool {

@@ -16,47 +16,6 @@ import (
 // liveness row that a delete changes.
 const maxLivenessRowsPerStep = 1 << 16
 
-// ContinueRemovals plans the steps of the deletes, quarantines and releases that were applied with
-// Entry.InSteps, and passes them to commit, which must log each step and return once this DB has applied it.
-// The commands take turns. ContinueRemovals returns when none is unfinished, or after an error. The leader
-// calls it, and a later call continues where any earlier one has stopped.
-func (db *DB) ContinueRemovals(ctx context.Context, commit func(*removalstep.Step) error) error {
-	plans := make(map[uint64]*stepPlan)
-	for {
-		db.mu.RLock()
-		unfinished := db.appliedState.unfinishedRemovals
-		db.mu.RUnlock()
-		if len(unfinished) == 0 {
-			return nil
-		}
-
-		for i := range unfinished {
-			u := &unfinished[i]
-			if plans[u.index] == nil {
-				plans[u.index] = new(stepPlan)
-				if err := db.readCatalogue(ctx, func(v *view) error { return plans[u.index].find(ctx, v, u) }); err != nil {
-					return err
-				}
-			}
-
-			step := plans[u.index].nextStep(u.index, removalstep.MaxMetrics)
-			if err := commit(step); err != nil {
-				return err
-			}
-			if step.Remaining == 0 {
-				delete(plans, u.index)
-			}
-		}
-
-		// The next step waits for the rows of this one, so that memory holds only one step of each command.
-		if len(plans) > 0 {
-			if err := db.flushUntil(ctx, func() bool { return db.countPendingRemovals() == 0 }); err != nil {
-				return err
-			}
-		}
-	}
-}
-
 // stepPlan lists the metrics that an unfinished command may still change. It stays valid, because nothing
 // changes such a metric before the command has reached it.
 type stepPlan struct {

@@ -11,7 +11,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
-	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
@@ -314,105 +313,6 @@ func (v *view) eachOfSelector(ctx context.Context, sel window.Selector, visit vi
 	return nil
 }
 
-// openView opens a snapshot for the metrics of a selection, or for all metrics if c is nil. Its
-// cost does not depend on the number of metrics. If a delete of a selected metric is pending,
-// openView waits for its steps, and flushes until it is done.
-//
-// Three steps make the snapshot consistent without holding a lock throughout:
-//
-//  1. Capture the heads.
-//  2. Begin the read transaction.
-//  3. Drop each head that a flush has committed in between, because the transaction has its data.
-func (db *DB) openView(ctx context.Context, c *metricSelection) (*view, error) {
-	for {
-		v, err := db.openViewAndCapture(ctx, c, func() {})
-		if err != nil || !v.snapshotState.unfinishedRemovals.mayAffect(c) {
-			return v, err
-		}
-		// No step will follow in a backup, and a list of its whole content must not fail because of one name.
-		if db.readOnly && c == nil {
-			return v, nil
-		}
-		v.close()
-
-		if err := db.awaitSteps(ctx, func(l unfinishedRemovalList) bool { return l.mayAffect(c) }); err != nil {
-			return nil, err
-		}
-	}
-}
-
-// awaitSteps waits until the unfinished commands no longer affect a reader.
-func (db *DB) awaitSteps(ctx context.Context, affects func(unfinishedRemovalList) bool) error {
-	if db.readOnly {
-		return fmt.Errorf("%w: %w", errRemovalUnfinished, ErrReadOnly)
-	}
-	if err := db.waitUntil(ctx, func(db *DB) bool { return !affects(db.appliedState.unfinishedRemovals) }); err != nil {
-		return fmt.Errorf("%w: %w", errRemovalUnfinished, err)
-	}
-	return nil
-}
-
-// openViewAndCapture is openView without the wait for further steps, so the view may show a command half
-// done. It calls capture with DB.mu held whenever it captures the heads.
-func (db *DB) openViewAndCapture(ctx context.Context, c *metricSelection, capture func()) (*view, error) {
-	for {
-		v := &view{stopSignal: &db.stopSignal, openViews: &db.openViews, health: db.health, headLock: db.mu.RLocker(), selection: c}
-		err := db.captureHeads(v, capture)
-		if err == nil {
-			db.callViewHook()
-			err = v.beginTxAndDropFlushedHeads(db.callViewHook)
-		}
-		if err == nil {
-			if grid, ok := federation.GridOf(ctx); ok {
-				v.restrictTo(grid)
-			}
-			return v, nil
-		}
-		v.close()
-
-		switch {
-		case errors.Is(err, errArchiveChanged):
-			err = db.awaitNextResidents(ctx, v.residents)
-		case errors.Is(err, errRemovalPending):
-			if err = db.Flush(ctx); err != nil {
-				err = fmt.Errorf("wait for a delete: %w", err)
-			}
-		}
-		if err != nil {
-			return nil, err
-		}
-	}
-}
-
-// awaitNextResidents waits until the catalogue has followed a change of the archive.
-func (db *DB) awaitNextResidents(ctx context.Context, outdated *residents) error {
-	return db.waitUntil(ctx, func(db *DB) bool { return db.catalogue.residents != outdated })
-}
-
-// readCatalogue calls fn under the guard of a view that does not wait for deletes.
-func (db *DB) readCatalogue(ctx context.Context, fn func(*view) error) error {
-	v, err := db.openView(ctx, new(metricSelection))
-	if err != nil {
-		return err
-	}
-	defer v.close()
-	return v.guard(func() error { return fn(v) })
-}
-
-// captureHeads acquires the file for a view, and records the current length of both heads.
-func (db *DB) captureHeads(v *view, capture func()) (err error) {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	if v.file, err = db.acquireFileLocked(); err != nil {
-		return err
-	}
-	if err := v.captureHeads(&db.memoryState); err != nil {
-		return err
-	}
-	capture()
-	return nil
-}
-
 // captureHeads records the applied state and the current length of both heads. DB.mu is held.
 func (v *view) captureHeads(ms *memoryState) error {
 	if ms.cluster.ID == "" {
@@ -429,74 +329,4 @@ func (v *view) captureHeads(ms *memoryState) error {
 	h := ms.currentHead
 	v.heads[1] = headView{h, ms.appliedState.index, h.deltaCount, h.liveness, h.gaps}
 	return nil
-}
-
-func (db *DB) callViewHook() {
-	if db.testHookOpenView != nil {
-		db.testHookOpenView()
-	}
-}
-
-// openSelectorView opens a snapshot for the metrics of a selector, or for their quarantined values
-// if quarantined is set. It returns window.ErrUnknownMetric if the caller can see no candidate
-// metric.
-func (db *DB) openSelectorView(ctx context.Context, sel window.Selector, quarantined bool, extra ...LabelCondition) (*view, error) {
-	c := &metricSelection{selector: sel, extraLabelConditions: extra, metricVisibility: metricVisibilityOf(ctx)}
-	if quarantined {
-		c.quarantinedMetricPrefix = rows.ShadowMark
-	}
-	v, err := db.openView(ctx, c)
-	if err != nil {
-		return nil, err
-	}
-
-	v.restrictToName(sel.Name())
-	err = v.guard(func() error {
-		if err := v.openSelection(ctx); err != nil {
-			return err
-		}
-		return v.checkVisible(ctx)
-	})
-	if err != nil {
-		v.close()
-		return nil, err
-	}
-	return v, nil
-}
-
-// hasPendingRemoval reports whether a delete or quarantine is pending for a metric for which
-// isRelevant returns true. DB.mu is held.
-func (ms *memoryState) hasPendingRemoval(isRelevant func(metric uint32) bool) bool {
-	affects := func(s headSegment) bool { return anyRemovalAffects(s.removals, isRelevant) }
-	return slices.ContainsFunc(ms.currentHead.segmentsBeforeRemovals, affects) ||
-		ms.frozenHead != nil && slices.ContainsFunc(ms.frozenHead.segmentsBeforeRemovals, affects) ||
-		anyRemovalAffects(ms.flushedState.pendingRemovals, isRelevant)
-}
-
-// Settled waits until a new delete or quarantine of the metrics that a selector matches can begin: the last
-// one of their name has all its steps, and none is pending for the metrics.
-func (db *DB) Settled(ctx context.Context, name window.Metric) error {
-	sel := parseSelector(name)
-	if err := db.waitUntil(ctx, func(db *DB) bool { return !db.appliedState.unfinishedRemovals.blocks(sel.Name()) }); err != nil {
-		return fmt.Errorf("wait for an earlier delete or quarantine of %s: %w", sel.Name(), err)
-	}
-
-	isRelevant := func(n uint32) bool {
-		m := db.catalogue.metricsByNumber[n] // the metric of a pending removal is resident
-		return sel.Match(m.nameWithLabels())
-	}
-	return db.flushUntil(ctx, func() bool { return !db.hasPendingRemoval(isRelevant) })
-}
-
-// Removing returns the number of deletes, quarantines and releases that are not fully executed in
-// the file yet, counted per metric. It omits the metrics that are left to further steps.
-func (db *DB) Removing() int {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.countPendingRemovals()
-}
-
-// countPendingRemovals is Removing with DB.mu held.
-func (ms *memoryState) countPendingRemovals() int {
-	return len(ms.flushedState.pendingRemovals) + ms.currentHead.countRemovals() + ms.frozenHead.countRemovals()
 }

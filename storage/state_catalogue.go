@@ -217,6 +217,18 @@ func (c *catalogue) recordMetricChange(text string, index uint64) {
 	}
 }
 
+// lastChangeOf implements DB.ChangedAt. DB.mu is held.
+func (c *catalogue) lastChangeOf(metric window.Metric) uint64 {
+	if metric == "" {
+		return c.lastChangeLogIndex
+	}
+	changed := c.lastForgottenChange
+	for _, m := range c.metricsAndShadows(metric) {
+		changed = max(changed, m.lastChangeLogIndex)
+	}
+	return changed
+}
+
 // newNodeSet returns a non-nil set of the given nodes.
 func newNodeSet(nodes []uint32) *rows.NodeSet {
 	s := new(rows.NodeSet)

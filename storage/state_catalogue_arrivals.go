@@ -1,8 +1,6 @@
 package storage
 
 import (
-	"context"
-
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -45,23 +43,6 @@ func (s *recentSeries) arrivedUntil(span window.Span, base window.Width) int64 {
 		due += history.Next() * int64(base)
 	}
 	return min(due, span.To)
-}
-
-// Arrivals tells this module's PromQL evaluation when the selected series report. It looks for outstanding
-// points in f.Span, which must consist of whole base buckets, and gives its end if there are none.
-//
-// Like LiveUntil, it reads only the in-memory index of the series written in the last hour. After Open,
-// the origin of a series is unknown until its next point.
-func (db *DB) Arrivals(ctx context.Context, f Filter) (federation.Arrivals, error) {
-	span := f.Span
-	f.Span = window.Span{} // a series may be due in a span in which it is not live yet
-
-	until := window.MaxTime
-	err := db.eachFamily(ctx, f, needsNoArchive, func(l *familyLister) error {
-		until = min(until, l.arrivedUntil(span))
-		return ctx.Err()
-	})
-	return federation.Arrivals{Until: until}, err
 }
 
 // arrivedUntil returns the least recentSeries.arrivedUntil of the selected series, or window.MaxTime.

@@ -56,6 +56,16 @@ func (l coarseSpanList) covers(c Coarse) bool {
 	})
 }
 
+// findUncovered returns the spans that l does not cover.
+func (l coarseSpanList) findUncovered(spans []Coarse) (uncovered []Coarse) {
+	for _, c := range spans {
+		if !l.covers(c) {
+			uncovered = append(uncovered, c)
+		}
+	}
+	return uncovered
+}
+
 // withSpans returns a copy of the list with further spans added. It also drops obsolete spans. A
 // span is obsolete once all tiers finer than its Width have expired there.
 func (l coarseSpanList) withSpans(more []Coarse, tiers window.Tiers, cutoffs retentionCutoffs) coarseSpanList {

@@ -67,3 +67,18 @@ func (h deleteHistory) append(b []byte) []byte {
 	}
 	return b
 }
+
+// listExclusions implements DB.Exclusions.
+func (s *state) listExclusions(name string) (list []Quarantine) {
+	for _, r := range s.quarantineRules {
+		if r.isActive() && window.Metric(r.Metric).Name() == name {
+			list = append(list, r.Quarantine)
+		}
+	}
+	for _, d := range s.pastDeletes {
+		if window.Metric(d.Metric).Name() == name {
+			list = append(list, Quarantine{Deletion: d})
+		}
+	}
+	return list
+}

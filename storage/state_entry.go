@@ -286,38 +286,6 @@ func (s Status) String() string {
 	return statusNames[s]
 }
 
-// Outcome is the result of applying one batch, write with marks (see Marked), delete or quarantine.
-type Outcome struct {
-	Status Status
-	// Refused is the number of entries that were rejected when the batch was first applied. It is 0
-	// if the batch is so old that its record has been dropped.
-	Refused uint32
-	// Index is the log entry that produced the outcome. A reader that waits for this index sees all
-	// data ingested up to it.
-	Index uint64
-	// Removal is set for KindDelete and KindQuarantine.
-	Removal *Removal
-}
-
-// newOutcomes copies the results of the entry at index. It returns nil if results is nil.
-func (db *DB) newOutcomes(results []commandResult, index uint64) []Outcome {
-	if results == nil {
-		return nil
-	}
-
-	outcomes := make([]Outcome, len(results))
-	for i, result := range results {
-		outcomes[i] = Outcome{Status: result.status, Refused: result.rejected, Index: index}
-		if r := result.removal; r != nil {
-			outcomes[i].Removal = &Removal{Refused: r.isRefused, Aligned: r.alignedSpan, Full: r.isFull, Known: r.isKnown}
-			if r.counts != nil {
-				outcomes[i].Removal.db, outcomes[i].Removal.counts = db, r.counts
-			}
-		}
-	}
-	return outcomes
-}
-
 // commandResult is an Outcome as the state machine reports it. Apply adds the index, and the DB on which
 // a Removal waits.
 type commandResult struct {

@@ -12,7 +12,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
@@ -32,9 +31,6 @@ type Health struct {
 	// VerifiedAt is when the file last passed a verification. It is zero before the first since Open.
 	VerifiedAt time.Time
 }
-
-// Health returns the known integrity of the state file. It does not block.
-func (db *DB) Health() Health { return db.health.get() }
 
 // Suffixes of the files beside the state file.
 const (
@@ -180,30 +176,6 @@ func (m *healthMonitor) observe(file *boltfile.File, err error) error {
 		signal(m.verifyNow)
 	}
 	return err
-}
-
-// verify runs a check of the state file with v, and records the result in the health of the DB. A check
-// without findings ends the known damage, so it must be the full check if there is any.
-func (db *DB) verify(v *verifier, check func(*verifier, *bbolt.Tx, *os.File) error) (Report, error) {
-	before := db.Health()
-	file, err := db.acquireFile()
-	if err != nil {
-		return Report{}, err
-	}
-	defer file.Release()
-
-	err = file.Read(func(tx *bbolt.Tx) error { return check(v, tx, file.Disk) })
-	db.releaseMapped(file)
-	if isDamage(err) {
-		v.addCorruptRecord(newDamagedError("all", "pages", err))
-	} else if err != nil && !errors.Is(err, errFound) {
-		return Report{}, err
-	}
-	if damage := db.findDeletion(); damage != nil {
-		v.addCorruptRecord(damage)
-	}
-	db.health.recordVerification(file, v.Damaged, before)
-	return v.Report, nil
 }
 
 // recordVerification records the findings of a check. before is the health when the check began.

@@ -2,8 +2,6 @@ package storage
 
 import (
 	"cmp"
-	"context"
-	"errors"
 	"log/slog"
 	"slices"
 	"sync/atomic"
@@ -11,25 +9,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
-
-// Removal is the outcome of a KindDelete or KindQuarantine entry.
-type Removal struct {
-	// Refused is true if the entry was rejected and changed nothing. Either Full is set, or the status is
-	// Moved, or the entry's span splits a bucket or reaches back beyond the retention of node rows.
-	Refused bool
-	// Aligned is the span that the entry affected. If the entry was rejected, Aligned is the
-	// smallest span that contains the requested one and would be accepted. It is empty if all node
-	// rows there have expired.
-	Aligned window.Span
-	// Full is true if a quarantine was rejected because MaxQuarantines rules are active. Known is
-	// true if the quarantine or release was redundant, because the active rules already had its
-	// effect.
-	Full, Known bool
-
-	// Both are nil if the entry was refused.
-	db     *DB
-	counts *removalCounts
-}
 
 // removalResult is the state machine's decision on a delete, quarantine or release. Removal explains the fields.
 type removalResult struct {
@@ -127,34 +106,4 @@ type Removed struct {
 type LostResolution struct {
 	Span  window.Span
 	Width window.Width
-}
-
-// errStateReplaced means that a snapshot was installed before a flush had computed the result of a
-// delete or quarantine.
-var errStateReplaced = errors.New("storage: a snapshot replaced the state before the operation finished")
-
-// Wait waits for the steps of the command, flushes, and returns the amount of data that was deleted or moved.
-func (r *Removal) Wait(ctx context.Context) (Removed, error) {
-	c := r.counts
-	if c == nil {
-		return Removed{}, nil
-	}
-
-	isReplaced := false
-	err := r.db.waitUntil(ctx, func(db *DB) bool {
-		run := db.removalRuns[c.index]
-		isReplaced = c.awaitsSteps && (run == nil || run.counts != c)
-		return !c.awaitsSteps || isReplaced
-	})
-	if err == nil && c.unplannedSegments.Load() > 0 {
-		err = r.db.Flush(ctx)
-	}
-
-	switch {
-	case err != nil:
-		return Removed{}, err
-	case isReplaced || c.unplannedSegments.Load() > 0:
-		return Removed{}, errStateReplaced
-	}
-	return c.removed, nil
 }

@@ -16,26 +16,6 @@ import (
 // file applies it: readers restrict their view to a name, and writers and checks ask for the cutoff of a name
 // or metric. The sweep drops the earlier rows. See "Retention rules" in DESIGN.md.
 
-// RetentionRules returns the retention rules as of the last applied entry.
-func (db *DB) RetentionRules() retention.Rules {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.appliedState.retentionRules
-}
-
-// KeptFromOf is KeptFrom for one metric name, for which retention rules may give a later time.
-func (db *DB) KeptFromOf(name string) int64 {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.appliedState.oldestRetainedTimeOf(name, nodeRows)
-}
-
-// ExpiredNames returns the sorted names that may have lost values of an absolute span, because their fleet rows have
-// expired. Unlike other listings, it includes names without any values left.
-func (db *DB) ExpiredNames(ctx context.Context, span window.Span) ([]string, error) {
-	return runListing(ctx, db, Filter{Span: span}, func(l *listingEvaluator) ([]string, error) { return l.listExpiredNames(span) })
-}
-
 // listExpiredNames implements DB.ExpiredNames.
 func (l *listingEvaluator) listExpiredNames(span window.Span) (names []string, _ error) {
 	if s := l.snapshotState; span.From >= max(s.oldestRetainedTime(fleetRows), s.retentionRules.LatestCutoff()) {
@@ -64,31 +44,6 @@ func (l *listingEvaluator) listExpiredNames(span window.Span) (names []string, _
 	return names, err
 }
 
-// Older reports whether any node selected by d ever had a value before t. It returns false if a retention
-// rule has expired all such values.
-func (db *DB) Older(ctx context.Context, d *Deletion, t int64) (bool, error) {
-	nodes, err := window.CompileNodes(d.Nodes)
-	if err != nil {
-		return false, err
-	}
-	db.mu.RLock()
-	ruleCutoff := db.appliedState.ruleCutoff(d.Metric)
-	db.mu.RUnlock()
-	if t <= ruleCutoff {
-		return false, nil
-	}
-
-	v, err := db.openSelectorView(ctx, parseSelector(window.Metric(d.Metric)), false)
-	if errors.Is(err, window.ErrUnknownMetric) {
-		return false, nil
-	}
-	if err != nil {
-		return false, err
-	}
-	defer v.close()
-	return v.hadValueBefore(ctx, nodes, t)
-}
-
 // hadValueBefore reports whether a selected metric ever had a value of one of the nodes before t.
 func (v *view) hadValueBefore(ctx context.Context, nodes window.NodeMatcher, t int64) (bool, error) {
 	selected := v.selectNodes(nodes)
@@ -104,18 +59,6 @@ func (v *view) hadValueBefore(ctx context.Context, nodes window.NodeMatcher, t i
 			return err
 		}))
 	}))
-}
-
-// PreviewRetentionRule returns the rules that a KindRetentionRule entry would leave now, or the
-// *window.InputError for which that entry would be ignored.
-func (db *DB) PreviewRetentionRule(rule retention.Rule) (retention.Rules, error) {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-
-	if db.cluster.ID == "" {
-		return retention.Rules{}, ErrNotInitialised
-	}
-	return db.retentionRulesWith(rule)
 }
 
 func (sm *stateMachine) retentionRulesWith(rule retention.Rule) (retention.Rules, error) {
@@ -214,4 +157,33 @@ func (m *metric) retainedName() string {
 		return m.asTotal.totalSet.family.name
 	}
 	return m.name
+}
+
+// Kept holds the retention cutoffs of a tier for node rows and fleet rows, in Unix seconds. A
+// cutoff is window.MinTime if nothing has ever expired.
+type Kept struct{ Node, Fleet int64 }
+
+// previewRetention implements DB.Retention.
+func (sm *stateMachine) previewRetention(other window.Tiers) (tiers window.Tiers, now, then []Kept, err error) {
+	if sm.cluster.ID == "" {
+		return nil, nil, nil, ErrNotInitialised
+	}
+	if other == nil {
+		other = sm.cluster.Tiers
+	}
+	if err := other.Check(); err != nil {
+		return nil, nil, nil, err
+	}
+	if !sm.cluster.Tiers.SameWidths(other) {
+		return nil, nil, nil, &window.InputError{
+			Field: "retention", Reason: window.ReasonBadTiers,
+			Message: "the widths of the tiers are fixed when the cluster is formed; this cluster's tiers are:\n" + sm.cluster.Tiers.String(),
+		}
+	}
+	cutoffs, moved := sm.appliedState.cutoffs, sm.appliedState.cutoffsFor(other)
+	for i := range sm.cluster.Tiers {
+		now = append(now, Kept{cutoffs.nodeRows[i], cutoffs.fleetRows[i]})
+		then = append(then, Kept{moved.nodeRows[i], moved.fleetRows[i]})
+	}
+	return slices.Clone(sm.cluster.Tiers), now, then, nil
 }

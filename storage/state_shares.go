@@ -9,9 +9,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Shares returns the usage of the cardinality limits by metric name.
-func (db *DB) Shares() share.Index { return shareIndex{&db.mu, &db.stateMachine} }
-
 // shareIndex implements share.Index.
 type shareIndex struct {
 	mu      *sync.RWMutex // DB.mu

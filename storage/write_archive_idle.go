@@ -2,7 +2,6 @@ package storage
 
 import (
 	"cmp"
-	"context"
 	"maps"
 	"slices"
 	"time"
@@ -38,44 +37,6 @@ func (p archivePolicy) isWorthAPass(idle, resident int, hasArchive bool) bool {
 	return idle >= min(max(p.minIdle, resident/8), p.maxPerPass)
 }
 
-// archiveSchedule remembers the last search for idle metrics and nodes that found too few.
-type archiveSchedule struct {
-	minute   int64 // log clock
-	resident int   // metrics and nodes
-}
-
-const (
-	// maxPassesPerFlush is the number of passes after which a flush may run. With fewer, archiving would fall
-	// behind a fast backfill. With more, a backup or snapshot would wait longer for its flush.
-	maxPassesPerFlush = 12
-
-	// archiveAtCloseTimeout is the time after which Close begins no further pass. The next start must load
-	// the remaining idle metrics.
-	archiveAtCloseTimeout = 5 * time.Second
-)
-
-// archiveIfDue runs passes if time has passed or the catalogue has grown since the last search.
-func (db *DB) archiveIfDue() error {
-	now := db.archiveScheduleNow()
-	last := db.lastArchiveSearch
-	db.mu.RLock()
-	isBehind := db.isArchivingBehind(db.archivePolicy)
-	db.mu.RUnlock()
-
-	if since := now.minute - last.minute; 0 <= since && since < evictionIntervalMinutes &&
-		!db.archivePolicy.isWorthAPass(now.resident-last.resident, last.resident, true) && !isBehind {
-		return nil
-	}
-
-	mayHaveMore, err := db.archiveIdle(maxPassesPerFlush)
-	if mayHaveMore {
-		db.requestFlush() // the loop returns here afterwards
-	} else {
-		db.lastArchiveSearch = db.archiveScheduleNow()
-	}
-	return err
-}
-
 // isArchivingBehind reports whether an import has left more metrics outside the census than two passes
 // archive. The import then waits, so the catalogue does not grow, and that must not postpone the next search.
 // DB.mu is held.
@@ -83,78 +44,6 @@ func (sm *stateMachine) isArchivingBehind(policy archivePolicy) bool {
 	c := sm.catalogue
 	hasImported := sm.appliedState.clockMs-c.recentSeries.lastHistory.clockMs <= time.Hour.Milliseconds()
 	return hasImported && len(c.metricsByNumber)-c.recentSeries.metricsWithSeries.Count > 2*policy.maxPerPass
-}
-
-func (db *DB) archiveScheduleNow() archiveSchedule {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return archiveSchedule{db.appliedState.clockMs / 60_000, len(db.catalogue.metricsByNumber) + len(db.catalogue.nodeNumbersByID)}
-}
-
-// archiveAtClose archives the idle metrics and nodes, so that the next start need not load them.
-func (db *DB) archiveAtClose() error {
-	for began := time.Now(); time.Since(began) < archiveAtCloseTimeout; {
-		if mayHaveMore, err := db.archiveIdle(1); !mayHaveMore {
-			return err
-		}
-	}
-	return nil
-}
-
-// archiveIdle runs passes while they are worth it. It reports whether it has stopped early.
-func (db *DB) archiveIdle(maxPasses int) (mayHaveMore bool, _ error) {
-	if err := db.lockWriter(context.Background()); err != nil {
-		return false, err
-	}
-	defer db.unlockWriter()
-
-	for range maxPasses {
-		if db.isDiskFull() || db.Health().Damage != nil {
-			return false, nil
-		}
-		p := db.chooseIdle()
-		if p == nil {
-			return false, nil
-		}
-		if archived, err := db.runArchivePass(p); !archived {
-			return false, err
-		}
-
-		if db.isFlushUrgent() || db.isClosing() {
-			break
-		}
-	}
-	return true, nil
-}
-
-// isFlushUrgent reports whether the head is full, or has a delete for which queries wait.
-func (db *DB) isFlushUrgent() bool {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.currentHead.totalBytes() > db.fullHeadBytes() || len(db.currentHead.segmentsBeforeRemovals) > 0
-}
-
-// runArchivePass writes a pass and evicts its metrics and nodes. It returns false if it has met damage.
-// writeLock is held.
-func (db *DB) runArchivePass(p *archivePass) (bool, error) {
-	db.beginMaintenance()
-	defer db.endWrite()
-	began := time.Now()
-	f := db.flusher
-	w := &archiveWriter{file: db.file, catalogue: f.catalogue, cluster: f.cluster, state: f.state}
-	err := p.write(w, func() { db.adoptArchiveState(w.state, nil) }, db.testHookBeforeCommit)
-
-	switch {
-	case isDamage(err): // the transaction was not committed
-		f.reportCorruption(err)
-		return false, nil
-	case err != nil:
-		return false, db.fail(err)
-	}
-
-	db.adoptArchiveState(w.state, p)
-	db.log.Debug("archived", "metrics", len(p.metrics), "nodes", rows.GroupSize*len(p.nodeGroups), "took", time.Since(began))
-	return true, nil
 }
 
 // archivePass holds the metrics and nodes that one pass archives.
@@ -172,13 +61,6 @@ type archivePass struct {
 	livenessByMetric map[uint32]archive.Liveness
 
 	records []archive.Numbered // of the metrics, once they are written
-}
-
-// chooseIdle returns a pass, or nil if none is possible or worth it. writeLock is held.
-func (db *DB) chooseIdle() *archivePass {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.planArchivePass(db.archivePolicy, db.flusher.cluster.Format, db.holdsLayout)
 }
 
 // planArchivePass returns a pass, or nil if none is possible or worth it. DB.mu is held, and no head is frozen.
@@ -370,22 +252,6 @@ func (p *archivePass) writeNodes(tx *rowTx) error {
 	}
 	tx.archive.PutResidentGroups(groups)
 	return err
-}
-
-// adoptArchiveState makes the flusher and the catalogue follow a transaction of a pass. p is nil if the
-// transaction has archived nothing. writeLock is held.
-func (db *DB) adoptArchiveState(s state, p *archivePass) {
-	db.flusher.state = s
-	db.mu.Lock()
-	defer db.mu.Unlock()
-	if s.archive.version == db.catalogue.archiveVersion {
-		return
-	}
-
-	db.catalogue.mu.Lock()
-	defer db.catalogue.mu.Unlock()
-	db.evict(cmp.Or(p, new(archivePass)), s.archive.version)
-	db.wakeWaiters()
 }
 
 // evict replaces the residents with those that a written pass leaves.

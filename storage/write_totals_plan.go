@@ -76,23 +76,6 @@ func (t totalsThreshold) isMet(without, with int, exists bool) bool {
 	return float64(without) >= t.createRatio*float64(with) && without-with >= t.minSaved
 }
 
-// planTotals switches sets of totals on or off for the metric names that have grown, and returns the
-// changed sets. The caller holds writeLock, and freezes the head next. Apply continues meanwhile, except
-// while a set is switched.
-func (db *DB) planTotals() (changed []*totalSet, _ error) {
-	families := db.takeFamiliesToPlan()
-	if len(families) == 0 {
-		return nil, nil
-	}
-
-	err := db.file.Read(func(tx *bbolt.Tx) (err error) {
-		cluster, _ := db.Cluster()
-		changed, err = db.flusher.planTotals(tx, cluster, families, db.totalsPolicy, db.modifyTotals)
-		return err
-	})
-	return changed, err
-}
-
 // planTotals runs a totalsPlanner for each family, and returns the sets that were switched on or off.
 func (f *flusher) planTotals(
 	tx *bbolt.Tx, cluster Cluster, families []*metricFamily, policy totalsPolicy, modify func(func() *totalSet),
@@ -114,15 +97,6 @@ func (f *flusher) planTotals(
 	return changed, nil
 }
 
-func (db *DB) takeFamiliesToPlan() []*metricFamily {
-	db.mu.Lock()
-	defer db.mu.Unlock()
-	if !db.hasTotalsToPlan() {
-		return nil
-	}
-	return db.catalogue.takeTotalsPlanRequests()
-}
-
 // takeTotalsPlanRequests returns the families that await a plan, and clears their requests. DB.mu is held.
 func (c *catalogue) takeTotalsPlanRequests() []*metricFamily {
 	c.mu.Lock()
@@ -135,32 +109,6 @@ func (c *catalogue) takeTotalsPlanRequests() []*metricFamily {
 		f.unplannedSeries = 0
 	}
 	return families
-}
-
-// requestTotalsPlans makes the next flush plan the totals of some names.
-func (db *DB) requestTotalsPlans(families []*metricFamily) {
-	db.mu.Lock()
-	defer db.mu.Unlock()
-	c := db.catalogue
-	c.mu.Lock()
-	defer c.mu.Unlock()
-
-	for _, f := range families {
-		c.requestTotalsPlan(f)
-	}
-}
-
-// modifyTotals calls change, which switches a set of totals on or off, while Apply is locked out.
-func (db *DB) modifyTotals(change func() *totalSet) {
-	db.mu.Lock()
-	defer db.mu.Unlock()
-	c := db.catalogue
-	c.mu.Lock()
-	defer c.mu.Unlock()
-
-	change().firstHeadWithDeltas = db.currentHead.sequenceNumber + 1
-	db.appliedState.numTotalSets = uint32(len(c.totalSets))
-	db.appliedState.numTotals = uint32(len(c.totals))
 }
 
 // totalsPlanner decides which totals one metric name should have. Only it changes the family's list of sets,

@@ -1,0 +1,98 @@
+package storage
+
+import (
+	"context"
+	"errors"
+	"math"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/query/accpool"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Sketches exports the stored sketches for the metrics, nodes and span of a validated query, and
+// returns the index of the snapshot. Hours and Except are rejected, and other fields are ignored. There is one
+// row per metric, node and bucket of the finest retained tier, sorted by metric, time and node. A row with
+// coarse values has their bucket width; see Coarse.
+//
+// It returns the same errors as Query. If onPart is too slow, or BoundExports aborts the export, it
+// returns ErrSlowReader once onPart returns. onPart owns the rows, and must not read from the DB.
+func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) error) (index uint64, err error) {
+	if err := checkExportWindow(q); err != nil {
+		return 0, err
+	}
+	q.Period, q.CalendarStep = "", 0 // so that the span is only widened
+
+	limits := db.queryLimits.withoutRowLimit()
+	limits.maxLabelSets = math.MaxInt // an export has one cursor at a time, and the resident metrics are in memory anyway
+
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+
+	err = streamParts(ctx, &db.stopSignal, onPart, func(ctx context.Context, send sendFunc[[]Row]) error {
+		return db.withPlanner(ctx, queryRequest{query: q}, limits, func(p *planner) error {
+			reader := &exportReader{pin: p.file.Pin(p.tx), cancel: cancel}
+			defer reader.pin.Release()
+			db.exportReaders.add(reader)
+			defer db.exportReaders.remove(reader)
+
+			e := &sketchExporter{rowMerger: newRowMerger(p.scanner), send: send, lastSentAt: time.Now()}
+			defer accpool.Put(e.acc)
+			index = p.index
+			return e.run(p)
+		})
+	})
+	if cause := context.Cause(ctx); err != nil && errors.Is(cause, ErrSlowReader) {
+		err = cause
+	}
+	return index, err
+}
+
+// Walk calls fn for every row of the logical content, with head and file merged, and returns the
+// index of the snapshot. Fleet rows come first, by metric and time, and then node rows, by time,
+// metric and node. Metrics and nodes are ordered by their first appearance in the log. Each time is
+// covered once, in the finest tier that retains it. Walk stops at the first error from fn.
+func (db *DB) Walk(ctx context.Context, fn func(Row) error) (index uint64, err error) {
+	v, err := db.openView(ctx, nil)
+	if err != nil {
+		return 0, err
+	}
+	defer v.close()
+	return v.index, v.walk(ctx, fn)
+}
+
+// Hash returns a SHA-256 of the logical content, and the index that it reflects. It covers the
+// cluster settings, log clock, catalogue, producers and every row. Members that applied the same
+// entries have the same hash, regardless of when they flushed.
+func (db *DB) Hash(ctx context.Context) ([32]byte, uint64, error) {
+	p, err := db.Pin(ctx)
+	if err != nil {
+		return [32]byte{}, 0, err
+	}
+	defer p.Close()
+	sum, _, err := p.Hash(ctx, nil)
+	return sum, p.Index(), err
+}
+
+// Pin takes a snapshot at the applied index. If it is called between two Apply calls on the same
+// goroutine, that is exactly the last entry's index. It costs as much as starting a query, plus
+// encoding the producers. Any pending delete is executed first.
+func (db *DB) Pin(ctx context.Context) (*Pin, error) {
+	p := &Pin{new(pinnedState)}
+	for {
+		v, err := db.openViewAndCapture(ctx, nil, func() { p.capture(&db.memoryState) })
+		if err != nil {
+			return nil, err
+		}
+		p.view = v
+		err = v.checkAborted(ctx)
+		if err == nil && v.fileState.index <= v.appliedState.index {
+			return p, nil
+		}
+		v.close()
+		if err != nil {
+			return nil, err
+		}
+		// A flush of later entries committed in between, so the producers and marks are outdated.
+	}
+}

@@ -1,0 +1,184 @@
+package storage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/distributed-median-tracker/dmt/internal/removalstep"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Removal is the outcome of a KindDelete or KindQuarantine entry.
+type Removal struct {
+	// Refused is true if the entry was rejected and changed nothing. Either Full is set, or the status is
+	// Moved, or the entry's span splits a bucket or reaches back beyond the retention of node rows.
+	Refused bool
+	// Aligned is the span that the entry affected. If the entry was rejected, Aligned is the
+	// smallest span that contains the requested one and would be accepted. It is empty if all node
+	// rows there have expired.
+	Aligned window.Span
+	// Full is true if a quarantine was rejected because MaxQuarantines rules are active. Known is
+	// true if the quarantine or release was redundant, because the active rules already had its
+	// effect.
+	Full, Known bool
+
+	// Both are nil if the entry was refused.
+	db     *DB
+	counts *removalCounts
+}
+
+// errStateReplaced means that a snapshot was installed before a flush had computed the result of a
+// delete or quarantine.
+var errStateReplaced = errors.New("storage: a snapshot replaced the state before the operation finished")
+
+// Wait waits for the steps of the command, flushes, and returns the amount of data that was deleted or moved.
+func (r *Removal) Wait(ctx context.Context) (Removed, error) {
+	c := r.counts
+	if c == nil {
+		return Removed{}, nil
+	}
+
+	isReplaced := false
+	err := r.db.waitUntil(ctx, func(db *DB) bool {
+		run := db.removalRuns[c.index]
+		isReplaced = c.awaitsSteps && (run == nil || run.counts != c)
+		return !c.awaitsSteps || isReplaced
+	})
+	if err == nil && c.unplannedSegments.Load() > 0 {
+		err = r.db.Flush(ctx)
+	}
+
+	switch {
+	case err != nil:
+		return Removed{}, err
+	case isReplaced || c.unplannedSegments.Load() > 0:
+		return Removed{}, errStateReplaced
+	}
+	return c.removed, nil
+}
+
+// CheckRemovalSize returns a *window.InputError if applying a delete, quarantine or release would need
+// more memory for past label sets than Options.ArchiveMemoryBytes. Apply has no such limit, so the leader
+// must check an entry before it logs it. An entry with InSteps needs no such memory.
+func (db *DB) CheckRemovalSize(ctx context.Context, e *Entry) error {
+	d := removalOf(e)
+	if d == nil || e.InSteps || !db.HasArchive() {
+		return nil
+	}
+
+	most := db.maxArchivedMetrics(removalBytesPerMetric)
+	if e.Kind == KindQuarantine && !e.Quarantine.Release {
+		most /= 2
+	}
+
+	err := db.readCatalogue(ctx, func(v *view) error { return findNeedsOfRemoval(ctx, newNeedsFinder(v, new(entryNeeds)), e, most) })
+	if errors.Is(err, errTooManyRecalled) {
+		return tooManyPastLabelSetsError("metric", d.Metric+" covers", most)
+	}
+	return err
+}
+
+// MatchLabelSets previews a delete, quarantine or release: it counts the label sets of the selector's name, and
+// those that the selector matches. Its memory does not grow with their number.
+func (db *DB) MatchLabelSets(ctx context.Context, sel window.Selector) (window.LabelSetMatch, error) {
+	f := Filter{Names: []string{sel.Name()}}
+	return runListing(ctx, db, f, func(l *listingEvaluator) (window.LabelSetMatch, error) { return l.matchLabelSets(sel) })
+}
+
+// Older reports whether any node selected by d ever had a value before t. It returns false if a retention
+// rule has expired all such values.
+func (db *DB) Older(ctx context.Context, d *Deletion, t int64) (bool, error) {
+	nodes, err := window.CompileNodes(d.Nodes)
+	if err != nil {
+		return false, err
+	}
+	db.mu.RLock()
+	ruleCutoff := db.appliedState.ruleCutoff(d.Metric)
+	db.mu.RUnlock()
+	if t <= ruleCutoff {
+		return false, nil
+	}
+
+	v, err := db.openSelectorView(ctx, parseSelector(window.Metric(d.Metric)), false)
+	if errors.Is(err, window.ErrUnknownMetric) {
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	defer v.close()
+	return v.hadValueBefore(ctx, nodes, t)
+}
+
+// ContinueRemovals plans the steps of the deletes, quarantines and releases that were applied with
+// Entry.InSteps, and passes them to commit, which must log each step and return once this DB has applied it.
+// The commands take turns. ContinueRemovals returns when none is unfinished, or after an error. The leader
+// calls it, and a later call continues where any earlier one has stopped.
+func (db *DB) ContinueRemovals(ctx context.Context, commit func(*removalstep.Step) error) error {
+	plans := make(map[uint64]*stepPlan)
+	for {
+		db.mu.RLock()
+		unfinished := db.appliedState.unfinishedRemovals
+		db.mu.RUnlock()
+		if len(unfinished) == 0 {
+			return nil
+		}
+
+		for i := range unfinished {
+			u := &unfinished[i]
+			if plans[u.index] == nil {
+				plans[u.index] = new(stepPlan)
+				if err := db.readCatalogue(ctx, func(v *view) error { return plans[u.index].find(ctx, v, u) }); err != nil {
+					return err
+				}
+			}
+
+			step := plans[u.index].nextStep(u.index, removalstep.MaxMetrics)
+			if err := commit(step); err != nil {
+				return err
+			}
+			if step.Remaining == 0 {
+				delete(plans, u.index)
+			}
+		}
+
+		// The next step waits for the rows of this one, so that memory holds only one step of each command.
+		if len(plans) > 0 {
+			if err := db.flushUntil(ctx, func() bool { return db.countPendingRemovals() == 0 }); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// Settled waits until a new delete or quarantine of the metrics that a selector matches can begin: the last
+// one of their name has all its steps, and none is pending for the metrics.
+func (db *DB) Settled(ctx context.Context, name window.Metric) error {
+	sel := parseSelector(name)
+	if err := db.waitUntil(ctx, func(db *DB) bool { return !db.appliedState.unfinishedRemovals.blocks(sel.Name()) }); err != nil {
+		return fmt.Errorf("wait for an earlier delete or quarantine of %s: %w", sel.Name(), err)
+	}
+
+	isRelevant := func(n uint32) bool {
+		m := db.catalogue.metricsByNumber[n] // the metric of a pending removal is resident
+		return sel.Match(m.nameWithLabels())
+	}
+	return db.flushUntil(ctx, func() bool { return !db.hasPendingRemoval(isRelevant) })
+}
+
+// Removing returns the number of deletes, quarantines and releases that are not fully executed in
+// the file yet, counted per metric. It omits the metrics that are left to further steps.
+func (db *DB) Removing() int {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.countPendingRemovals()
+}
+
+// RemovalsInProgress returns the metric name of each delete, quarantine and release that readers must wait
+// for, by the log index of the command.
+func (db *DB) RemovalsInProgress() map[uint64]string {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.removalsInProgress()
+}
