@@ -25,12 +25,6 @@ const (
 // replacing many senders at once needs a higher stream limit.
 const StreamSilence = marks.StreamSilence // one hour
 
-// MarkHash returns 64 bits of the SHA-256 of a value. It is 0 only for an empty value.
-func MarkHash(value []byte) uint64 { return marks.Hash(value) }
-
-// IsStreamKey reports whether key can identify a checkpoint. All other keys are reserved.
-func IsStreamKey(key MarkKey) bool { return marks.IsStreamKey(key) }
-
 // Marks returns the values of the keys as of one applied index. A missing mark gives nil.
 func (db *DB) Marks(ctx context.Context, keys [][16]byte) ([][]byte, error) {
 	list, err := db.CurrentMarks(ctx, keys)

@@ -155,10 +155,6 @@ type verifier struct {
 	isBucketCounted                       bool     // its fleet row was already counted as its node row
 }
 
-// recordsPerProgressReport is the number of records between two progress reports and checks for
-// cancellation.
-const recordsPerProgressReport = 4096
-
 // countRecord counts a record, and periodically reports progress and checks for cancellation.
 func (v *verifier) countRecord() error {
 	v.Records++

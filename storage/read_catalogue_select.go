@@ -53,14 +53,6 @@ func (s metricVisibility) withoutNames(names []string) metricVisibility {
 	return s
 }
 
-// LabelCondition is a condition on one label. window.Condition implements it, and
-// documents the methods.
-type LabelCondition interface {
-	Label() string
-	Equals() (value string, ok bool)
-	Match(value string) bool
-}
-
 // meetsAllConditions reports whether a metric meets all conditions.
 func meetsAllConditions(m window.Metric, conditions []LabelCondition) bool {
 	labels := selectableLabels(m)
@@ -104,6 +96,29 @@ func (c *catalogue) dependsOn(s *metricSelection) func(number uint32) bool {
 		m := c.metricByNumber(number) // nil if the removal has ended, and the metric was then archived
 		return s == nil || m != nil && s.isCandidate(m)
 	}
+}
+
+// mayAffect reports whether the command can change the result for a selection, which is nil for all metrics.
+func (u *unfinishedRemoval) mayAffect(s *metricSelection) bool {
+	if s == nil || s.selector.Name() != u.name() {
+		return s == nil
+	}
+	text, isClosed := s.selector.Metric()
+	if !isClosed {
+		return true // see metricSelection.candidates
+	}
+
+	sel := parseSelector(window.Metric(u.Metric))
+	own, _ := sel.Metric()
+	return !slices.ContainsFunc(text.Labels(), func(l window.Label) bool {
+		value, isFixed := labelValue(own.Labels(), l.Name)
+		rejects := func(c window.Condition) bool { return c.Label() == l.Name && !c.Match(l.Value) }
+		return isFixed && value != l.Value || slices.ContainsFunc(sel.Conditions(), rejects)
+	})
+}
+
+func (l unfinishedRemovalList) mayAffect(s *metricSelection) bool {
+	return slices.ContainsFunc(l, func(u unfinishedRemoval) bool { return u.mayAffect(s) })
 }
 
 // openSelection sets the readers of the view's selection.

@@ -28,6 +28,10 @@ type pinnedState struct {
 	recalledMetrics  rows.NodeSet // their layout records are in marks, although the archive still has them
 }
 
+// recordsPerProgressReport is the number of records between two progress reports and checks for
+// cancellation.
+const recordsPerProgressReport = 4096
+
 // capture copies the hashed state that a view does not have. DB.mu is held.
 func (p *pinnedState) capture(ms *memoryState) {
 	p.encodedProducers = ms.producers.Append(nil, ms.appliedState.expiryClockMs)

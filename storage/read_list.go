@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/query/liveneed"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
@@ -547,39 +546,6 @@ func newLiveSeriesGrouper(ctx context.Context, f Filter, groupBy []string, byNod
 		g.need = liveneed.From(ctx)
 	}
 	return g
-}
-
-// addLiveUntil adds the nodes of one name to the result of DB.LiveUntil.
-func (l *familyLister) addLiveUntil(untilByNode map[string]int64, since int64) error {
-	groups := make(map[uint32]*nodeGroupProgress)
-	l.catalogue.eachRecentGroup(l.recentMetrics(), func(g *nodeGroupRecentSeries) {
-		progress := groups[g.number]
-		if progress == nil {
-			progress = new(nodeGroupProgress)
-			groups[g.number] = progress
-		}
-		progress.add(g, since, l.snapshotState.clockMs/60_000, l.catalogue.recentSeries.baseWidth)
-	})
-
-	for number, g := range groups {
-		for slot := range rows.SetBits(g.nodeMask) {
-			node := number*rows.GroupSize + uint32(slot)
-			if l.selectsNode(node) {
-				untilByNode[l.nodes.ID(node)] = g.nodes[slot].until
-			}
-		}
-	}
-	return l.needEntries(len(untilByNode))
-}
-
-// needsNoArchive makes eachFamily visit only resident metrics.
-func needsNoArchive(*archive.Family) bool { return false }
-
-// recentMetrics returns the selected metrics that were recently written. l must list resident metrics.
-func (l *familyLister) recentMetrics() []*metric {
-	resident := l.sets.(*residentSets)
-	written := l.catalogue.keepRecentlyWritten(resident.list, l.selected)
-	return lists.Map(written.AppendTo(nil), func(position uint32) *metric { return resident.metrics[position] })
 }
 
 // selectsNode reports whether the filter selects a node of recentSeriesIndex, which may be newer than

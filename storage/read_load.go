@@ -16,17 +16,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
-// loadedFile is the part of a state file that Open reads into memory.
-type loadedFile struct {
-	state           state
-	cluster         Cluster
-	raftConfig      raftConfiguration
-	catalogue       *catalogue
-	storedProducers *dedup.Stored
-	marks           *marks.Table
-	totalSets       []storedTotalSet
-}
-
 // loadFile loads a state file. It first creates the tables if the file is empty.
 func loadFile(g *boltfile.File) (*loadedFile, error) {
 	l, empty := new(loadedFile), false
@@ -60,8 +49,6 @@ func createTables(tx *bbolt.Tx) error {
 	dedup.NewStored(dedup.NewTable()).Write(w)
 	return w.Err
 }
-
-var errNoMetaTable = errors.New("not a state file: it has no meta table")
 
 // readMeta reads the records of the meta table.
 func (l *loadedFile) readMeta(tx *bbolt.Tx) error {

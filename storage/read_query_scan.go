@@ -203,15 +203,6 @@ func (s *scanner) headRow(m *metric, start int64, node uint32, sketch []byte) ev
 	return evaluate.Row{Sketch: sketch, Metric: m.name, Bucket: s.cluster.Tiers.Base().Bucket(start), Node: node, Unflushed: true}
 }
 
-// rowKind distinguishes fleet rows from node rows.
-type rowKind uint8
-
-const (
-	fleetRows   rowKind = iota // all nodes merged
-	nodeRows                   // one for each node
-	nodeRowKeys                // node rows whose sketches may be omitted, so only fleet rows are read
-)
-
 // sketchScan yields the rows of several metrics in order of time. It holds only one bucket per
 // metric in memory. It implements evaluate.Scan.
 type sketchScan struct {

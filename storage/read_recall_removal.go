@@ -260,3 +260,60 @@ func (f needsFinder) addReached(run *removalRun, metrics []*metric) error {
 	}
 	return f.findLivenessRows(context.Background(), run, metrics)
 }
+
+// findLabelUses returns the labelUse of each selector that the command may compare with another one of the
+// same name. Any command may end a release of another name; see pruneEndedRules.
+func (v *view) findLabelUses(ctx context.Context, run *removalRun) (map[string]labelUse, error) {
+	if run.kind == removalDelete && !run.isWhole {
+		return nil, nil // it changes no rule
+	}
+
+	rules := slices.DeleteFunc(slices.Clone(v.snapshotState.quarantineRules), func(r Ruling) bool { return !r.isActive() })
+	textsByName := map[string]map[string]bool{run.name(): {run.Metric: true}}
+	for _, r := range rules {
+		if name := window.Metric(r.Metric).Name(); r.Release && textsByName[name] == nil {
+			textsByName[name] = make(map[string]bool)
+		}
+	}
+	for _, r := range rules {
+		if texts := textsByName[window.Metric(r.Metric).Name()]; texts != nil {
+			texts[r.Metric] = true
+		}
+	}
+
+	uses := make(map[string]labelUse)
+	for _, texts := range textsByName {
+		if len(texts) < 2 {
+			continue
+		}
+		for text := range texts {
+			use, err := v.findLabelUse(ctx, parseSelector(window.Metric(text)))
+			if err != nil {
+				return nil, err
+			}
+			uses[text] = use
+		}
+	}
+	return uses, nil
+}
+
+func (v *view) findLabelUse(ctx context.Context, sel window.Selector) (labelUse, error) {
+	use := labelUse{make(map[string]bool), make(map[string]bool)}
+	text, _ := sel.Metric()
+	ambiguous := slices.DeleteFunc(text.Labels(), window.Label.IsResource)
+	if isOpen(sel) || len(ambiguous) == 0 {
+		return use, nil
+	}
+
+	return use, v.eachOfSelector(ctx, sel, forEachMetric(func(m *metric) error {
+		stored := m.nameWithLabels().Labels()
+		for _, l := range ambiguous {
+			if hasLabel(stored, l.Name) {
+				use.ordinaryLabels[l.Name] = true
+			} else {
+				use.resourceLabels[l.Name] = true
+			}
+		}
+		return nil
+	}), "", rows.ShadowMark)
+}

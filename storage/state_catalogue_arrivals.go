@@ -44,36 +44,3 @@ func (s *recentSeries) arrivedUntil(span window.Span, base window.Width) int64 {
 	}
 	return min(due, span.To)
 }
-
-// arrivedUntil returns the least recentSeries.arrivedUntil of the selected series, or window.MaxTime.
-func (l *familyLister) arrivedUntil(span window.Span) int64 {
-	until := window.MaxTime
-	metrics := l.recentMetrics()
-	base := l.catalogue.recentSeries.baseWidth
-	selected := l.selectRecentNodes(metrics)
-	l.catalogue.eachRecentGroup(metrics, func(g *nodeGroupRecentSeries) {
-		for slot := range rows.SetBits(g.nodeMask & selected[g.number]) {
-			s := &g.series[g.indexOfNode(uint32(slot))]
-			until = min(until, s.arrivedUntil(span, base))
-		}
-	})
-	return until
-}
-
-// selectRecentNodes returns the selected nodes that have recently written one of the metrics, as masks
-// by node / 64. The filter's callback runs without the lock of the catalogue.
-func (l *familyLister) selectRecentNodes(metrics []*metric) map[uint32]uint64 {
-	masks := make(map[uint32]uint64)
-	l.catalogue.eachRecentGroup(metrics, func(g *nodeGroupRecentSeries) {
-		masks[g.number] |= g.nodeMask
-	})
-
-	for number, mask := range masks {
-		for slot := range rows.SetBits(mask) {
-			if !l.selectsNode(number*rows.GroupSize + uint32(slot)) {
-				masks[number] &^= 1 << slot
-			}
-		}
-	}
-	return masks
-}

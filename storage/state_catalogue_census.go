@@ -4,6 +4,7 @@ import (
 	"math/bits"
 	"slices"
 	"sort"
+	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/share"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
@@ -73,6 +74,19 @@ type recentSeriesIndex struct {
 	lastBackfilledSeries struct{ minute, dataTime int64 }
 
 	lastHistory historyPosition // of the latest signal that was kept out of the index
+}
+
+// historyPosition is how far an import has come, at a time of the log clock.
+type historyPosition struct {
+	name        string
+	at, clockMs int64
+}
+
+// mayContinue reports whether a running import has not yet moved past a metric. Archiving the metric between
+// two slices, which last up to a day, would cost more than their values.
+func (p historyPosition) mayContinue(m *metric, clockMs int64) bool {
+	isRunning := clockMs-p.clockMs <= time.Minute.Milliseconds()
+	return isRunning && m.family.name == p.name && m.liveness.Live.Overlaps(window.Span{From: p.at, To: p.at + int64(window.Day)})
 }
 
 // liveSeriesSummary summarises the series of a metric or node that count towards the census.

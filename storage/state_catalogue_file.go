@@ -52,6 +52,10 @@ func (r *metricRowReader) readTotal(tx *bbolt.Tx, n uint32) (row rows.TotalRow, 
 	return row, nil
 }
 
+// maxStepsBeforeSeek is how many rows a cursor steps over before it seeks instead. A seek costs
+// about as much as ten steps.
+const maxStepsBeforeSeek = 8
+
 func (r *metricRowReader) readPayload(tx *bbolt.Tx, table string, n uint32) ([]byte, error) {
 	if r.table != table {
 		t := tx.Bucket([]byte(table))

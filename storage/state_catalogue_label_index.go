@@ -197,6 +197,14 @@ type labelFilter struct {
 	exceptionValueIndexes []int
 }
 
+// LabelCondition is a condition on one label. window.Condition implements it, and
+// documents the methods.
+type LabelCondition interface {
+	Label() string
+	Equals() (value string, ok bool)
+	Match(value string) bool
+}
+
 // bitmap returns a bit for each metric of the index, which is set if the metric meets the condition. Only
 // the words from first on are valid. The catalogue is locked.
 func (f *labelFilter) bitmap(first, words int) []uint64 {

@@ -13,6 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
+	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -127,6 +128,12 @@ type Mark struct {
 	// Value is the new value, of at most MaxMarkBytes. An empty value deletes the mark.
 	Value []byte
 }
+
+// MarkHash returns 64 bits of the SHA-256 of a value. It is 0 only for an empty value.
+func MarkHash(value []byte) uint64 { return marks.Hash(value) }
+
+// IsStreamKey reports whether key can identify a checkpoint. All other keys are reserved.
+func IsStreamKey(key MarkKey) bool { return marks.IsStreamKey(key) }
 
 // Marked is an atomic write of deltas and mark updates. It is applied only if every mark still has
 // its expected value. A write that changes a mark is therefore ingested once, because its retries

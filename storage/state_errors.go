@@ -72,6 +72,18 @@ func damagedIn(table string) func(key string, err error) error {
 	return func(key string, err error) error { return newDamagedError(table, key, err) }
 }
 
+// fleetScanError returns the error for fleet rows of unknown metrics that could not be read.
+func fleetScanError(w window.Width, from int64, err error) error {
+	return newDamagedError(rows.FleetTable(w), fmt.Sprintf("rows from bucket %v on", w.Bucket(from)), err)
+}
+
+func checkRowCount(table string, count, want uint64) error {
+	if count != want {
+		return newDamagedError(table, "all", fmt.Errorf("table has %d records, want %d", count, want))
+	}
+	return nil
+}
+
 // describeRow describes a row for error messages.
 func describeRow(metric, node string, b window.Bucket) string {
 	return fmt.Sprintf("metric %q, node %q, bucket %v", metric, node, b)
@@ -112,3 +124,5 @@ func newRowWriter(tx *bbolt.Tx) *rows.Writer {
 
 // errFound ends a scan at its first row.
 var errFound = errors.New("found")
+
+var errNoMetaTable = errors.New("not a state file: it has no meta table")

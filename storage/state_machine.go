@@ -33,6 +33,17 @@ type stateMachine struct {
 	lastProducerEvictionMs int64                // expiry clock when expired producers were last evicted from memory
 }
 
+// loadedFile is the part of a state file that Open reads into memory.
+type loadedFile struct {
+	state           state
+	cluster         Cluster
+	raftConfig      raftConfiguration
+	catalogue       *catalogue
+	storedProducers *dedup.Stored
+	marks           *marks.Table
+	totalSets       []storedTotalSet
+}
+
 // restore replaces the state with that of a file.
 func (sm *stateMachine) restore(l *loadedFile) {
 	sm.appliedState, sm.cluster, sm.raftConfig = l.state, l.cluster, l.raftConfig

@@ -111,25 +111,6 @@ func (u *unfinishedRemoval) awaits(number uint32) bool {
 	return u.nextMetric <= number && number < u.endMetric && !isDone
 }
 
-// mayAffect reports whether the command can change the result for a selection, which is nil for all metrics.
-func (u *unfinishedRemoval) mayAffect(s *metricSelection) bool {
-	if s == nil || s.selector.Name() != u.name() {
-		return s == nil
-	}
-	text, isClosed := s.selector.Metric()
-	if !isClosed {
-		return true // see metricSelection.candidates
-	}
-
-	sel := parseSelector(window.Metric(u.Metric))
-	own, _ := sel.Metric()
-	return !slices.ContainsFunc(text.Labels(), func(l window.Label) bool {
-		value, isFixed := labelValue(own.Labels(), l.Name)
-		rejects := func(c window.Condition) bool { return c.Label() == l.Name && !c.Match(l.Value) }
-		return isFixed && value != l.Value || slices.ContainsFunc(sel.Conditions(), rejects)
-	})
-}
-
 func (u *unfinishedRemoval) append(b []byte) []byte {
 	b = append(u.Deletion.append(b), byte(u.kind))
 	b = binary.AppendUvarint(b, u.index)
@@ -195,8 +176,4 @@ func (l unfinishedRemovalList) ofIndex(index uint64) int {
 // blocks reports whether a new command for a name must wait.
 func (l unfinishedRemovalList) blocks(name string) bool {
 	return len(l) >= maxUnfinishedRemovals || l.ofName(name) >= 0
-}
-
-func (l unfinishedRemovalList) mayAffect(s *metricSelection) bool {
-	return slices.ContainsFunc(l, func(u unfinishedRemoval) bool { return u.mayAffect(s) })
 }

@@ -12,25 +12,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// retentionCutoffs holds, per tier, the time before which node rows and fleet rows have expired.
-type retentionCutoffs struct{ nodeRows, fleetRows []int64 }
-
-func (h retentionCutoffs) forRowKind(kind rowKind) []int64 {
-	if kind == fleetRows {
-		return h.fleetRows
-	}
-	return h.nodeRows
-}
-
-// atLeast returns the later of h and o for each tier.
-func (h retentionCutoffs) atLeast(o retentionCutoffs) (later retentionCutoffs) {
-	for tier := range h.nodeRows {
-		later.nodeRows = append(later.nodeRows, max(h.nodeRows[tier], o.nodeRows[tier]))
-		later.fleetRows = append(later.fleetRows, max(h.fleetRows[tier], o.fleetRows[tier]))
-	}
-	return later
-}
-
 // removal is a pending delete, quarantine or release for one metric. It has two phases. The next
 // flush plans it: it updates the counters and determines which resolution is lost. Flushes then
 // execute it on the rows, within the same row budget as rollups. Readers of the metric wait until

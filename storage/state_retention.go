@@ -1,8 +1,6 @@
 package storage
 
 import (
-	"cmp"
-	"context"
 	"errors"
 	"slices"
 	"strings"
@@ -15,51 +13,6 @@ import (
 // A retention rule raises the retention cutoffs of all tiers for some names, to the rule cutoff. Only this
 // file applies it: readers restrict their view to a name, and writers and checks ask for the cutoff of a name
 // or metric. The sweep drops the earlier rows. See "Retention rules" in DESIGN.md.
-
-// listExpiredNames implements DB.ExpiredNames.
-func (l *listingEvaluator) listExpiredNames(span window.Span) (names []string, _ error) {
-	if s := l.snapshotState; span.From >= max(s.oldestRetainedTime(fleetRows), s.retentionRules.LatestCutoff()) {
-		return nil, nil
-	}
-
-	err := l.eachReader(overlapping(span), func(r *familyReader) error {
-		expired := span.Intersect(window.Span{From: window.MinTime, To: l.snapshotState.oldestRetainedTime(fleetRows)})
-		if expired.Empty() {
-			return nil
-		}
-
-		// As in a query, the replicated counters decide.
-		isFound, err := wasFound(r.eachIn(expired, nil, forEachMetric(func(m *metric) error {
-			row, err := l.metricRow(m)
-			if err == nil && row.Count > 0 && row.Span(l.cluster.Tiers.Base()).Overlaps(expired) {
-				return errFound
-			}
-			return err
-		})))
-		if isFound {
-			names = append(names, r.name)
-		}
-		return cmp.Or(err, l.needEntries(len(names)))
-	})
-	return names, err
-}
-
-// hadValueBefore reports whether a selected metric ever had a value of one of the nodes before t.
-func (v *view) hadValueBefore(ctx context.Context, nodes window.NodeMatcher, t int64) (bool, error) {
-	selected := v.selectNodes(nodes)
-	return wasFound(v.guard(func() error {
-		return v.selection.selected.eachIn(window.Span{From: window.MinTime, To: t}, nil, forEachMetric(func(m *metric) error {
-			isOlder := false
-			err := v.eachValueSpan(ctx, m, seriesChoice{scan: true}, func(node uint32, values window.Span) {
-				isOlder = isOlder || values.From < t && selected.has(node)
-			})
-			if isOlder && err == nil {
-				return errFound
-			}
-			return err
-		}))
-	}))
-}
 
 func (sm *stateMachine) retentionRulesWith(rule retention.Rule) (retention.Rules, error) {
 	s, tiers := &sm.appliedState, sm.cluster.Tiers
@@ -106,17 +59,6 @@ func (s *state) forName(text string) *state {
 	raised := *s
 	raised.cutoffs = s.cutoffs.atLeast(retentionCutoffs{ofRule, ofRule})
 	return &raised
-}
-
-// restrictToName makes the view read with the retention of one name, until the next call.
-func (v *view) restrictToName(name string) {
-	v.stateOfAllNames = cmp.Or(v.stateOfAllNames, v.snapshotState)
-	v.snapshotState = v.stateOfAllNames.forName(name)
-}
-
-// liftRestrictionToName undoes restrictToName.
-func (v *view) liftRestrictionToName() {
-	v.snapshotState = cmp.Or(v.stateOfAllNames, v.snapshotState)
 }
 
 // oldestRetainedTimeOf is oldestRetainedTime for one name.
@@ -186,4 +128,32 @@ func (sm *stateMachine) previewRetention(other window.Tiers) (tiers window.Tiers
 		then = append(then, Kept{moved.nodeRows[i], moved.fleetRows[i]})
 	}
 	return slices.Clone(sm.cluster.Tiers), now, then, nil
+}
+
+// rowKind distinguishes fleet rows from node rows.
+type rowKind uint8
+
+const (
+	fleetRows   rowKind = iota // all nodes merged
+	nodeRows                   // one for each node
+	nodeRowKeys                // node rows whose sketches may be omitted, so only fleet rows are read
+)
+
+// retentionCutoffs holds, per tier, the time before which node rows and fleet rows have expired.
+type retentionCutoffs struct{ nodeRows, fleetRows []int64 }
+
+func (h retentionCutoffs) forRowKind(kind rowKind) []int64 {
+	if kind == fleetRows {
+		return h.fleetRows
+	}
+	return h.nodeRows
+}
+
+// atLeast returns the later of h and o for each tier.
+func (h retentionCutoffs) atLeast(o retentionCutoffs) (later retentionCutoffs) {
+	for tier := range h.nodeRows {
+		later.nodeRows = append(later.nodeRows, max(h.nodeRows[tier], o.nodeRows[tier]))
+		later.fleetRows = append(later.fleetRows, max(h.fleetRows[tier], o.fleetRows[tier]))
+	}
+	return later
 }

@@ -215,3 +215,41 @@ func (tx *rowTx) putTotalSummaries(totals []*total) {
 		}
 	}
 }
+
+// restoreRecalled moves the metrics and nodes that a head has recalled out of the archive. The head
+// writes their layout records itself.
+func (tx *rowTx) restoreRecalled(h *head) error {
+	if len(h.recalledNodeGroups) > 0 {
+		groups, err := tx.archive.ResidentGroups()
+		if err != nil {
+			return err
+		}
+
+		for _, number := range h.recalledNodeGroups {
+			groups.Add(number)
+		}
+		tx.archive.PutResidentGroups(groups)
+	}
+	if len(h.recalledMetrics) == 0 {
+		return nil
+	}
+
+	var records []archive.Numbered
+	for _, m := range slices.SortedFunc(slices.Values(h.recalledMetrics), compareMetricNumbers) {
+		stored, err := tx.view.loadArchivedMetric(m.number)
+		if err != nil {
+			return err
+		}
+
+		record := stored.archived
+		records = append(records, archive.Numbered{Number: m.number, Metric: record})
+		tx.writer.Put(rows.TableMetrics, rows.NumberKey(nil, m.number), record.Row.Append(nil))
+		if record.HoldsSeries {
+			tx.view.seriesTable().Put(rows.SeriesKey{Metric: m.number, Node: record.Nodes.From}, record.Row.Counters)
+		}
+	}
+
+	tx.fileState.archive.metricCount -= uint32(len(records))
+	tx.newState.archive = tx.fileState.archive
+	return cmp.Or(tx.archive.Remove(records), tx.writer.Err)
+}

@@ -124,19 +124,6 @@ func (ms *memoryState) findIdle(policy archivePolicy, fileFormat ClusterFormat) 
 	return metrics, groups
 }
 
-// historyPosition is how far an import has come, at a time of the log clock.
-type historyPosition struct {
-	name        string
-	at, clockMs int64
-}
-
-// mayContinue reports whether a running import has not yet moved past a metric. Archiving the metric between
-// two slices, which last up to a day, would cost more than their values.
-func (p historyPosition) mayContinue(m *metric, clockMs int64) bool {
-	isRunning := clockMs-p.clockMs <= time.Minute.Milliseconds()
-	return isRunning && m.family.name == p.name && m.liveness.Live.Overlaps(window.Span{From: p.at, To: p.at + int64(window.Day)})
-}
-
 // oldestTimeOfCurrentSeries returns a time before which the census no longer needs the series that were
 // written in the last hour: their data has expired, or a backfill has moved past it. DB.mu is held.
 func (sm *stateMachine) oldestTimeOfCurrentSeries() int64 {

@@ -2,7 +2,6 @@ package storage
 
 import (
 	"cmp"
-	"fmt"
 	"math"
 	"slices"
 
@@ -127,11 +126,6 @@ func (tx *rowTx) nextBucketStart(tier int, from int64) (int64, bool, error) {
 		return 0, false, fleetScanError(tx.tiers[tier].Width, start, err)
 	}
 	return start, start < window.MaxTime, nil
-}
-
-// fleetScanError returns the error for fleet rows of unknown metrics that could not be read.
-func fleetScanError(w window.Width, from int64, err error) error {
-	return newDamagedError(rows.FleetTable(w), fmt.Sprintf("rows from bucket %v on", w.Bucket(from)), err)
 }
 
 // firstNodeRow returns the first node row at or after from that starts before end.

@@ -17,10 +17,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// metricsPerUnplannedSeries lets a large name gain one series for this many metrics before its totals are
-// planned again. A plan examines the metrics of the last week, so a larger value delays more flushes.
-const metricsPerUnplannedSeries = 256
-
 // totalsPolicy holds the thresholds at which a metric name gets totals. They count label sets that are
 // live together, because only those share rows. Lower thresholds speed up more queries, but each set costs
 // disk space and a merge per delta.
@@ -95,20 +91,6 @@ func (f *flusher) planTotals(
 		}
 	}
 	return changed, nil
-}
-
-// takeTotalsPlanRequests returns the families that await a plan, and clears their requests. DB.mu is held.
-func (c *catalogue) takeTotalsPlanRequests() []*metricFamily {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-
-	families := c.familiesAwaitingTotalsPlan
-	c.familiesAwaitingTotalsPlan = nil
-	for _, f := range families {
-		f.needsTotalsPlan = false
-		f.unplannedSeries = 0
-	}
-	return families
 }
 
 // totalsPlanner decides which totals one metric name should have. Only it changes the family's list of sets,
