@@ -65,6 +65,8 @@ type DB struct {
 	health             *healthMonitor // nil without Options.OnHealthChange
 	unlockUnloadedFile func() error   // releases the lock on the state file while file is nil
 
+	shares shareIndex // a field, so that Shares does not allocate
+
 	flushCounters   flushCounters
 	openViews       readerSet[*view]
 	snapshotReaders readerSet[*snapshotReader]

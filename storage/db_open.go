@@ -159,6 +159,8 @@ func newDBWithoutFile(path string, o Options, open boltfile.OpenFunc) *DB {
 		writeLock: make(chan struct{}, 1), flushRequests: make(chan struct{}, 1),
 		stopSignal: stopSignal{stopped: make(chan struct{})}, stopFlushLoop: make(chan struct{}),
 	}
+	db.shares = shareIndex{&db.mu, &db.stateMachine}
+
 	if db.isDiskLow == nil {
 		db.isDiskLow = func() bool { return false }
 	}

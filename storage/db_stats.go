@@ -217,4 +217,4 @@ func (db *DB) Tracks(metricName, nodeID string) (metric, node, series bool) {
 }
 
 // Shares returns the usage of the cardinality limits by metric name.
-func (db *DB) Shares() share.Index { return shareIndex{&db.mu, &db.stateMachine} }
+func (db *DB) Shares() share.Index { return &db.shares }
