@@ -1,5 +1,5 @@
 // Package imports has only tests. They enforce the allowed direction of imports between the
-// packages of this module.
+// packages of this module, and of uses between the files of package storage.
 package imports
 
 import (
