@@ -131,6 +131,7 @@ var releasedReferences = map[string]string{
 		operating.md performance.md proxies.md querying.md security.md settings.md`,
 	"0.4.0": `explain.md`,
 	"0.5.0": `changes.md histograms.md#values-outside-the-buckets`,
+	"0.6.0": `alerting.md go.md reports.md upgrading.md`,
 }
 
 func TestDocs_ReleasedReferencesResolve(t *testing.T) {
