@@ -40,8 +40,8 @@ Compaction is rarely needed. Free space is reused, and a member compacts its fil
 startup if more than half of it is free.
 
 With --dir, compact works on a stopped member and also compacts its Raft log, which
-cannot be done online. Like "dmt serve", it migrates a directory from an earlier
-release; that release cannot use the directory afterwards.`,
+cannot be done online. Like "dmt serve", it migrates a directory of 0.1.0 or
+0.2.0; that release cannot use the directory afterwards.`,
 		Example: "  dmt compact --all\n  dmt compact --addr 127.0.0.1:7171\n  dmt compact --dir dmt-data",
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return runCompact(cmd.Context(), s, a) },
