@@ -6,6 +6,7 @@ package stacktest
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -116,6 +117,15 @@ func (p *process) kill() {
 	err := p.cmd.Wait()
 	if p.cmd.ProcessState.Exited() {
 		p.t.Errorf("%s has exited by itself: %v", p.name, err)
+	}
+	p.cmd = nil
+}
+
+// stop ends the process with SIGTERM. It fails the test unless the exit code is 0.
+func (p *process) stop() {
+	p.t.Helper()
+	if err := errors.Join(p.cmd.Process.Signal(syscall.SIGTERM), p.cmd.Wait()); err != nil {
+		p.t.Errorf("stop %s: %v", p.name, err)
 	}
 	p.cmd = nil
 }

@@ -86,23 +86,25 @@ func (r rollOuts) encode(at time.Time, h *dto.Histogram, isStale bool, labels []
 }
 
 func (p *process) remoteWrite(body []byte) {
-	waitFor(p.t, "a remote write", func() error {
-		req, err := http.NewRequestWithContext(p.t.Context(), http.MethodPost, "http://"+p.addr+"/api/v1/write", bytes.NewReader(body))
-		if err != nil {
-			return err
-		}
-		req.Header = http.Header{"Content-Type": {"application/x-protobuf"}, "Content-Encoding": {"snappy"}}
+	waitFor(p.t, "a remote write", func() error { return p.tryRemoteWrite(body) })
+}
 
-		res, err := http.DefaultClient.Do(req)
-		if err != nil {
-			return err
-		}
-		res.Body.Close()
-		if res.StatusCode != http.StatusNoContent {
-			return fmt.Errorf("%s responds with %s", p.name, res.Status)
-		}
-		return nil
-	})
+func (p *process) tryRemoteWrite(body []byte) error {
+	req, err := http.NewRequestWithContext(p.t.Context(), http.MethodPost, "http://"+p.addr+"/api/v1/write", bytes.NewReader(body))
+	if err != nil {
+		return err
+	}
+	req.Header = http.Header{"Content-Type": {"application/x-protobuf"}, "Content-Encoding": {"snappy"}}
+
+	res, err := http.DefaultClient.Do(req)
+	if err != nil {
+		return err
+	}
+	res.Body.Close()
+	if res.StatusCode != http.StatusNoContent {
+		return fmt.Errorf("%s responds with %s", p.name, res.Status)
+	}
+	return nil
 }
 
 func startPrometheusWith(t testing.TB, r rollOuts) prometheus {

@@ -27,11 +27,16 @@ type cluster struct {
 
 func startCluster(t testing.TB, flags ...string) *cluster {
 	t.Helper()
+	return startClusterOf(t, "dmt", flags...)
+}
+
+func startClusterOf(t testing.TB, binary string, flags ...string) *cluster {
+	t.Helper()
 	c, addrs := &cluster{t: t}, freeAddrs(t, 3)
 	for i, addr := range addrs {
 		id := fmt.Sprint("dmt", i)
 		args := []string{
-			"dmt", "serve", "--id", id, "--addr", addr,
+			binary, "serve", "--id", id, "--addr", addr,
 			"--bootstrap-expect", "3", "--join", strings.Join(addrs, ","), "--min-free-disk", "0",
 			"--max-round-trip", "250ms", // avoids needless elections on a busy machine
 		}

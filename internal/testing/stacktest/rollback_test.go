@@ -1,0 +1,242 @@
+//go:build stack && linux
+
+package stacktest
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"net/http"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	promclient "github.com/prometheus/client_golang/prometheus"
+	dto "github.com/prometheus/client_model/go"
+
+	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite/writetest"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+var previousFlag = flag.String("dmt.previous", "", "in TestRollback: absolute path of the binary of the previous release")
+
+// Three members of the previous release are upgraded and rolled back one at a time, under writes
+// and without --hold-upgrade. Each release then restores a backup of the other.
+func TestRollback_KeepsEveryValue(t *testing.T) {
+	previous, current := *previousFlag, "dmt"
+	if previous == "" {
+		t.Skip("needs -dmt.previous")
+	}
+
+	// The history has enough label sets for the archive.
+	history := rollOuts{name: "imported", days: 2, histograms: 600, scrapes: 3, interval: time.Minute, isClassic: true}
+	source := startPrometheusWith(t, history)
+
+	r := &rollback{
+		cluster: startClusterOf(t, previous),
+		want:    make(map[string]uint64),
+		scraped: promclient.NewHistogram(promclient.HistogramOpts{Name: "scraped", Buckets: promclient.DefBuckets, NativeHistogramBucketFactor: 1.1}),
+	}
+	r.waitForLeader(1)
+	r.replaceMembers(previous, current)
+
+	leader, _ := r.waitForLeader(1)
+	if out, err := history.importCommand(source.process, leader).CombinedOutput(); err != nil {
+		t.Fatalf("import: %v\n%s", err, out)
+	}
+	r.want[history.name] = history.values()
+	r.checkRestore(current, previous)
+
+	r.replaceMembers(current, previous)
+	r.checkRestore(previous, current)
+
+	for _, m := range r.members {
+		m.stop()
+		r.run(previous, "verify", "--dir", filepath.Join(m.dir, "dmt-data"))
+	}
+}
+
+// rollback is a cluster whose members change their release.
+type rollback struct {
+	*cluster
+	want    map[string]uint64 // number of values by metric name
+	scraped promclient.Histogram
+}
+
+// replaceMembers moves all members from one binary to another. At each mix of releases, both
+// lead once.
+func (r *rollback) replaceMembers(from, to string) {
+	stopWriters := r.startWriters()
+	defer stopWriters()
+
+	for i, m := range r.members {
+		r.lead(m, to)
+
+		// After a kill, the other release replays the log, which ends with a delete.
+		if i == 1 {
+			m.stop()
+		} else {
+			m.kill()
+		}
+		spool := r.fillSpool(from, m.addr)
+
+		m.args[0] = to
+		m.start()
+		m.callUntilOK(http.MethodGet, "/readyz", "")
+		r.run(to, "agent", "--metric", "spooled", "--spool", spool, "--addr", m.addr)
+
+		r.lead(m, from)
+		r.run(to, "verify", "--addr", m.addr)
+	}
+
+	stopWriters()
+	r.checkCounts(r.members...)
+}
+
+// lead makes m the leader, and adds and deletes values there with the commands of binary.
+func (r *rollback) lead(m *process, binary string) {
+	waitFor(r.t, "the leadership of "+m.name, func() error {
+		r.waitForLeader(1)
+		return exec.CommandContext(r.t.Context(), binary, "transfer", m.name, "--addr", m.addr).Run()
+	})
+	time.Sleep(3 * time.Second) // lets several scrapes reach this leader
+
+	r.run(binary, "add", "added", "1", "2", "--node", "kept", "--addr", m.addr)
+	r.run(binary, "add", "added", "3", "--node", "deleted", "--addr", m.addr)
+	r.run(binary, "delete", "added", "--node", "deleted", "--yes", "--addr", m.addr)
+	r.want["added"] += 2
+}
+
+// fillSpool returns the spool of an agent that could not reach a stopped member.
+func (r *rollback) fillSpool(binary, stoppedAddr string) string {
+	dir := r.t.TempDir()
+	agent := exec.CommandContext(r.t.Context(), binary, "agent", "--metric", "spooled", "--spool", dir, "--addr", stoppedAddr, "--timeout", "1s")
+	agent.Stdin = strings.NewReader("5\n6\n7\n")
+	_ = agent.Run() // it reports the unsent values, and checkCounts finds any that are lost
+
+	r.want["spooled"] += 3
+	return dir
+}
+
+// startWriters sends values with the Go client and by remote write. The returned function is
+// idempotent. It waits for the last acknowledgements, and adds the values to r.want.
+func (r *rollback) startWriters() (stop func()) {
+	ctx, cancel := context.WithCancel(r.t.Context())
+	var writers sync.WaitGroup
+	var recorded, scraped uint64
+
+	writers.Go(func() {
+		recorder := r.client.Recorder("web-1", client.RecorderOptions{})
+		for ctx.Err() == nil {
+			recorder.AddInt("recorded", int64(recorded))
+			recorded++
+
+			flushCtx, cancel := context.WithTimeout(r.t.Context(), waitTimeout)
+			err := r.client.Flush(flushCtx)
+			cancel()
+			if err != nil {
+				r.t.Errorf("Flush: %v", err)
+				return
+			}
+			time.Sleep(20 * time.Millisecond)
+		}
+	})
+	writers.Go(func() {
+		for ctx.Err() == nil {
+			var err error
+			if scraped, err = r.sendScrape(); err != nil {
+				r.t.Errorf("remote write: %v", err)
+				return
+			}
+			for v := range valuesPerScrape {
+				r.scraped.Observe(float64(v))
+			}
+			time.Sleep(time.Second)
+		}
+	})
+
+	return sync.OnceFunc(func() {
+		cancel()
+		writers.Wait()
+		r.want["recorded"] += recorded
+		r.want["native"], r.want["classic"] = scraped, scraped
+	})
+}
+
+// sendScrape sends r.scraped in both forms to the first member that accepts it, and returns its count.
+func (r *rollback) sendScrape() (count uint64, err error) {
+	var m dto.Metric
+	if err := r.scraped.Write(&m); err != nil {
+		return 0, err
+	}
+
+	now := time.Now()
+	series := writetest.Classic("classic", now, m.Histogram, "instance", "web-1")
+	series = append(series, writetest.Histogram(writetest.Labels("__name__", "native", "instance", "web-1"), now, m.Histogram))
+
+	for attempt := 0; time.Since(now) < waitTimeout; attempt++ {
+		if err = r.members[attempt%len(r.members)].tryRemoteWrite(writetest.Compressed(series...)); err == nil {
+			break
+		}
+		time.Sleep(pollInterval)
+	}
+	return m.Histogram.GetSampleCount(), err
+}
+
+// checkRestore takes a backup with the binary that the cluster runs, and restores and serves it with
+// the other. A member of the first then joins, which needs a snapshot.
+func (r *rollback) checkRestore(running, other string) {
+	backup, dir := filepath.Join(r.t.TempDir(), "backup.db"), r.t.TempDir()
+	r.run(running, "backup", backup, "--addr", r.members[0].addr)
+	r.run(other, "restore", backup, "--dir", dir, "--new-cluster")
+
+	addrs := freeAddrs(r.t, 2)
+	serve := func(name, binary, addr string, flags ...string) *process {
+		args := []string{binary, "serve", "--addr", addr, "--min-free-disk", "0", "--max-round-trip", "250ms"}
+		p := startProcess(r.t, name, addr, slices.Concat(args, flags)...)
+		p.callUntilOK(http.MethodGet, "/readyz", "")
+		return p
+	}
+	restored := serve("restored", other, addrs[0], "--dir", dir)
+	defer restored.kill()
+	joined := serve("joined", running, addrs[1], "--id", "joined", "--join", restored.addr)
+	defer joined.kill()
+
+	r.checkCounts(restored, joined)
+	r.run(other, "verify", "--addr", restored.addr)
+}
+
+// checkCounts waits until each member's own state has exactly the expected values.
+func (r *rollback) checkCounts(members ...*process) {
+	for _, m := range members {
+		c, err := client.New([]string{m.addr}, client.Options{NoDiscovery: true})
+		if err != nil {
+			r.t.Fatal(err)
+		}
+
+		for name, want := range r.want {
+			waitFor(r.t, "the count of "+name+" at "+m.name, func() error {
+				answer, err := c.Query(r.t.Context(), window.Query{Metric: window.Metric(name + "{*}"), Read: window.Stale})
+				if err == nil && answer.Count() != want {
+					return fmt.Errorf("%d values, want %d", answer.Count(), want)
+				}
+				return err
+			})
+		}
+		c.Close(r.t.Context())
+		r.t.Logf("%s runs %s and has %v", m.name, m.args[0], r.want)
+	}
+}
+
+// run runs a command, which must succeed.
+func (r *rollback) run(binary string, args ...string) {
+	r.t.Helper()
+	if out, err := exec.CommandContext(r.t.Context(), binary, args...).CombinedOutput(); err != nil {
+		r.t.Fatalf("%s %s: %v\n%s", binary, strings.Join(args, " "), err, out)
+	}
+}
