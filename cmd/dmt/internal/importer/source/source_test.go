@@ -100,6 +100,26 @@ func TestSource_ReadsOnlyTheSpan(t *testing.T) {
 	}
 }
 
+func TestSource_EscapesLabelNamesForVictoriaMetrics(t *testing.T) {
+	queries := make(chan string, 2)
+	s, err := openFake(t, "/api/v1/export", func(_ http.ResponseWriter, r *http.Request) { queries <- r.FormValue("match[]") })
+	if err != nil {
+		t.Fatal(err)
+	}
+	<-queries // the probe
+
+	selector := Selector{
+		labels.MustNewMatcher(labels.MatchEqual, "k8s.pod_Name", `"a"`),
+		labels.MustNewMatcher(labels.MatchNotRegexp, `1é,"`, `\d`),
+	}
+	if err := s.Read(t.Context(), []Selector{selector}, window.Span{From: 1, To: 2}, describeTo(io.Discard)); err != nil {
+		t.Fatal(err)
+	}
+	if got, want := <-queries, `{k8s\.pod_Name="\"a\"",\1\é\,\"!~"\\d"}`; got != want {
+		t.Errorf("Read sends %s, want %s", got, want)
+	}
+}
+
 func TestOpen_RefusesOtherServers(t *testing.T) {
 	for want, respond := range map[string]http.HandlerFunc{
 		"path prefix in the URL":     http.NotFound,

@@ -34,13 +34,26 @@ func (s *Source) export(ctx context.Context, selectors []Selector, span window.S
 		"deny_partial_response": {"1"},
 	}
 	for _, selector := range selectors {
-		form.Add("match[]", "{"+strings.Join(lists.Map(selector, (*labels.Matcher).String), ",")+"}")
+		form.Add("match[]", "{"+strings.Join(lists.Map(selector, formatMatcher), ",")+"}")
 	}
 
 	header := http.Header{"Content-Type": {"application/x-www-form-urlencoded"}}
 	return s.client.Stream(ctx, "export", header, []byte(form.Encode()), func(_ string, r io.Reader) error {
 		return decodeExport(r, visit)
 	})
+}
+
+// formatMatcher escapes a label name with backslashes, because older releases reject the quoted names of PromQL.
+func formatMatcher(m *labels.Matcher) string {
+	var name strings.Builder
+	for i, r := range m.Name {
+		isPlain := r == '_' || 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || i > 0 && '0' <= r && r <= '9'
+		if !isPlain {
+			name.WriteByte('\\')
+		}
+		name.WriteRune(r)
+	}
+	return name.String() + m.Type.String() + strconv.Quote(m.Value)
 }
 
 func decodeExport(r io.Reader, visit func(Series) error) error {
