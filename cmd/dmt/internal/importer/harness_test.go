@@ -1,6 +1,7 @@
 package importer
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -135,7 +136,7 @@ type countingCluster struct {
 func (c *countingCluster) PlanImport(context.Context, *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error) {
 	c.plan.NodeLabel = remotewrite.DefaultNodeLabel
 	c.plan.ReplicaLabels = remotewrite.DefaultReplicaLabels()
-	c.plan.BaseWidthS = 10
+	c.plan.BaseWidthS = cmp.Or(c.plan.BaseWidthS, 10)
 	return &c.plan, nil
 }
 
@@ -153,7 +154,12 @@ func (c *countingCluster) Import(ctx context.Context, r *dmtv1.ImportRequest) (*
 		c.filledTo = make(map[string]int64)
 	}
 
-	s := replay.NewSlice(decoded.Points, window.Span{From: r.From, To: r.To}, 10)
+	span, base := window.Span{From: r.From, To: r.To}, window.Width(c.plan.BaseWidthS)
+	if !span.Aligned(base) {
+		return nil, fmt.Errorf("%v splits a bucket of %v", span, base)
+	}
+
+	s := replay.NewSlice(decoded.Points, span, base)
 	err = s.Replay(ctx, time.Now(), decoded.Report.Outcomes())
 	res := new(dmtv1.ImportResponse)
 	for _, series := range s.Series {

@@ -127,7 +127,7 @@ func (n *nameImport) run(ctx context.Context, onProgress func(share float64)) er
 
 	seconds, longest := firstSliceSeconds, maxSliceSeconds
 	for to := span.To; to > span.From; {
-		s := newSlice(n.histogram, window.Span{From: max(span.From, n.base.Floor(replay.Alignment.Floor(to-seconds))), To: to}, &n.identifier)
+		s := newSlice(n.histogram, window.Span{From: max(span.From, floorToCut(to-seconds, n.base)), To: to}, &n.identifier)
 		limitBytes := n.sliceBytes
 		if seconds == minSliceSeconds {
 			limitBytes = math.MaxInt
@@ -161,6 +161,9 @@ func (n *nameImport) run(ctx context.Context, onProgress func(share float64)) er
 	onProgress(1)
 	return nil
 }
+
+// floorToCut rounds a time down to one at which a request should begin. The base width need not divide the alignment.
+func floorToCut(t int64, base window.Width) int64 { return base.Floor(replay.Alignment.Floor(t)) }
 
 func isSourceTimeout(err error) bool {
 	e, ok := errors.AsType[*upstream.Error](err)

@@ -178,6 +178,18 @@ func TestRun_ShortensSlicesThatAreSlowOrLarge(t *testing.T) {
 	}
 }
 
+func TestRun_CutsLargeNodesAtWholeBuckets(t *testing.T) {
+	from := new(fakeSource)
+	from.addSteady("x", 0, 24*hour, "instance", "a")
+
+	for _, baseSeconds := range []int64{45, 900, 3600} {
+		o := optionsFor(t, from)
+		o.Cluster = &countingCluster{plan: dmtv1.PlanImportResponse{BaseWidthS: baseSeconds}}
+		o.requestWeight = 1
+		wantResult(t, o, "x 86400")
+	}
+}
+
 func TestBatcher_KeepsLargeNodesWithinTheLimits(t *testing.T) {
 	testenv.Long(t)
 	f := func(streams, points int) (sent int64, _ error) {

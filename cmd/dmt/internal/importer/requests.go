@@ -7,7 +7,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/importer/wire"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/replay"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -75,7 +74,7 @@ func (b *batcher) sendAlone(ctx context.Context, tracks []track, span window.Spa
 	cut, weight := cutTracks(tracks, span, leadIn)
 
 	// Each part repeats the margins, so it should be several times their size.
-	middle := replay.Alignment.Floor((span.From + span.To) / 2)
+	middle := floorToCut((span.From+span.To)/2, b.base)
 	if middle <= span.From && weight > maxRequestWeight {
 		middle = b.base.Floor((span.From + span.To) / 2)
 	}
