@@ -87,6 +87,18 @@ func TestRun_LooksBackAcrossOutages(t *testing.T) {
 	wantResult(t, optionsFor(t, from), "series 86401", "target 86340")
 }
 
+func TestRun_LooksBackInAllReplicas(t *testing.T) {
+	from := new(fakeSource)
+	from.addSteady("x", minute, hour, "instance", "a", "code", "200", "prometheus_replica", "old")
+	from.addSteady("x", hour+5*minute, 3*hour, "instance", "a", "code", "200", "prometheus_replica", "new")
+	from.addClassic("x", 30*minute, 50, "instance", "a", "code", "500", "prometheus_replica", "old")
+	from.addClassic("x", 150*minute, 51, "instance", "a", "code", "500", "prometheus_replica", "new")
+
+	o := optionsFor(t, from)
+	o.Span = spanOf(2*hour, 3*hour)
+	wantResult(t, o, "x 3601")
+}
+
 func TestRun_CountsReplicasAndFormsOnce(t *testing.T) {
 	from := new(fakeSource)
 	from.addSteady("replicas", minute, hour, "instance", "a", "prometheus_replica", "a")

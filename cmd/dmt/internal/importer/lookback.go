@@ -65,6 +65,11 @@ func (s *slice) selectStreams(includesFallen bool) (selectors []source.Selector)
 		}
 	}
 
+	// The previous point may be that of another replica.
+	isStreamLabel := func(name string) bool {
+		return name != nameLabel && !slices.Contains(s.identifier.Options.ReplicaLabels, name)
+	}
+
 	names := s.matchSeriesNames()
 	isListed := make(map[uint64]bool)
 	var targets []*stream
@@ -75,7 +80,7 @@ func (s *slice) selectStreams(includesFallen bool) (selectors []source.Selector)
 		switch sender := st.Stream.Sender.ID; {
 		case !begins && !hasFallen:
 		case hasLeadIn[sender] && !hasFallen:
-			selectors = append(selectors, selectAll([]*stream{st}, names, func(name string) bool { return name != nameLabel }))
+			selectors = append(selectors, selectAll([]*stream{st}, names, isStreamLabel))
 		case !isListed[sender]:
 			isListed[sender] = true
 			targets = append(targets, st)
