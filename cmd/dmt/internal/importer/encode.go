@@ -2,6 +2,7 @@ package importer
 
 import (
 	"math"
+	"slices"
 
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
@@ -53,6 +54,11 @@ func encodeNative(s *source.Sample) point {
 	m = appendSpans(m, 11, h.PositiveSpans).Doubles(13, h.PositiveBuckets)
 	m = m.Varint(14, uint64(h.CounterResetHint)).Doubles(16, h.CustomValues)
 	return point{s.AtMs, m, len(h.NegativeBuckets) + len(h.PositiveBuckets) + len(h.CustomValues)}
+}
+
+// withTime returns a copy of a scrape at another time. In protobuf, the last value of a field wins.
+func (p point) withTime(atMs int64) point {
+	return point{atMs, wire.Message(slices.Clone(p.encoded)).Varint(15, uint64(atMs)), p.buckets}
 }
 
 func appendSpans(m wire.Message, field protowire.Number, spans []histogram.Span) wire.Message {

@@ -224,7 +224,7 @@ func (n *nameImport) store(ctx context.Context, s *slice, onProgress func(share 
 	}
 
 	b := batcher{span: s.span, base: n.base, targetWeight: n.requestWeight, send: n.send}
-	d := decoder{skip: func(reason outcome.Reason, atMs int64) {
+	d := decoder{fromMs: s.span.From * 1000, skip: func(reason outcome.Reason, atMs int64) {
 		if s.span.Contains((atMs - 1) / 1000) {
 			n.result.skip(reason, 1)
 		}

@@ -116,6 +116,19 @@ func TestRun_CountsReplicasAndFormsOnce(t *testing.T) {
 	wantResult(t, o, "forms 10740", "replicas 10740 superseded")
 }
 
+func TestRun_CountsNoOldTotalAfterAnIncompleteLeadIn(t *testing.T) {
+	from := new(fakeSource)
+	from.addSteady("x", minute, 3*hour, "instance", "a", "code", "200")
+	from.addClassic("x", 30*minute, 50, "instance", "a", "code", "500")
+	from.add("x_bucket", 2*hour, 50, nil, "instance", "a", "code", "500", "le", "2")
+	from.addClassic("x", 2*hour+minute, 50, "instance", "a", "code", "500")
+	from.addClassic("x", 2*hour+2*minute, 51, "instance", "a", "code", "500")
+
+	o := optionsFor(t, from)
+	o.Span = spanOf(0, 3*hour)
+	wantResult(t, o, fmt.Sprint("x ", 10740+51, " incomplete"))
+}
+
 func TestRun_FindsHistogramsAndNamesWhatItSkips(t *testing.T) {
 	from := &fakeSource{types: map[string][]string{"declared": {"gaugehistogram"}}}
 	for _, at := range []time.Duration{minute, 2 * minute} {

@@ -38,6 +38,7 @@ func (t *track) indexAfter(ms int64) int {
 
 // decoder turns the chunks of streams into tracks.
 type decoder struct {
+	fromMs  int64                                   // start of the slice
 	skip    func(reason outcome.Reason, atMs int64) // receives each scrape that is left out
 	columns [][]source.Sample                       // reused
 }
@@ -49,6 +50,7 @@ type decoder struct {
 func (d *decoder) decodeNode(streams []*stream) (tracks []track, _ error) {
 	slices.SortStableFunc(streams, func(a, b *stream) int { return cmp.Compare(a.Replica, b.Replica) })
 	replicas := make(map[metricstream.Key][]track)
+	var keys []metricstream.Key
 	for _, st := range streams {
 		points, err := d.decodeStream(st)
 		if err != nil {
@@ -74,10 +76,34 @@ func (d *decoder) decodeNode(streams []*stream) (tracks []track, _ error) {
 			return true
 		})
 
-		tracks = append(tracks, track{st, points})
+		if preferred == nil {
+			keys = append(keys, st.Stream.Key)
+		}
 		replicas[st.Stream.Key] = append(preferred, track{st, points})
 	}
+
+	for _, key := range keys {
+		d.ensureLeadIn(replicas[key])
+		tracks = append(tracks, replicas[key]...)
+	}
 	return tracks, nil
+}
+
+// ensureLeadIn repeats the first point of a histogram before the slice, if all its earlier scrapes were discarded.
+// The rules would otherwise take the histogram for new, and count its old total again.
+func (d *decoder) ensureLeadIn(replicas []track) {
+	var earliest *track
+	isOld := false
+	for i, t := range replicas {
+		isOld = isOld || t.firstMs <= d.fromMs
+		if len(t.points) > 0 && (earliest == nil || t.points[0].atMs < earliest.points[0].atMs) {
+			earliest = &replicas[i]
+		}
+	}
+
+	if isOld && earliest != nil && earliest.points[0].atMs > d.fromMs {
+		earliest.points = slices.Insert(earliest.points, 0, earliest.points[0].withTime(d.fromMs))
+	}
 }
 
 func hasScrapeNear(tracks []track, ms int64) bool {
