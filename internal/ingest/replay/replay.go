@@ -1,5 +1,5 @@
-// Package replay computes what remote write would have stored for a slice of past scrapes. It applies the
-// rules of package stream to checkpoints that last for one call. See DESIGN.md.
+// Package replay computes the values and liveness reports that remote write would have stored for a slice of
+// past scrapes. It applies the rules of package stream to checkpoints that last for one call. See DESIGN.md.
 //
 // The package uses no clock, disk or network.
 package replay

@@ -1716,7 +1716,7 @@ type ImportResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// If set, the reason why nothing was done. Send the request again shortly.
 	Busy string `protobuf:"bytes,1,opt,name=busy,proto3" json:"busy,omitempty"`
-	// What was stored, or would be in a dry run.
+	// The numbers of stored points and values. In a dry run, they are forecasts.
 	Points uint64 `protobuf:"varint,2,opt,name=points,proto3" json:"points,omitempty"`
 	Values uint64 `protobuf:"varint,3,opt,name=values,proto3" json:"values,omitempty"`
 	// In a dry run, the estimated growth of one member's state file.
@@ -1900,7 +1900,7 @@ func (*ImportLoadRequest) Descriptor() ([]byte, []int) {
 type ImportLoadResponse struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	AppliedIndex uint64                 `protobuf:"varint,1,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
-	// The member must first flush or archive what it has.
+	// The member must first flush its head, or archive past label sets.
 	Busy bool `protobuf:"varint,2,opt,name=busy,proto3" json:"busy,omitempty"`
 	// Imported label sets can leave the member's memory.
 	Archives      bool `protobuf:"varint,3,opt,name=archives,proto3" json:"archives,omitempty"`
