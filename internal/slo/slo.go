@@ -15,6 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
+	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -84,15 +85,7 @@ func narrow(selector window.Metric, conditions ...string) (window.Metric, bool) 
 		return selector, false
 	}
 
-	var text strings.Builder
-	for _, c := range sel.Conditions() {
-		text.WriteString(c.String() + ",")
-	}
-	for _, c := range conditions {
-		text.WriteString(c + ",")
-	}
-
-	sel, err = window.ParseSelector(sel.Name() + "{" + text.String() + "*}")
+	sel, err = match.OpenSelector(sel.Name(), sel.Conditions(), conditions...)
 	if err != nil {
 		return selector, false
 	}

@@ -70,3 +70,18 @@ func FromSelector(c window.Condition) Condition {
 	converted.Negated = op[0] == '!'
 	return converted
 }
+
+// OpenSelector returns a selector such as name{job="a",*}, which allows further labels. It has the given conditions,
+// and more in the syntax of a selector. Empty texts are left out. Errors are those of window.ParseSelector.
+func OpenSelector(name string, conditions []window.Condition, more ...string) (window.Selector, error) {
+	var list strings.Builder
+	for _, c := range conditions {
+		list.WriteString(c.String() + ",")
+	}
+	for _, text := range more {
+		if text != "" {
+			list.WriteString(text + ",")
+		}
+	}
+	return window.ParseSelector(name + "{" + list.String() + "*}")
+}

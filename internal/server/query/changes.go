@@ -13,6 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/query/failure"
+	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
@@ -187,7 +188,7 @@ func listSelectors(ctx context.Context, source Source, q window.ChangesQuery, sp
 		}
 
 		for name := range names {
-			selector, err := newSelector(name, conditions)
+			selector, err := match.OpenSelector(name, conditions)
 			if err != nil {
 				return nil, err
 			}
@@ -216,15 +217,6 @@ func sizeOfConditions(conditions []window.Condition) (sizeBytes int) {
 // awaitOnlyMatches returns a context in which a listing of all names waits only for the deletes of the matches.
 func awaitOnlyMatches(ctx context.Context, names window.NodeMatcher) context.Context {
 	return removalwait.OnlyIf(ctx, func(n removalwait.Name) bool { return names.Match(n.Name) })
-}
-
-// newSelector selects the metrics of a name that meet some conditions, and have some labels.
-func newSelector(name string, conditions []window.Condition, labels ...window.Label) (window.Selector, error) {
-	parts := lists.Map(conditions, window.Condition.String)
-	if len(labels) > 0 {
-		parts = append(parts, display.Labels(labels))
-	}
-	return window.ParseSelector(name + "{" + strings.Join(append(parts, "*"), ",") + "}")
 }
 
 func labelConditions(conditions []window.Condition) []storage.LabelCondition {

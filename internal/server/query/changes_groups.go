@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -56,7 +57,7 @@ func (e examiner) examineAll(ctx context.Context, selectors []window.Selector) (
 }
 
 func narrowSelector(selector window.Selector, labels ...window.Label) (window.Selector, error) {
-	return newSelector(selector.Name(), selector.Conditions(), labels...)
+	return match.OpenSelector(selector.Name(), selector.Conditions(), display.Labels(labels))
 }
 
 // examineOrSkip examines a selector. It turns an error that concerns no other metric into a warning.

@@ -75,10 +75,7 @@ func wildcardSelector(name string, conditions []labelConditionWithText, labels .
 	for _, c := range conditions {
 		texts = append(texts, c.text)
 	}
-	if len(labels) > 0 {
-		texts = append(texts, display.Labels(labels))
-	}
-	sel, err := window.ParseSelector(name + "{" + strings.Join(append(texts, "*"), ",") + "}")
+	sel, err := match.OpenSelector(name, nil, append(texts, display.Labels(labels))...)
 	if err != nil {
 		return ""
 	}
