@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
-	"github.com/distributed-median-tracker/dmt/internal/query/liveneed"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -537,31 +536,8 @@ func (l *listingEvaluator) findFirstValue() (int64, error) {
 	return first, err
 }
 
-func newLiveSeriesGrouper(ctx context.Context, f Filter, groupBy []string, byNode bool, maxGroups int) liveSeriesGrouper {
-	g := liveSeriesGrouper{
-		groupBy: groupBy, byNode: byNode, maxGroups: maxGroups,
-		labelSetIndexByValues: make(map[string]uint32), groupIndexByLabelsAndNode: make(map[uint64]int),
-	}
-	if f.PendingSince == 0 { // otherwise a series may be live beyond its recorded bounds
-		g.need = liveneed.From(ctx)
-	}
-	return g
-}
-
 // selectsNode reports whether the filter selects a node of recentSeriesIndex, which may be newer than
 // the snapshot.
 func (l *familyLister) selectsNode(node uint32) bool {
 	return node < l.nodes.Len() && (l.filter.Node == nil || l.filter.Node(l.nodes.ID(node)))
-}
-
-// newListingEvaluator returns an evaluator that skips the omitted names.
-func newListingEvaluator(ctx context.Context, v *view, f Filter, limits queryLimits, omitted []string) *listingEvaluator {
-	if f.Span.IsAll() {
-		f.Span = allTime
-	}
-	var onNode nodeConditions
-	if f.Labels, onNode = splitConditions(f.Labels, f.Node); onNode != nil {
-		f.Node = onNode.match
-	}
-	return &listingEvaluator{scanner: newScanner(ctx, v, limits.withoutRowLimit()), filter: f, metricVisibility: metricVisibilityOf(ctx).withoutNames(omitted)}
 }

@@ -2,6 +2,7 @@ package storage
 
 import (
 	"cmp"
+	"context"
 	"slices"
 	"sort"
 	"strings"
@@ -105,6 +106,18 @@ type listingEvaluator struct {
 	quarantineRuleIndex *quarantineRuleIndex // nil until first use
 
 	textBytes int // of the listed entries that may be in memory only for the listing
+}
+
+// newListingEvaluator returns an evaluator that skips the omitted names.
+func newListingEvaluator(ctx context.Context, v *view, f Filter, limits queryLimits, omitted []string) *listingEvaluator {
+	if f.Span.IsAll() {
+		f.Span = allTime
+	}
+	var onNode nodeConditions
+	if f.Labels, onNode = splitConditions(f.Labels, f.Node); onNode != nil {
+		f.Node = onNode.match
+	}
+	return &listingEvaluator{scanner: newScanner(ctx, v, limits.withoutRowLimit()), filter: f, metricVisibility: metricVisibilityOf(ctx).withoutNames(omitted)}
 }
 
 // needEntries declares the memory for a listing of n entries.

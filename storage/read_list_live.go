@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"context"
 	"fmt"
 	"slices"
 
@@ -184,6 +185,17 @@ type liveSeriesGrouper struct {
 	groupIndexByLabelsAndNode map[uint64]int // used if byNode is set; the key is label set index << 32 | node number
 
 	spanCount, labelBytes int // of all groups
+}
+
+func newLiveSeriesGrouper(ctx context.Context, f Filter, groupBy []string, byNode bool, maxGroups int) liveSeriesGrouper {
+	g := liveSeriesGrouper{
+		groupBy: groupBy, byNode: byNode, maxGroups: maxGroups,
+		labelSetIndexByValues: make(map[string]uint32), groupIndexByLabelsAndNode: make(map[uint64]int),
+	}
+	if f.PendingSince == 0 { // otherwise a series may be live beyond its recorded bounds
+		g.need = liveneed.From(ctx)
+	}
+	return g
 }
 
 // addSelected adds the series that a filter selects.

@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"context"
 	"math"
 	"slices"
 
@@ -10,59 +9,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// evaluateAll leaves all results of the query in the evaluator.
-func (r *queryRun) evaluateAll() error {
-	if presence := newPresenceRun(r); presence != nil {
-		return presence.evaluate()
-	}
-
-	err := r.evaluate(math.MaxInt, func() error { return nil })
-	return r.evaluator.AdviseOnSteps(err, r.plan.countSeries(), r.plan.span)
-}
-
-// outlierFinder implements DB.Outliers.
-type outlierFinder struct {
-	collected *evaluate.Outliers
-	units     []string
-}
-
-// collect reads the sketch of each node.
-func (f *outlierFinder) collect(r *queryRun) error {
-	f.collected = r.evaluator.NewOutliers()
-	for _, g := range r.plan.groups {
-		f.units = g.units // there is only one group
-		for nodes := range slices.Chunk(g.nodes, maxNodesPerScan(r.plan.passes)) {
-			f.collected.SetNodes(r.scanner.idsOf(nodes))
-			if err := runPasses(r.scanner.newSketchScan(g.metrics, nodeRows, nodes), f.collected, r.plan.passes...); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-// rank returns the outliers, with the metadata of the query that collected them. It needs no open view.
-func (f *outlierFinder) rank(q window.OutliersQuery, a window.Answer) (window.Outliers, error) {
-	o, err := f.collected.Rank(q)
-	o.Metric, o.Asked, o.Span, o.Read = a.Metric, a.Asked, a.Span, a.Read
-	o.AppliedIndex, o.BucketsMerged, o.Units = a.AppliedIndex, a.BucketsMerged, a.Units
-	o.ExpiredBefore = a.ExpiredBefore
-	if o.Nodes > 0 {
-		o.AllUnits = f.units
-	}
-	return o, err
-}
-
-func newPlanner(ctx context.Context, v *view, req queryRequest, matcher window.NodeMatcher, limits queryLimits) (*planner, error) {
-	if req.blocks != nil {
-		req.blocks.shared.PassTo(v.rowReader)
-	}
-
-	nodes, err := newNodeFilter(v, matcher, req.nodeConditions)
-	if err != nil {
-		return nil, err
-	}
-	return &planner{queryRequest: req, scanner: newScanner(ctx, v, limits), probe: newScanner(ctx, v, limits), nodeFilter: nodes}, nil
+// queryRun connects the three parts of a query: it scans the rows of a plan into an evaluator.
+type queryRun struct {
+	plan           *queryPlan
+	scanner, probe *scanner   // as in planner
+	days           *dayReader // may be nil
+	nodeFilter     *nodeFilter
+	evaluator      *evaluate.Evaluator
+	coverage       evaluate.Coverage
+	completeness   *window.Completeness
+	absence        *federation.Absence // replaces completeness in QueryPartials
+	warnings       []string
 }
 
 // beginRun plans the request. The caller must close the evaluator of the result.
@@ -82,17 +39,14 @@ func (p *planner) beginRun(batching queryBatching, days dayMergePolicy) (*queryR
 	return r, nil
 }
 
-// queryRun connects the three parts of a query: it scans the rows of a plan into an evaluator.
-type queryRun struct {
-	plan           *queryPlan
-	scanner, probe *scanner   // as in planner
-	days           *dayReader // may be nil
-	nodeFilter     *nodeFilter
-	evaluator      *evaluate.Evaluator
-	coverage       evaluate.Coverage
-	completeness   *window.Completeness
-	absence        *federation.Absence // replaces completeness in QueryPartials
-	warnings       []string
+// evaluateAll leaves all results of the query in the evaluator.
+func (r *queryRun) evaluateAll() error {
+	if presence := newPresenceRun(r); presence != nil {
+		return presence.evaluate()
+	}
+
+	err := r.evaluate(math.MaxInt, func() error { return nil })
+	return r.evaluator.AdviseOnSteps(err, r.plan.countSeries(), r.plan.span)
 }
 
 // evaluate computes the results of all groups, as evaluateGroup does.

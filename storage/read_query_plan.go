@@ -2,6 +2,7 @@ package storage
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -118,6 +119,18 @@ type planner struct {
 	nodeFilter    *nodeFilter
 	fallbackNodes []uint32 // the selected nodes of any metric, which all groups share beyond that limit
 	planBytes     int
+}
+
+func newPlanner(ctx context.Context, v *view, req queryRequest, matcher window.NodeMatcher, limits queryLimits) (*planner, error) {
+	if req.blocks != nil {
+		req.blocks.shared.PassTo(v.rowReader)
+	}
+
+	nodes, err := newNodeFilter(v, matcher, req.nodeConditions)
+	if err != nil {
+		return nil, err
+	}
+	return &planner{queryRequest: req, scanner: newScanner(ctx, v, limits), probe: newScanner(ctx, v, limits), nodeFilter: nodes}, nil
 }
 
 // growPlan declares further memory of the plan.
