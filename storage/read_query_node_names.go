@@ -45,20 +45,28 @@ func (v *view) nodeExists(ctx context.Context, id string) (bool, error) {
 	return wasFound(known.eachNode(newNodeSet(numbers), func(uint32) error { return errFound }))
 }
 
+// nodesOfMetrics finds the nodes that have had values of some metrics, including quarantined values.
+type nodesOfMetrics struct {
+	view    *view // nil before the cluster is initialised
+	ctx     context.Context
+	readers []*familyReader
+	named   map[string]bool // the IDs that findNamedNodes has found
+}
+
 // findUnmatched implements DB.UnmatchedNodes. resolved is q with its nodes in pattern syntax.
-func (n *nodesOfMetrics) findUnmatched(ctx context.Context, name string, q, resolved window.Query) (unmatched []window.NodeMatch, _ error) {
-	if err := n.addName(name, metricVisibilityOf(ctx)); err != nil {
+func (k *nodesOfMetrics) findUnmatched(ctx context.Context, name string, q, resolved window.Query) (unmatched []window.NodeMatch, _ error) {
+	if err := k.addName(name, metricVisibilityOf(ctx)); err != nil {
 		return unmatched, err
 	}
 
 	texts := slices.Concat(q.Nodes, q.Exclude)
 	patterns := slices.Concat(resolved.Nodes, resolved.Exclude)
-	if err := n.findNamedNodes(texts, patterns); err != nil {
+	if err := k.findNamedNodes(texts, patterns); err != nil {
 		return unmatched, err
 	}
 
 	for i, pattern := range patterns {
-		m, err := n.matchPattern(q.NodeSyntax, texts[i], pattern, true)
+		m, err := k.matchPattern(q.NodeSyntax, texts[i], pattern, true)
 		if err != nil {
 			return unmatched, err
 		}
@@ -72,29 +80,21 @@ func (n *nodesOfMetrics) findUnmatched(ctx context.Context, name string, q, reso
 }
 
 // matchInSelector implements DB.matchNodesOfSelector.
-func (n *nodesOfMetrics) matchInSelector(sel window.Selector, syntax window.NodeSyntax, texts, patterns []string) (_ []window.NodeMatch, err error) {
-	if err := n.addSelector(sel); err != nil {
+func (k *nodesOfMetrics) matchInSelector(sel window.Selector, syntax window.NodeSyntax, texts, patterns []string) (_ []window.NodeMatch, err error) {
+	if err := k.addSelector(sel); err != nil {
 		return nil, err
 	}
-	if err := n.findNamedNodes(texts, patterns); err != nil {
+	if err := k.findNamedNodes(texts, patterns); err != nil {
 		return nil, err
 	}
 
 	matches := make([]window.NodeMatch, len(texts))
 	for i, text := range texts {
-		if matches[i], err = n.matchPattern(syntax, text, patterns[i], false); err != nil {
+		if matches[i], err = k.matchPattern(syntax, text, patterns[i], false); err != nil {
 			return nil, err
 		}
 	}
 	return matches, nil
-}
-
-// nodesOfMetrics finds the nodes that have had values of some metrics, including quarantined values.
-type nodesOfMetrics struct {
-	view    *view // nil before the cluster is initialised
-	ctx     context.Context
-	readers []*familyReader
-	named   map[string]bool // the IDs that findNamedNodes has found
 }
 
 // addName adds the visible metrics of a name.
