@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -43,7 +44,7 @@ type diskLoad struct {
 // BenchmarkDisk measures the state file after a day and after a year with the standard retention. The log clock
 // passes through that time, so rows are rolled up and expire as in a member. The load has no checkpoints of streams.
 func BenchmarkDisk(b *testing.B) {
-	for _, load := range []diskLoad{nativeLoad(), classicLoad(), ownLoad(1), ownLoad(100)} {
+	for _, load := range []diskLoad{nativeLoad(), classicLoad(), podAsNodeLoad(), ownLoad(1), ownLoad(100)} {
 		for _, days := range []int64{1, 365} {
 			b.Run(fmt.Sprintf("%s/days=%d", load.name, days), func(b *testing.B) {
 				var path string
@@ -237,6 +238,18 @@ func classicLoad() diskLoad {
 			return classic.Sketch(diskPrecision)
 		},
 	}
+}
+
+// podAsNodeLoad is classicLoad as a member with "--prometheus-node pod" stores it.
+func podAsNodeLoad() diskLoad {
+	classic := classicLoad()
+	load := classic
+	load.name = "pod-as-node"
+	load.names = func(service, node, kind int, day int64) (string, string) {
+		metric, pod := classic.names(service, node, kind, day)
+		return strings.Replace(metric, fmt.Sprintf("pod=%q,", pod), "", 1), pod
+	}
+	return load
 }
 
 // ownLoad has five label sets on ten nodes, which keep their names.
