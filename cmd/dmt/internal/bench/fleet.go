@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -19,6 +20,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/flagerr"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/internal/testing/loopback"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -59,8 +61,13 @@ func (b *scenarioRun) startFleetMembers(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	flags, err := o.memberFlags()
+	if err != nil {
+		return err
+	}
+
 	b.localCluster = &localCluster{opts: b.opts, dir: dir, keepFiles: o.dirToKeepDataIn+o.dirWithDataToReuse != ""}
-	if err := b.localCluster.startSingleMember(ctx, ""); err != nil {
+	if err := b.localCluster.startSingleMember(ctx, "", flags...); err != nil {
 		return err
 	}
 	if o.victoriaBinary != "" {
@@ -79,10 +86,31 @@ func (b *scenarioRun) startFleetMembers(ctx context.Context) error {
 		}
 		return nil
 	}
-	if err := b.baselineCluster.startSingleMember(ctx, o.baselineBinary); err != nil {
+	if err := b.baselineCluster.startSingleMember(ctx, o.baselineBinary, flags...); err != nil {
 		return flagerr.Errorf("baseline", "%w", err)
 	}
 	return nil
+}
+
+// streamsPerSeries leaves room for the streams of both the old and the new pods, if all are replaced within an hour.
+const streamsPerSeries = 3
+
+// memberFlags raises --max-streams for a fleet that would exceed the default.
+func (o *fleetOptions) memberFlags() ([]string, error) {
+	series := o.seriesCount
+	if o.dirWithDataToReuse != "" {
+		manifest, err := readManifest(o.dirWithDataToReuse)
+		if err != nil {
+			return nil, err
+		}
+		series = manifest.Series
+	}
+
+	streams := streamsPerSeries * series
+	if streams <= validate.DefaultMaxStreams {
+		return nil, nil
+	}
+	return []string{"--max-streams", strconv.Itoa(streams)}, nil
 }
 
 // fleetDir returns the data directory for the fleet scenario. It is the --reuse or --keep
@@ -113,13 +141,14 @@ func (opts *options) fleetDir() (string, error) {
 
 // startSingleMember starts the only member of a cluster. If binary is empty, it runs the current
 // executable.
-func (c *localCluster) startSingleMember(ctx context.Context, binary string) error {
+func (c *localCluster) startSingleMember(ctx context.Context, binary string, flags ...string) error {
 	addrs, err := loopback.FreeAddrs(1)
 	if err != nil {
 		return err
 	}
 	m := c.addMember(addrs[0])
 	m.binary = binary
+	m.flags = append(m.flags, flags...)
 	if err := m.start(); err != nil {
 		return err
 	}
