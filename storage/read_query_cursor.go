@@ -60,10 +60,10 @@ type bucketCursor struct {
 	remainingBucketRuns  []window.Run
 	remainingHeadBuckets []bucketView
 
-	cursors          []rows.FleetCursor // one cursor per tier, created on first use
-	tier             int                // tier of the buckets being read
-	bucketRunStarted bool               // true once the cursor is positioned in remainingBucketRuns[0]
-	firstAndLastRow  rows.Ends          // first and last fleet row in the current tier
+	fleetCursor      rows.FleetCursor // reads the rows of the current run
+	tier             int              // tier of the buckets being read
+	bucketRunStarted bool             // true once the cursor is positioned in remainingBucketRuns[0]
+	firstAndLastRow  rows.Ends        // first and last fleet row in the current tier
 	// part of the current run of buckets whose rows have not been read from the state file yet
 	unreadStoredSpan window.Span
 	nextRow          bucketRows // the next stored row, if hasNextRow is set
@@ -146,19 +146,14 @@ func (c *bucketCursor) startBucketRun() error {
 	if c.unreadStoredSpan = c.firstAndLastRow.Clip(run.Span); c.unreadStoredSpan.Empty() {
 		return nil
 	}
-	if c.cursors == nil {
-		c.cursors = make([]rows.FleetCursor, len(c.view.cluster.Tiers))
-	}
-	if !c.cursors[c.tier].Valid() {
-		c.cursors[c.tier] = c.view.rowReader.Fleet(run.Width).Cursor(c.snapshot.metric.number)
-	}
+	c.fleetCursor = c.view.rowReader.Fleet(run.Width).Cursor(c.snapshot.metric.number)
 	return c.readNextRow()
 }
 
 // readNextRow reads the next fleet row of the current tier from the file into c.nextRow.
 func (c *bucketCursor) readNextRow() error {
 	width := c.remainingBucketRuns[0].Width
-	row, err := c.cursors[c.tier].Next(c.unreadStoredSpan)
+	row, err := c.fleetCursor.Next(c.unreadStoredSpan)
 	if start, ok := c.firstAndLastRow.CheckNoneSkipped(c.unreadStoredSpan, row.Start, row.Sketch != nil); ok && err == nil {
 		row.Start, err = start, rows.ErrMissing
 	}

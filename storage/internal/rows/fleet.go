@@ -223,9 +223,6 @@ func (f *Fleet) Cursor(metric uint32) FleetCursor {
 	return FleetCursor{fleet: f, metric: metric, earliestNextRowStart: window.Width(f.bucketSeconds).Floor(window.MinTime)}
 }
 
-// Valid reports whether the cursor came from Fleet.Cursor.
-func (c *FleetCursor) Valid() bool { return c.fleet != nil }
-
 // Next returns the next row that starts in span, or a row with a nil Sketch if there is none. The
 // cursor never returns to rows before the span. After an error, the result's Start is the time at
 // which the read failed.
