@@ -5,11 +5,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // The older values would stay in the fleet rows, although the request was for all time.
 func TestDelete_OfAllTimeFailsOnceNodeRowsHaveExpired(t *testing.T) {
+	testenv.Long(t)
 	tiers := func(o *Options) { o.Tiers = window.Tiers{{Width: 10, KeepNode: 3600}, {Width: 60, KeepNode: 7200}} }
 	inBubble(t, 1, tiers, func(t *testing.T, c *testCluster) {
 		n := c.leader().running()

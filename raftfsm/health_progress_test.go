@@ -214,6 +214,7 @@ func TestProgress_LeaderStays(t *testing.T) {
 
 // Requests to overloaded followers time out just like those on a bad link.
 func TestProgress_BusyFollowersCauseNoElection(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	for _, cause := range []string{"state machine", "disk"} {
 		t.Run(cause, func(t *testing.T) {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -70,6 +71,7 @@ func skipUnderRaceDetector(t *testing.T) {
 }
 
 func TestAddresses_MembersMove(t *testing.T) {
+	testenv.Long(t)
 	skipUnderRaceDetector(t)
 	// Addresses 0 to 2 are the previous ones, 3 to 5 are new.
 	for name, tc := range map[string]struct {

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -56,6 +57,7 @@ func startAgedMixedCluster(t *testing.T, tune ...func(*Options)) *mixedCluster {
 }
 
 func TestWithhold_ArchiveWaitsForTheUpgrade(t *testing.T) {
+	testenv.Long(t)
 	bubble(t, func(t *testing.T) {
 		c := startAgedMixedCluster(t)
 		c.leader().wantArchive(true)
@@ -79,6 +81,7 @@ func TestWithhold_ArchiveWaitsForTheUpgrade(t *testing.T) {
 
 // The snapshot would end the member's way back to version 0.4.0.
 func TestWithhold_ArchiveWaitsWhileTheUpgradeIsHeld(t *testing.T) {
+	testenv.Long(t)
 	bubble(t, func(t *testing.T) {
 		c := startAgedMixedCluster(t)
 		c.leader().wantArchive(true)
@@ -212,6 +215,7 @@ func TestWithhold_HeldLayoutIsSentToTheOldMember(t *testing.T) {
 }
 
 func TestRestore_KeepsTheLayoutOfTheBackup(t *testing.T) {
+	testenv.Long(t)
 	for name, isHeld := range map[string]bool{"archive": false, "held layout": true} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {

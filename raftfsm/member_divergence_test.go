@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
@@ -126,6 +127,7 @@ func TestDataLoss_DivergedMemberStops(t *testing.T) {
 // A missing, truncated or outdated file in the data directory keeps the member from starting, on
 // every attempt, and the error names the next step.
 func TestDataLoss_MissingFilesAreDetected(t *testing.T) {
+	testenv.Long(t)
 	bubble(t, func(t *testing.T) {
 		for _, clean := range []bool{false, true} {
 			c := newCluster(t, 1, oneTrailing)

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/logstore"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -30,6 +31,7 @@ func (m *testMember) move() {
 // rejoin with its old directory, however it is started. It stops with an error that names the next
 // step.
 func TestEpoch_OldMemberCannotRejoin(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	for _, begin := range []string{"recover", "restore"} {
 		for how, comeBack := range map[string]func(c *testCluster, old, alone *testMember){
@@ -163,6 +165,7 @@ func TestBootstrap_CrashBetweenTwoWrites(t *testing.T) {
 
 // A corrupt page in raft.db causes an error that names the next step.
 func TestOpen_DamagedLog(t *testing.T) {
+	testenv.Long(t)
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, nil)
 		c.ingestMany(1, 1, 20, "n", 5)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
@@ -52,6 +53,7 @@ func (c *testCluster) remove(m *testMember) {
 // A removed member stops with ErrRemoved, also after a restart. Other members keep running, even
 // after a partition.
 func TestRemoved_MemberStops(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	for _, role := range []string{"follower", "leader"} {
 		synctest.Test(t, func(t *testing.T) {

@@ -10,12 +10,14 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 // A leader twice fails to transfer leadership to a follower whose disk hangs, and then steps down.
 // When it leads again, it must accept writes (hashicorp/raft#696).
 func TestTransfer_FailuresDoNotBlockALaterTerm(t *testing.T) {
+	testenv.Long(t)
 	for range 6 { // Raft chooses at random between the events that lead to the fault
 		t.Run("", func(t *testing.T) { bubble(t, testFailedTransfersBeforeStepDown) })
 	}

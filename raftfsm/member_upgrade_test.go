@@ -129,6 +129,7 @@ func (c *mixedCluster) wantIdle(waiting *testMember) {
 }
 
 func TestWithhold_OldMemberGetsItsSnapshotOnceUpgraded(t *testing.T) {
+	testenv.Long(t)
 	for name, release := range map[string]func(*Options){"format 0": firstRelease, "format 4": beforePacking} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {

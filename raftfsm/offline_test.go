@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -27,6 +28,7 @@ func changeLog(change func(log *raftlog.Store, last uint64) error) func(group st
 }
 
 func TestCheckDir_FailsWhereOpenDoes(t *testing.T) {
+	testenv.Long(t)
 	appendEntry := func(distance uint64, kind raft.LogType) func(string) error {
 		return changeLog(func(log *raftlog.Store, last uint64) error {
 			return log.StoreLog(&raft.Log{Index: last + distance, Term: 2, Type: kind, Data: []byte{0xc1}})

@@ -13,6 +13,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/diskreserve"
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -189,6 +190,7 @@ func TestLostState_FindsOtherMembersInTheLog(t *testing.T) {
 }
 
 func TestLostState_DeletedUnderARunningMember(t *testing.T) {
+	testenv.Long(t)
 	runRepairTest(t, func(t *testing.T, r *repairTest) {
 		for _, notice := range []func(*storage.DB){
 			func(db *storage.DB) { r.must(db.Flush(t.Context())) },

@@ -17,6 +17,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -195,6 +196,7 @@ var damageKinds = map[string]func(*repairTest, *testMember){
 }
 
 func TestRepair_KeepsTheLogAndTheDamagedFile(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	for name, damage := range damageKinds {
 		t.Run(name, func(t *testing.T) {
@@ -227,6 +229,7 @@ func TestRepair_KeepsTheLogAndTheDamagedFile(t *testing.T) {
 }
 
 func TestRepair_WaitingMemberVotesButNeitherLeadsNorServes(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	for name, damage := range damageKinds {
 		t.Run(name, func(t *testing.T) {
@@ -275,6 +278,7 @@ func TestRepair_TwoUnreadableFilesAndALaggingSource(t *testing.T) {
 }
 
 func TestRepair_NothingIsReplacedWithoutAHealthySource(t *testing.T) {
+	testenv.Long(t)
 	runRepairTest(t, func(t *testing.T, r *repairTest) {
 		for _, m := range r.members {
 			r.flip(m, "nodes/10s") // a flush reads this table, and a listing does not
@@ -395,6 +399,7 @@ func onMessage(text string, f func()) *slog.Logger {
 
 // The directory is copied at each stage, as kill -9 would leave it.
 func TestRepair_CrashAtEachStage(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	for _, stage := range []string{"repair begins", "received a copy", "verified the copy", "state replaced", "file repaired"} {
 		t.Run(stage, func(t *testing.T) {

@@ -387,6 +387,7 @@ func (s *sim) others(m *simMember) (list []*simMember) {
 
 // TestSim_Seeds checks the guarantees of the package under the faults of each seed.
 func TestSim_Seeds(t *testing.T) {
+	testenv.Long(t)
 	if seedRuntime != nil {
 		runSim(t, *simSeed)
 		return

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -189,6 +190,7 @@ func TestQuery_EndsWithItsContext(t *testing.T) {
 }
 
 func TestQuery_Limits(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	db := newDB(t)
 	var ds []Delta

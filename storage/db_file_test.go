@@ -37,6 +37,7 @@ func newMostlyExpiredDB(t *testing.T, hours int) *DB {
 }
 
 func TestExpiry_FreedPagesAreReused(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	db := newMostlyExpiredDB(t, 12)
 	size, _ := db.file.SizeAndFree()
@@ -52,6 +53,7 @@ func TestExpiry_FreedPagesAreReused(t *testing.T) {
 }
 
 func TestOpen_CompactsAMostlyEmptyFile(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	db := newMostlyExpiredDB(t, testenv.Rounds(3, 12))
 	// Check with the retained data, and again after that has expired too.
@@ -92,6 +94,7 @@ func TestOpen_CompactsAMostlyEmptyFile(t *testing.T) {
 }
 
 func TestCompact_WithConcurrentReaders(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	db := newMostlyExpiredDB(t, testenv.Rounds(3, 12))
 	want := hashOf(t, db)

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 )
 
@@ -32,6 +33,7 @@ func convertCopy(t *testing.T, from string, afterTx func(path string)) (path str
 
 // After kill -9 or a full disk, the file equals a copy that was taken after some transaction.
 func TestConversion_SurvivesInterruptions(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	f := ageFleet(t, 6)
 	for range 6 {

@@ -120,6 +120,7 @@ func destroyRandomRecords(t *rapid.T, path string) int {
 }
 
 func TestRebuild_ListsEveryDifference(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
 		dir := testenv.MemoryDir(t)

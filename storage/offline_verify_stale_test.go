@@ -120,6 +120,7 @@ func TestDigests_WaitForFormat7(t *testing.T) {
 }
 
 func TestCheck_FindsNothingInABusyStore(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	db := newUpgradedDB(t, 2)
 	db.maintenanceRowsPerTx = 100

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -162,6 +163,7 @@ func TestMetrics_RefusesTooManyPastLabelSets(t *testing.T) {
 }
 
 func TestFirstSeries_IsAPrefixOfAllSeries(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	f := ageFleet(t, 11)
 	f.scrape(11, 0, f.now, false)

@@ -217,6 +217,7 @@ func worstUsageError(got, exact usage.Report) float64 {
 // The error depends on the size of the sample, and not on that of the file. A sixteenth of the budget has
 // four times the error, so the bound here stands for the 2 % of the manual.
 func TestUsage_SampleIsNearTheExactCount(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	b := defaultUsageBudget
 	budget := usageBudget{leaves: b.leaves / 16, minLeaves: b.minLeaves / 16, lookups: b.lookups / 16, chunks: 2}

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -84,6 +85,7 @@ func (h coarsenedDB) wantAll(clock int64, metric window.Metric, want uint64) {
 // the span no longer applies. The other nodes' values must then come from those rows, so covers
 // must not be split at the span's bounds.
 func TestCoarsened_EndsWhenFinerRowsExpire(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	for name, work := range map[string]int{"rolled up at once": defaultRowsPerTx, "rolled up in steps": 1} {
 		for name2, every := range map[string]int64{"flushed often": 1, "flushed seldom": 7, "flushed at the deletes": 1 << 20} {

@@ -155,6 +155,7 @@ func TestSelect_BareNameOfLabelledMetric(t *testing.T) {
 // and overlapping windows must equal single queries bit for bit. The queries with votes share the
 // database, which is slow to load.
 func TestSelect_RealData(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	eachFile(t, 1, math.MaxInt, func(c *selectChecker) {
 		c.run("windows", 1, testenv.Rounds(15, 200), (*selectChecker).checkWindow)

@@ -42,6 +42,7 @@ func (f *agedFleet) remove(e *Entry) (recalled int) {
 }
 
 func TestRemoval_OfWideSelectorsChangesNoResult(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	const days = 6
 	for seed := range uint64(testenv.Rounds(2, 6)) {

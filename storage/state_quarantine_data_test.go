@@ -13,6 +13,7 @@ import (
 // Some nodes of real data are quarantined and released, and the results are compared with the
 // sorted values.
 func TestQuarantine_RealData(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	eachFile(t, 2, 30_000, func(c *selectChecker) {
 		t, all := c.T, c.all

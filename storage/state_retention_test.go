@@ -118,6 +118,7 @@ func (f *ruleFixture) verify() {
 }
 
 func TestRetentionRule_ExpiresOnlyItsNames(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	for _, pods := range []int{1, 120} { // many pods have totals and an archive
 		t.Run(fmt.Sprint(pods, " pods"), func(t *testing.T) {
@@ -366,6 +367,7 @@ func TestRetentionRule_AnyScheduleGivesTheSameState(t *testing.T) {
 
 // Blocks that hold two names only shrink, and bbolt does not merge their pages by itself.
 func TestRemoval_FreesPagesThatNamesShare(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	removals := map[string]func(*ruleFixture){
 		"rule": func(f *ruleFixture) { f.limit("debug", 1) },

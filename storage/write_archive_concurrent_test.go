@@ -6,11 +6,13 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // Passes archive the pods again and again, while entries recall them and readers count their values.
 func TestArchive_IsConsistentUnderLoad(t *testing.T) {
+	testenv.Long(t)
 	const pods, entries = 150, 120
 	db := newLiveDB(t, ClusterFormat7, window.ForeverTiers())
 	db.archivePolicy = eagerArchive

@@ -75,6 +75,7 @@ func hasDamagedError(values []any) bool {
 }
 
 func TestDamage_InTheArchiveNeverChangesAResult(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	f := ageFleet(t, 4)
 	clean := streamTo(t, f.db)
@@ -179,6 +180,7 @@ func TestVerify_FindsAnOutdatedTableOfTheArchive(t *testing.T) {
 
 // Only the records of the metrics hold anything that the other tables of the file do not.
 func TestRebuild_DamagedArchiveKeepsAllValues(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	f := ageFleet(t, 3)
 	clean := streamTo(t, f.db)

@@ -334,6 +334,7 @@ func ageFleet(t testing.TB, days int) *agedFleet {
 }
 
 func TestArchive_KeepsOnlyLiveSeriesInMemory(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	f := ageFleet(t, 8)
 	f.scrape(8, 0, f.now, false)
@@ -452,6 +453,7 @@ func TestArchive_PassBetweenTheStepsOfARead(t *testing.T) {
 
 // Each entry has either values or only a layout record, for a metric that the running pass has chosen.
 func TestArchive_EntryDuringAPass(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	f := ageFleet(t, 3)
 	for pod, write := range []func(pod int){
@@ -533,6 +535,7 @@ func TestArchive_RunsInTheBackground(t *testing.T) {
 
 // Totals stay in memory, so none may be split by a label that changes with each roll-out.
 func TestTotals_DropALabelThatKeepsChanging(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	db := newLiveDB(t, ClusterFormat7, window.StandardTiers())
 	configure := func() {

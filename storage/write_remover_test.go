@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -322,6 +323,7 @@ func BenchmarkDelete(b *testing.B) {
 // Newly written rows are in pages that are split only at commit. Deleting from them takes quadratic
 // time, so the delete waits for the next transaction.
 func TestDelete_IsDeferredAfterALargeHead(t *testing.T) {
+	testenv.Long(t)
 	db := newDB(t)
 	deltas := make([]Delta, 2*smallHeadRows)
 	for i := range deltas {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -361,6 +362,7 @@ func (m *tierMachine) run() {
 // installs, retention changes and clock jumps. Every result and row must match a model of all
 // deltas ever applied.
 func TestTiers_AnyPathGivesTheSameResult(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
 		dir, err := os.MkdirTemp(t.TempDir(), "check") // thousands of checks would fill a disk

@@ -36,6 +36,7 @@ func fileSums(t *testing.T, dir string) map[string][sha256.Size]byte {
 // Only serve and compact migrate a directory. After any other command, the earlier release can
 // still use it.
 func TestMigration_OnlyWhereItIsDocumented(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	for _, release := range []string{"f6bf85f", "0ed33a2"} {
 		t.Run(release, func(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 	"pgregory.net/rapid"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -258,6 +259,7 @@ func TestUnmarshalJSON_ErrorsNameTheFieldPath(t *testing.T) {
 // The limit on list elements applies only to requests, because a response about many nodes may
 // exceed it.
 func TestUnmarshalJSON_AcceptsLongResponses(t *testing.T) {
+	testenv.Long(t)
 	want := &dmtv1.NodesResponse{Nodes: make([]*dmtv1.NodeInfo, maxElements+1)}
 	for i := range want.Nodes {
 		want.Nodes[i] = &dmtv1.NodeInfo{Node: "n", Count: uint64(i)}

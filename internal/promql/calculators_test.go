@@ -16,6 +16,7 @@ import (
 var shortTiers = window.Tiers{{Width: 10, KeepNode: 600, KeepFleet: 600}, {Width: 60, KeepNode: 1800, KeepFleet: 3600}, {Width: 600, KeepNode: 7200, KeepFleet: 10800}}
 
 func TestEval_BoundsHoldForWidenedAndExpiredWindows(t *testing.T) {
+	testenv.Long(t)
 	seed := testenv.Seed(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	s := newStore(t, shortTiers)

@@ -166,6 +166,7 @@ func TestGaps_BoundsCoverEveryPlacement(t *testing.T) {
 
 // The senders have different edges, so that counts at the others' edges are estimated.
 func TestGaps_EstimatesLieWithinTheirBounds(t *testing.T) {
+	testenv.Long(t)
 	expressions := []string{
 		`sum(increase(x_bucket{le="3",%s}[5m]))`,
 		`sum(increase(x_bucket{le="9.5",%s}[1m]))`,

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -59,6 +60,7 @@ func TestScan_LimitsAndDeclaresTheMemoryOfVectors(t *testing.T) {
 }
 
 func TestScan_CountsThePointsOfWaitingReaders(t *testing.T) {
+	testenv.Long(t)
 	s, at := wideHistogramStore(t, 1), graph(10, 100_000, 10)
 	s.advance(100_000)
 	edges := "1"

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -148,6 +149,7 @@ func TestSchedule_AtTheEarliestTime(t *testing.T) {
 }
 
 func TestSchedule_FindsNoCycleInRandomTraffic(t *testing.T) {
+	testenv.Long(t)
 	const numMetrics = 60
 	rng, s := rand.New(rand.NewPCG(1, 0)), newStore(t, window.ForeverTiers())
 	for metric := range numMetrics {

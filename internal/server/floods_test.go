@@ -18,6 +18,7 @@ import (
 const maxFloodBytes = 64 << 20
 
 func TestFloods_EndlessRequestsAreDisconnected(t *testing.T) {
+	testenv.Long(t)
 	onEachPort(t, func(t *testing.T, p *portFixture) {
 		var all sync.WaitGroup
 		defer all.Wait()
@@ -128,6 +129,7 @@ func readFrames(conn io.Reader, f func(kind byte, payload string) bool) error {
 // The test sends random bytes to every protocol parser: HTTP, TLS, HTTP/2, and Raft after its
 // upgrade.
 func TestFloods_RandomBytes(t *testing.T) {
+	testenv.Long(t)
 	onEachPort(t, func(t *testing.T, p *portFixture) {
 		const seed = 7
 		random := rand.NewChaCha8([32]byte{seed})

@@ -16,6 +16,7 @@ import (
 // The cost of a request body or a query is bounded on every path. TestReject_JSON and
 // TestReject_Ingest cover invalid data.
 func TestRequestSize_BodiesAndQueries(t *testing.T) {
+	testenv.Long(t)
 	bomb := strings.Repeat(gzippedZeros(t, 16<<20), 16)
 	onEachPort(t, func(t *testing.T, p *portFixture) {
 		h, url := p.newHTTPClient(t)

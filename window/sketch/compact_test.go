@@ -10,6 +10,8 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 func mustCompact(tb testing.TB, b []byte) []byte {
@@ -111,6 +113,7 @@ func checkCompactMerge(t *testing.T, description string, parts []*Sketch) {
 }
 
 func TestCompact_EqualsStandardForAnySender(t *testing.T) {
+	testenv.Long(t)
 	forEachRandomFleet(t, 600, func(r *rand.Rand, description string, _ [][]Number, parts []*Sketch) {
 		checkCompactMerge(t, description, parts)
 		checkCompact(t, description, randomSketch(t, r))
@@ -140,6 +143,7 @@ func randomNative(tb testing.TB, r *rand.Rand, scale, precision int) *Sketch {
 }
 
 func TestCompact_EqualsStandardForNativeHistograms(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	packed, all := 0, 0
 	for seed := range uint64(1000) {

@@ -176,6 +176,7 @@ func checkRejected(t *testing.T, description string, b []byte) {
 // The test corrupts encodings and then corrects their checksum. Any accepted bytes must be exactly
 // the encoding of the decoded sketch. A rejected merge must leave the accumulator unchanged.
 func TestDecode_AcceptsOnlyCanonicalBytes(t *testing.T) {
+	testenv.Long(t)
 	accepted := 0
 	for name, b := range encodedSamples(t) {
 		if len(b) > 2000 {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv/dataset"
 )
 
@@ -97,6 +98,7 @@ func percentError(exact *big.Float, v float64) float64 {
 // With -v, this test prints the table in docs/performance.md. Each figure is a mean over the
 // windows, in percent.
 func TestRealData_Fleets(t *testing.T) {
+	testenv.Long(t)
 	dataset.Each(t, func(t *testing.T, set *dataset.Set) {
 		if set.Name != "seattle_rtt" { // only this data set holds latencies
 			return

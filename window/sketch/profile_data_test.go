@@ -6,12 +6,14 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv/dataset"
 )
 
 // TestRealData_Distribution compares counts, histograms and means of the real data with the exact
 // results, for each whole file and for each of its nodes.
 func TestRealData_Distribution(t *testing.T) {
+	testenv.Long(t)
 	dataset.Each(t, func(t *testing.T, set *dataset.Set) {
 		sources := map[string][]Number{}
 		for _, o := range observationsOf(set) {

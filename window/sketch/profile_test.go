@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // checkCounts compares the counts up to and between the edges, and their histogram, with the exact
@@ -146,6 +148,7 @@ func checkNearestRank(tb rapid.TB, s *Sketch, sorted []Number, q float64) {
 }
 
 func TestProfile_IsTightOverDistributions(t *testing.T) {
+	testenv.Long(t)
 	parts := [][2]Billionths{{0, Whole}, {Whole / 4, Whole - Whole/4}, {Whole / 10, Whole - Whole/10}, {Whole / 100, Whole}, {0, Whole - Whole/100}}
 	for name, draw := range distributions {
 		for _, n := range []int{1, 2, 3, 10, 1000, 10_000} {

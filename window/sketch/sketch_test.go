@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 func TestSketch_CanonicalOverOrderPartitionAndTree(t *testing.T) {
@@ -58,6 +60,7 @@ func mergeTree(r *rand.Rand, parts []*Sketch) *Sketch {
 // The values are spread so widely that the scale drops below the precision, and for floats below
 // zero.
 func TestSketch_CanonicalBelowPrecision(t *testing.T) {
+	testenv.Long(t)
 	draws := map[string]func(*rand.Rand) Number{
 		"any":      randomNumber,
 		"integers": func(r *rand.Rand) Number { return Int(int64(r.Uint64()) >> r.IntN(60)) },

@@ -108,6 +108,7 @@ func summaryOf(e window.Explanation) string {
 }
 
 func TestExplain_Scenarios(t *testing.T) {
+	testenv.Long(t)
 	pay, zoneB, n5 := labels{"route": "/pay"}, labels{"zone": "b"}, labels{"node": "n5"}
 	someRollOut, v2 := rollOut("n0", "n1", "n5", "n6"), labels{"version": "v2"}
 	newVersion := func(s *source) {

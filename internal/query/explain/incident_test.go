@@ -367,6 +367,7 @@ func TestExplain_PlantedIncidents(t *testing.T) {
 // The windows are consecutive stretches of real round-trip times as they were measured, with their bursts. The test
 // only adds labels, and renames some nodes.
 func TestExplain_RealLatenciesWithoutAnIncident(t *testing.T) {
+	testenv.Long(t)
 	dataset.Each(t, func(t *testing.T, set *dataset.Set) {
 		if set.Name != "seattle_rtt" {
 			return

@@ -3,10 +3,12 @@ package ingest
 import (
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 func TestNodeQuota_LimitsEachNodeSeparately(t *testing.T) {
+	testenv.Long(t)
 	var s requestIDQuota
 	f := func(node string, clockMs int64, want int) {
 		t.Helper()

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/klauspost/compress/gzip"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 func TestMain(m *testing.M) {
@@ -337,6 +339,7 @@ func TestRejectedRow_HasTheTextOfTheRow(t *testing.T) {
 
 // A wide file with many nodes has very long lines.
 func TestRead_HeaderAlmostAsLongAsTheSample(t *testing.T) {
+	testenv.Long(t)
 	var names strings.Builder
 	const columns = maxRowBytes / 205
 	for i := range columns {

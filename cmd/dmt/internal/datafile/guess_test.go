@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 func TestOpen_WeakEvidenceForTheValue(t *testing.T) {
@@ -95,6 +97,7 @@ func TestWarnings_FlagsWithoutEffect(t *testing.T) {
 }
 
 func TestOpen_Limits(t *testing.T) {
+	testenv.Long(t)
 	var lines, keys strings.Builder
 	for i := range 20 * maxJSONKeys {
 		fmt.Fprintf(&lines, `{"time":1795428000,"host":"a","value":1,"request_%d":1}`+"\n", i)

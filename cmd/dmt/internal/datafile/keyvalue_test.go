@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // pingOutput returns a run of ping with the given lines between its title and its summary.
@@ -92,6 +94,7 @@ func TestRead_KeyValueLines(t *testing.T) {
 }
 
 func TestRead_AnyRecordsOfSlog(t *testing.T) {
+	testenv.Long(t)
 	words := rapid.SampledFrom([]string{"a", " ", ",", ";", "|", `"`, `\`, "\n", "\t", "[", " : ", "5", " ms", " req.took ", " req.took=9s ", "é"})
 	rapid.Check(t, func(t *rapid.T) {
 		drawText := func() string { return strings.Join(rapid.SliceOfN(words, 0, 5).Draw(t, "text"), "") }
