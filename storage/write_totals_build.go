@@ -127,9 +127,13 @@ func (b *totalsBuilder) rebuildNewestStaleSpan() error {
 		// Allow more rows if there are many source metrics. Otherwise the transaction would spend
 		// most of its time seeking to each metric.
 		limit := b.rowsPerTx + 8*sources
-		size, err := b.countRows(totals, runs, limit)
-		if err != nil {
-			return err
+
+		// Counting reads every row, which is needless if even full buckets are far below the limit.
+		size := maxFleetRows(sources+len(totals), runs, limit)
+		if size >= limit/2 || b.currentTotalSet.hasNodeRows {
+			if size, err = b.countRows(totals, runs, limit); err != nil {
+				return err
+			}
 		}
 		if size > limit && length > base {
 			continue
@@ -284,6 +288,15 @@ func (b *totalsBuilder) eachRow(t *metricSnapshot, run window.Run, fn func(bucke
 // snapshot wraps the total so that the query code can read it.
 func (t unbuiltTotal) snapshot() *metricSnapshot {
 	return &metricSnapshot{metric: &t.metric, row: *t.row}
+}
+
+// maxFleetRows returns how many fleet rows some metrics can have in the given buckets, but at most limit.
+func maxFleetRows(metrics int, runs []window.Run, limit int) int {
+	var buckets int64
+	for _, run := range runs {
+		buckets += max(0, run.Buckets())
+	}
+	return int(min(int64(metrics)*min(buckets, int64(limit)), int64(limit)))
 }
 
 // countRows returns how many rows must be read or deleted to rebuild the totals in the given
