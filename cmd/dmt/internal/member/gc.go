@@ -19,6 +19,9 @@ const (
 	// second; with more, an idle member holds more memory.
 	minGarbageBytes = 48 << 20
 
+	// usualGCPercent applies between those two sizes. A lower value saves memory, and costs CPU time.
+	usualGCPercent = 70
+
 	// These are the lowest and highest GOGC values used. The lowest limits the CPU cost of collection.
 	minGCPercent, maxGCPercent = 25, 400
 )
@@ -49,10 +52,13 @@ func BoundGarbage(ctx context.Context) {
 // gcPercentForHeap returns the GOGC value for a live heap of the given size in bytes. It moves in
 // steps, because each change briefly stops the world.
 func gcPercentForHeap(live int64) int {
-	if live <= garbageBytes {
-		percent := int(min(maxGCPercent, minGarbageBytes*100/max(1, live)))
-		return max(100, percent-percent%50)
+	live = max(1, live)
+	least, most := minGarbageBytes*100/live, garbageBytes*100/live
+	percent := int(min(max(least, usualGCPercent), most, maxGCPercent))
+
+	step := 5
+	if percent > 100 {
+		step = 50
 	}
-	percent := int(garbageBytes * 100 / live)
-	return max(minGCPercent, percent-percent%5)
+	return max(minGCPercent, percent-percent%step)
 }
