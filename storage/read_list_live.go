@@ -366,8 +366,9 @@ func (p *liveSetsGrouper) addFromRows(indexes []int, read func([]*metric, visitL
 	slices.SortFunc(loaded, func(a, b indexedMetric) int { return compareMetricNumbers(a.metric, b.metric) })
 
 	metrics := lists.Map(loaded, func(m indexedMetric) *metric { return m.metric })
+	numbers := lists.Map(metrics, func(m *metric) uint32 { return m.number }) // searching the metrics would miss the cache
 	return read(metrics, func(m *metric, node uint32, spans []window.Span) error {
-		at, _ := slices.BinarySearchFunc(metrics, m, compareMetricNumbers)
+		at, _ := slices.BinarySearch(numbers, m.number)
 		return p.addSeries(loaded[at].index, node, spans)
 	})
 }
