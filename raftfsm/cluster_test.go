@@ -22,11 +22,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/testing/loopback"
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 func TestMain(m *testing.M) {
 	testenv.ReduceGC()
+	raftlog.SparseJournals = !testenv.RunsBenchmarks()
 	if seedRuntime != nil {
 		debug.SetGCPercent(-1) // the collector reorders goroutines by real time
 	}

@@ -23,10 +23,15 @@ func Long(t interface{ Skip(...any) }) {
 // ReduceGC makes garbage collections rarer, which saves much time in tests that allocate freely on a small heap.
 // Benchmarks keep the default. It parses the flags, so call it last before m.Run.
 func ReduceGC() {
-	flag.Parse()
-	if flag.Lookup("test.bench").Value.String() == "" {
+	if !RunsBenchmarks() {
 		debug.SetGCPercent(400)
 	}
+}
+
+// RunsBenchmarks parses the flags, and reports whether -bench is among them.
+func RunsBenchmarks() bool {
+	flag.Parse()
+	return flag.Lookup("test.bench").Value.String() != ""
 }
 
 // Rounds returns the number of rounds for a long test: full if DMT_TEST_FULL=1, and otherwise
