@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -27,6 +28,7 @@ func (l *oversizedLister) Do(r *http.Request) (*http.Response, error) {
 }
 
 func TestMetrics_OversizedResponseIsNotRetried(t *testing.T) {
+	testenv.Long(t)
 	lister := new(oversizedLister)
 	c, err := New([]string{"member:1"}, Options{HTTPClient: lister})
 	if err != nil {

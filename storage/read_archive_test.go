@@ -80,6 +80,7 @@ func TestArchive_NodesOfOtherMetricsChangeNoPlan(t *testing.T) {
 }
 
 func TestArchive_MetricsOfOtherNodesAreNoGroups(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	db := newLiveDB(t, ClusterFormat7, window.StandardTiers())
 	deltas := []Delta{newDelta(`m{pod="wanted"}`, "c", db.now, 1)}

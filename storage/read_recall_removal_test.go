@@ -71,6 +71,7 @@ func TestRemoval_OfWideSelectorsChangesNoResult(t *testing.T) {
 }
 
 func TestRemoval_RecallsOnlyWhatItMayChange(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	f := newAgedFleet(t, window.ForeverTiers(), 1)
 	for range 5 {

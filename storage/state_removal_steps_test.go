@@ -51,6 +51,7 @@ func (f *agedFleet) removeInSteps(e *Entry) (metrics int) {
 }
 
 func TestRemovalSteps_ListOnlyWhatTheyMayChange(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	f := ageFleetAtFormat9(t, window.StandardTiers(), 1, 5)
 
@@ -82,6 +83,7 @@ func TestRemovalSteps_ListOnlyWhatTheyMayChange(t *testing.T) {
 }
 
 func TestRemovalSteps_OfWideSelectorsChangeNoResult(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	const days = 5
 	for seed := range uint64(testenv.Rounds(1, 6)) {

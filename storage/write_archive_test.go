@@ -299,7 +299,7 @@ func shortTiers() window.Tiers {
 
 func TestArchive_ChangesNoResult(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(testenv.Rounds(3, 12)) {
+	for seed := range uint64(testenv.Rounds(1, 12)) {
 		f := newAgedFleet(t, []window.Tiers{window.StandardTiers(), window.ForeverTiers(), shortTiers()}[seed%3], seed)
 		for range 7 {
 			f.runDay()

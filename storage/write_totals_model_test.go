@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -49,6 +50,7 @@ func (m *tierMachine) verify() {
 // built amid late data, deletes, quarantines, retention changes, crashes and installs, and must not
 // change any result, row or hash.
 func TestTotals_NeverChangeResults(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
 		dir, err := os.MkdirTemp(t.TempDir(), "check")

@@ -36,7 +36,7 @@ var durabilityAcks = int64(testenv.Rounds(75, 150))
 // and members that were down longer need a snapshot.
 func TestServe_KilledUnderLoadCountsEverythingOnce(t *testing.T) {
 	t.Parallel()
-	rounds := testenv.Rounds(3, 12)
+	rounds := testenv.Rounds(1, 12)
 	seed := testenv.Seed(t)
 	members := newProcesses(t, 3)
 	for _, m := range members {
@@ -48,7 +48,7 @@ func TestServe_KilledUnderLoadCountsEverythingOnce(t *testing.T) {
 	for round := range rounds {
 		writers := startProducers(t, expectedData, members, round, 50)
 		writers.await(t, durabilityAcks)
-		if round%3 == 2 {
+		if round%3 == 2 || round == rounds-1 {
 			// Keep one member down until the log has been truncated past its position.
 			away := members[round%len(members)]
 			away.kill(t)

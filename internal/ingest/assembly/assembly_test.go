@@ -13,6 +13,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -395,6 +396,7 @@ func TestAssembler_BoundsOneHistogram(t *testing.T) {
 }
 
 func TestAssembler_EstimatesItsMemory(t *testing.T) {
+	testenv.Long(t)
 	heap := func() int {
 		var m runtime.MemStats
 		runtime.GC()

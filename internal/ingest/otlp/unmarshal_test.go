@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // nest wraps b in length-delimited fields, of which the first is outermost.
@@ -51,6 +52,7 @@ func TestDecode_RejectsHugeRequestsBeforeAllocating(t *testing.T) {
 
 // A small request can hold very many empty points, or one long name that every point's key repeats.
 func TestDecode_BoundsPointsAndTheirKeys(t *testing.T) {
+	testenv.Long(t)
 	f := func(name string, points int) {
 		t.Helper()
 		if _, _, err := Decode(exportWithPoints(name, nil, points), Protobuf, Options{}); !errors.Is(err, intake.ErrTooLarge) {

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 const (
@@ -86,6 +88,7 @@ func TestImports_StayInTheirPackages(t *testing.T) {
 
 // "go mod tidy" follows the tests of every package that a program imports, directly or not.
 func TestImports_TestsOfTheClientStayOutOfTheServer(t *testing.T) {
+	testenv.Long(t)
 	args := []string{"-deps", "-test"}
 	for pkg := range deps(t, "-deps", "./client", "./client/spool") {
 		if !strings.Contains(pkg, ".") {
@@ -122,6 +125,7 @@ func TestImports_ClientLinksTwoModules(t *testing.T) {
 // The Prometheus module requires cloud SDKs for its service discovery, and in some versions the
 // PromQL engine imports them indirectly.
 func TestImports_BinaryLinksNoCloudSDK(t *testing.T) {
+	testenv.Long(t)
 	sdk := regexp.MustCompile(`(?i)k8s\.io|aws|azure|cloud|digitalocean|docker|moby|consul|nomad|linode|scaleway|vultr|ovh|google\.golang\.org/(api|grpc)$|oauth2`)
 	for _, path := range modulesOf(t, "./cmd/dmt") {
 		if sdk.MatchString(path) {

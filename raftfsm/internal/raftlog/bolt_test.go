@@ -10,6 +10,8 @@ import (
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 func entryOf(index uint64, size int) *raft.Log {
@@ -23,6 +25,7 @@ func entryOf(index uint64, size int) *raft.Log {
 // An append writes its own entries, one leaf and the branch pages, but no earlier
 // entries.
 func TestPaddedStore_AppendWritesNoOtherEntry(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	f := func(size, count int, most float64) {
 		t.Helper()

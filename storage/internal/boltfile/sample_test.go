@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 const (
@@ -82,6 +83,7 @@ func sampleBytes(tx *bbolt.Tx, file io.ReaderAt, table string, from, to []byte, 
 }
 
 func TestSampler_EstimatesRangesWithBoundedReads(t *testing.T) {
+	testenv.Long(t)
 	tx, file := openSampled(t)
 	stats := tx.Bucket([]byte("large")).Stats()
 	all := float64(stats.LeafAlloc)

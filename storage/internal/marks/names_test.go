@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/share"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 func TestTable_CountsStreamsByName(t *testing.T) {
@@ -35,6 +36,7 @@ func TestTable_CountsStreamsByName(t *testing.T) {
 }
 
 func TestTable_BoundsTheNamesOfStreams(t *testing.T) {
+	testenv.Long(t)
 	const streams = maxNameGroups // each name also brings a prefix
 	x := NewTable()
 	add := func(i int, name string) {

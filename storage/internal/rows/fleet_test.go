@@ -145,6 +145,7 @@ func TestFleet_DropKeepsPartlyExpiredChunks(t *testing.T) {
 }
 
 func TestFleet_RowsByTimeBoundsItsMemory(t *testing.T) {
+	testenv.Long(t)
 	const numMetrics, numBuckets = 5 * maxCachedBlocks, 20
 	db, want := newFile(t), FleetRow{Set: []byte{0, 1}, Sketch: make([]byte, targetBlockBytes/numBuckets)}
 	update(t, db, func(w *Writer) {

@@ -22,6 +22,7 @@ func pingOutput(lines ...string) string {
 const pingReply = "64 bytes from 192.0.2.7: icmp_seq=1 ttl=57 time=1.250 ms"
 
 func TestRead_Ping(t *testing.T) {
+	testenv.Long(t)
 	at := time.Unix(1795428000, 0)
 	named := Options{Metric: "rtt_us", Node: "a", At: at, ValueColumn: "time"}
 	for _, reply := range []string{

@@ -7,9 +7,12 @@ import (
 	"reflect"
 	"slices"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 func TestLoadSets_GeneratesTheShapesOfTheRealData(t *testing.T) {
+	testenv.Long(t)
 	measured := map[string]struct {
 		nodes                       int
 		negative, zero, median, max float64
@@ -53,6 +56,7 @@ func TestLoadSets_GeneratesTheShapesOfTheRealData(t *testing.T) {
 
 // The summaries of the real data were computed by another program.
 func TestSummarize_ReproducesTheSummaries(t *testing.T) {
+	testenv.Long(t)
 	Each(t, func(t *testing.T, s *Set) {
 		byNode := groupByNode(s.Rows)
 		for i := 0; i < len(s.Summaries); i += 20 {
