@@ -9,6 +9,7 @@ import (
 // TestMain shortens the model tests in a quick run, since each of their checks writes files.
 func TestMain(m *testing.M) {
 	testenv.ReduceRapidChecks()
+	testenv.KeepTempDirsInMemory()
 	testenv.ReduceGC()
 	m.Run()
 }

@@ -46,13 +46,30 @@ func Rounds(quick, full int) int {
 // MemoryDir is like t.TempDir, but uses /dev/shm if that has enough space. A simulated crash does not
 // lose the page cache, so no test depends on fsync. Benchmarks use the disk.
 func MemoryDir(t testing.TB) string {
-	const shm = "/dev/shm"
 	_, isBenchmark := t.(*testing.B)
-	if free, _ := fileops.DiskSpace(shm); !isBenchmark && free >= 2<<30 {
+	if !isBenchmark && shmHasSpace() {
 		if dir, err := os.MkdirTemp(shm, "dmt-raftfsm-*"); err == nil {
 			t.Cleanup(func() { _ = os.RemoveAll(dir) }) // a leftover only takes space
 			return dir
 		}
 	}
 	return t.TempDir()
+}
+
+// KeepTempDirsInMemory makes t.TempDir use /dev/shm, if that has enough space. Full runs and benchmarks
+// use the disk. Call it in TestMain; it parses the flags.
+func KeepTempDirsInMemory() {
+	if Full() || RunsBenchmarks() || !shmHasSpace() {
+		return
+	}
+	if err := os.Setenv("TMPDIR", shm); err != nil {
+		panic(err)
+	}
+}
+
+const shm = "/dev/shm"
+
+func shmHasSpace() bool {
+	free, _ := fileops.DiskSpace(shm)
+	return free >= 2<<30
 }
