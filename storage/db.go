@@ -78,8 +78,6 @@ type DB struct {
 	mu   sync.RWMutex   // guards the fields below
 	file *boltfile.File // nil while the state file is too damaged to load
 	memoryState
-	lastFlushIndex       uint64 // applied index at the last flush or file replacement
-	nextRollupAt         int64  // log clock, in seconds, at which the next rollup is due
 	unbuiltTotalSetCount int
 	headGrowthBytes      int64 // added to headLimitBytes; see storagehook.SetHeadGrowth
 	maintenanceRunning   bool  // maintenance or compaction is running, so the next flush must wait

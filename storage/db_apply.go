@@ -35,17 +35,9 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	if err != nil {
 		return nil, fmt.Errorf("storage: entry %d: %w", e.Index, err)
 	}
-	// A member that restarts without a quorum reads the tokens and the format from its file.
-	if e.Kind == KindToken || e.Kind == KindFormat && e.Format > format {
-		db.requestFlush()
-	}
-	// A shorter retention may be the way out of a full disk, so it does not wait for a deferred flush.
-	if (e.Kind == KindRetention || e.Kind == KindRetentionRule) && db.flushInterval > 0 {
-		db.requestFlush()
-	}
-	// The removals that a write has queued wait for the flush of the next step.
-	isWrite := e.Kind == KindBatches || e.Kind == KindMarked
-	if len(db.currentHead.segmentsBeforeRemovals) > removals && !isWrite && db.flushInterval > 0 {
+
+	hasQueuedRemoval := len(db.currentHead.segmentsBeforeRemovals) > removals
+	if needsImmediateFlush(e, format, hasQueuedRemoval, db.flushInterval) {
 		db.requestFlush()
 	}
 	db.notifyApplied()

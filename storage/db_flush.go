@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // Flush writes everything applied before the call to the file, in one fsynced transaction. It then
@@ -35,6 +34,7 @@ func (db *DB) Flush(ctx context.Context) error {
 	if db.onFrozen != nil {
 		db.onFrozen()
 	}
+
 	began := time.Now()
 	written, err := db.flusher.writeHead(db.file, h, db.maintenanceRowsPerTx, db.testHookBeforeCommit)
 	if err != nil {
@@ -43,6 +43,7 @@ func (db *DB) Flush(ctx context.Context) error {
 	info := FlushInfo{time.Since(began), h.totalBytes(), written.rowsWritten, written.rowsRolledUp, written.rowsDropped}
 	db.endWrite()
 	db.reportPlannedRemovals(h)
+
 	index := h.stateAtFreeze.index // the head's memory can be freed during maintenance
 	for db.flusher.canMaintain() && !db.isClosing() && !db.isHeadFillingUp() {
 		db.beginMaintenance()
@@ -54,6 +55,7 @@ func (db *DB) Flush(ctx context.Context) error {
 		info.RowsRolledUp += step.rowsRolledUp
 		info.RowsDropped += step.rowsDropped
 	}
+
 	if damage := db.findDeletion(); damage != nil {
 		db.health.recordDamage(db.file, damage, false)
 	}
@@ -61,6 +63,8 @@ func (db *DB) Flush(ctx context.Context) error {
 	if db.onFlush != nil {
 		db.onFlush(info)
 	}
+
+	// Apply requests no flush for a head that fills up while another is frozen.
 	if size, limit := db.HeadBytes(); size > limit || db.flusher.hasMaintenanceBacklog && db.flushInterval > 0 && !db.isHeadFillingUp() {
 		db.requestFlush()
 	}
@@ -197,16 +201,10 @@ func (db *DB) flushLoop() {
 // requestFlush signals the background goroutine to flush. It does not block.
 func (db *DB) requestFlush() { signal(db.flushRequests) }
 
-// maxIdleEntries is the number of applied entries without data above which a periodic flush runs
-// anyway. Fewer entries do not justify the two fsyncs of a flush.
-const maxIdleEntries = 100
-
 func (db *DB) hasDataToFlush() bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.currentHead.needsFlush || db.currentHead.changedMarks.Len() > 0 ||
-		db.hasTotalsToPlan() || len(db.flushedState.pendingRemovals) > 0 || db.appliedState.index > db.lastFlushIndex+maxIdleEntries ||
-		db.appliedState.index > db.lastFlushIndex && db.cluster.ID != "" && db.appliedState.clockMs/1000 >= db.nextRollupAt
+	return db.isFlushDue()
 }
 
 // shouldDeferFlush reports whether the periodic flush should wait for the next tick.
@@ -231,16 +229,7 @@ func (db *DB) premergeLargeBuckets() {
 func (db *DB) isHeadFillingUp() bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	switch {
-	case len(db.flushedState.pendingRemovals) > 0: // queries are waiting for these deletes
-		return false
-	case db.flushInterval <= 0 || db.currentHead.totalBytes() <= db.fullHeadBytes()/4 || len(db.flushedState.rolledUpUntil) < 2:
-		return false
-	case db.currentHead.totalBytes() > db.fullHeadBytes():
-		return true
-	}
-	due := db.flushedState.clockMs/1000 - int64(window.SealGrace.Seconds())
-	return due-db.flushedState.rolledUpUntil[1] < maxRollupLagSeconds
+	return db.flushInterval > 0 && db.shouldMaintenanceYield(db.fullHeadBytes())
 }
 
 // HeadBytes returns the size of the current head and the size that triggers a flush.

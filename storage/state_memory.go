@@ -6,8 +6,10 @@ import "slices"
 // changes are not in the file yet. Its owner holds DB.mu.
 type memoryState struct {
 	stateMachine
-	frozenHead   *head // the head that a flush is writing, or nil
-	flushedState state // state in the file after the last flush
+	frozenHead     *head  // the head that a flush is writing, or nil
+	flushedState   state  // state in the file after the last flush
+	lastFlushIndex uint64 // applied index at the last flush or file replacement
+	nextRollupAt   int64  // log clock, in seconds, at which the next rollup is due
 }
 
 // hasPendingRemoval reports whether a delete or quarantine is pending for a metric for which
