@@ -188,8 +188,8 @@ func (db *DB) QueryPartials(ctx context.Context, q WindowsQuery, o federation.Op
 			return err
 		}
 	}
-	req.partial, req.countsOnly = &o, o.CountsOnly
-	req.presenceOnly = o.CountsOnly && len(q.Windows) == 0 && evaluate.IsPresenceOnly(ctx, q.Query)
+	req.askForPartials(ctx, &q, o)
+
 	if o.OnlyExpiry {
 		before, err := db.queryExpiry(ctx, req)
 		if err != nil {
@@ -198,11 +198,6 @@ func (db *DB) QueryPartials(ctx context.Context, q WindowsQuery, o federation.Op
 		return onPart(federation.Part{Head: &federation.Head{ExpiredBefore: before}, End: &federation.End{}})
 	}
 
-	if o.Numbers && len(q.Windows) > 0 && !q.Query.Weighs() {
-		req.numbers = &evaluate.Numbers{
-			InnerWindows: o.InnerWindows, OmitOutages: o.OmitOutages, OnSeries: func(evaluate.Series) error { return nil },
-		}
-	}
 	err = streamParts(ctx, &db.stopSignal, onPart, func(ctx context.Context, send sendFunc[federation.Part]) error {
 		_, err := db.runQuery(ctx, req, func(r *queryRun) error { return r.sendPartials(db.queryBatching, send) })
 		return err

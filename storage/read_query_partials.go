@@ -14,6 +14,18 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
+// askForPartials applies the options of a gateway to the request that was made from q.
+func (r *queryRequest) askForPartials(ctx context.Context, q *WindowsQuery, o federation.Options) {
+	r.partial, r.countsOnly = &o, o.CountsOnly
+	r.presenceOnly = o.CountsOnly && len(q.Windows) == 0 && evaluate.IsPresenceOnly(ctx, q.Query)
+
+	if o.Numbers && !o.OnlyExpiry && len(q.Windows) > 0 && !q.Query.Weighs() {
+		r.numbers = &evaluate.Numbers{
+			InnerWindows: o.InnerWindows, OmitOutages: o.OmitOutages, OnSeries: func(evaluate.Series) error { return nil },
+		}
+	}
+}
+
 // describeUnknownMetric returns the head of a partial result without data.
 func (v *view) describeUnknownMetric(ctx context.Context, metric window.Metric, err error) *federation.Head {
 	head := &federation.Head{Unknown: err, Index: v.index}
