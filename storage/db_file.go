@@ -211,15 +211,17 @@ func (db *DB) Replace(path string) error {
 	if err != nil {
 		return err
 	}
+
 	db.writeLock <- struct{}{} // unlike lockWriter, this also serves a halted DB
 	defer db.unlockWriter()
 	if err := db.stoppedError(); err != nil {
 		return err
 	}
-	if own, ok := db.Cluster(); ok && !own.sameIdentity(f.Cluster) {
-		return fmt.Errorf("%w: the file belongs to cluster %q (precision %d) and this member to %q (precision %d); ids, precisions and tier widths must match",
-			ErrCluster, f.Cluster.ID, f.Cluster.Precision, own.ID, own.Precision)
+	own, _ := db.Cluster()
+	if err := checkSameCluster(own, f.Cluster); err != nil {
+		return err
 	}
+
 	file, err := boltfile.Open(path, db.openFile)
 	if err != nil {
 		return err
@@ -231,13 +233,8 @@ func (db *DB) Replace(path string) error {
 	if err == nil {
 		err = fileops.Sync(file.Disk)
 	}
-	kept := db.path + damagedSuffix
-	if err == nil && db.Health().Damage != nil && fileops.Size(db.path) > 0 {
-		// A link keeps the state file in place, in case the process dies before the rename.
-		err = errors.Join(boltfile.RemoveCopy(kept), os.Link(db.path, kept))
-	}
 	if err == nil {
-		err = os.Rename(path, db.path)
+		err = renameOverStateFile(path, db.path, db.Health())
 	}
 	if err != nil {
 		return errors.Join(fmt.Errorf("replace %s: %w", db.path, err), file.Close())
@@ -246,6 +243,7 @@ func (db *DB) Replace(path string) error {
 		// The rename may not be durable, so a restart could find either file.
 		return errors.Join(db.fail(err), file.Close())
 	}
+
 	db.mu.Lock()
 	old := db.file
 	db.installFile(file, l)

@@ -10,8 +10,6 @@ import (
 	"path/filepath"
 	"time"
 
-	"go.etcd.io/bbolt"
-
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
@@ -120,13 +118,7 @@ func (db *DB) openAndLoad() error {
 		return errors.Join(fmt.Errorf("open %s: %w", db.path, err), file.Close())
 	}
 	db.installFile(file, l)
-	if db.Health().Unconfirmed {
-		// The known damage may make writes unsafe, so do not leave that question to the background.
-		err := file.Read(func(tx *bbolt.Tx) error { return boltfile.CheckPages(tx, file.Disk, nil) })
-		if err != nil {
-			db.health.recordDamage(file, err, errors.Is(err, boltfile.ErrAllocation))
-		}
-	}
+	db.health.checkPagesIfUnconfirmed(file)
 	return nil
 }
 

@@ -77,6 +77,29 @@ func SetClusterID(path, id string) error {
 	return nil
 }
 
+// checkSameCluster returns ErrCluster unless a file may replace the state of a member. An uninitialised member
+// accepts any file.
+func checkSameCluster(member, file Cluster) error {
+	if member.ID == "" || member.sameIdentity(file) {
+		return nil
+	}
+	return fmt.Errorf("%w: the file belongs to cluster %q (precision %d) and this member to %q (precision %d); ids, precisions and tier widths must match",
+		ErrCluster, file.ID, file.Precision, member.ID, member.Precision)
+}
+
+// renameOverStateFile moves a file to statePath. If the health of the old file shows damage, that file is kept
+// under damagedSuffix, unless it is missing or empty. The caller must sync the directory.
+func renameOverStateFile(path, statePath string, old Health) error {
+	if old.Damage != nil && fileops.Size(statePath) > 0 {
+		// A link keeps the state file in place, in case the process dies before the rename.
+		kept := statePath + damagedSuffix
+		if err := errors.Join(boltfile.RemoveCopy(kept), os.Link(statePath, kept)); err != nil {
+			return err
+		}
+	}
+	return os.Rename(path, statePath)
+}
+
 // CheckPages validates every page of any bbolt file, which must not be open. bbolt itself may crash
 // the process on a corrupt page. Corruption is reported as a *DamagedError.
 func CheckPages(path string) error {
@@ -85,6 +108,19 @@ func CheckPages(path string) error {
 		return err
 	}
 	return newDamagedError(filepath.Base(path), "pages", err)
+}
+
+// checkPagesIfUnconfirmed checks the pages of a newly opened file that had damage before. That damage may make
+// writes unsafe, so the question cannot be left to the background.
+func (m *healthMonitor) checkPagesIfUnconfirmed(file *boltfile.File) {
+	if !m.get().Unconfirmed {
+		return
+	}
+
+	err := file.Read(func(tx *bbolt.Tx) error { return boltfile.CheckPages(tx, file.Disk, nil) })
+	if err != nil {
+		m.recordDamage(file, err, errors.Is(err, boltfile.ErrAllocation))
+	}
 }
 
 // TableSpace is the space that one table takes in a database file.
