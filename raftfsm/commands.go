@@ -231,8 +231,8 @@ var ErrNoSpace = errors.New("raftfsm: not enough free disk to compact")
 // Compact rewrites the state file of this member without its free pages. It returns ErrNoSpace if
 // the copy would leave less than Options.MinFreeDisk free.
 //
-// Queries and writes continue meanwhile, but flushes wait. If the head grows to more than twice its
-// size limit, a leader rejects writes with ErrOverloaded.
+// Queries and writes continue meanwhile, but flushes wait. If a full head grows by more than
+// Options.Storage.HeadLimit, a leader rejects writes with ErrOverloaded.
 //
 // Cancelling ctx ends the wait for a running flush, but does not stop the copy.
 func (n *Node) Compact(ctx context.Context) (Compaction, error) {

@@ -152,10 +152,10 @@ func (db *DB) WaitApplied(ctx context.Context, index uint64) error {
 }
 
 // Backpressure bounds the memory of the head. The leader rejects writes before they enter the log
-// when its head exceeds overloadFactor times the limit (see Overloaded). A follower with a slower
-// disk cannot reject committed entries. Its Apply instead blocks until the running flush ends, once
-// the head exceeds blockingFactor times the limit. This delays the state machine but does not
-// change its result.
+// when its head exceeds overloadFactor times Options.HeadLimit, plus the growth (see Overloaded). A
+// follower with a slower disk cannot reject committed entries. Its Apply instead blocks until the
+// running flush ends, from the size that blockingFactor gives in the same way. This delays the state
+// machine but does not change its result.
 const (
 	overloadFactor = 2
 	blockingFactor = 4
@@ -168,9 +168,9 @@ func (db *DB) isHeadBackedUp(times int64) bool {
 	return (db.frozenHead != nil || db.maintenanceRunning) && db.currentHead.totalBytes() > times*db.headLimitBytes+db.headGrowthBytes
 }
 
-// Overloaded reports whether entries arrive faster than they can be flushed: the head exceeds twice
-// its limit while a flush, maintenance or compaction is running. The caller should stop proposing
-// writes.
+// Overloaded reports whether entries arrive faster than they can be flushed: while a flush, maintenance or
+// compaction is running, the head exceeds the size that triggers a flush by more than Options.HeadLimit. The
+// caller should stop proposing writes.
 func (db *DB) Overloaded() bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()

@@ -9,7 +9,7 @@ import (
 var limitBytes atomic.Int64
 
 // SetLimit states how much memory the Go runtime may use. Unlike the runtime's soft limit, it also reflects
-// the size of the machine. Only a program's main package may decide it.
+// the size of the machine. It holds for the whole process, so a library must not call it.
 func SetLimit(bytes int64) { limitBytes.Store(bytes) }
 
 // LiveHeapBytes returns the size of the objects that survived the last garbage collection.

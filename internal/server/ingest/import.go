@@ -45,8 +45,8 @@ func (in *Ingester) NewImporter(o remotewrite.Options, loadAt func(ctx context.C
 	return im
 }
 
-// Load tells whether this member keeps up with an import. Live writes are accepted until the head has
-// twice the size at which an import waits.
+// Load tells whether this member keeps up with an import. An import waits once the head is full, which
+// leaves live writes a further storage.Options.HeadLimit bytes.
 func (im *Importer) Load() *dmtv1.ImportLoadResponse {
 	store := im.in.raftNode.Store()
 	index, _ := store.Applied()
