@@ -32,9 +32,12 @@ func TestRollback_KeepsEveryValue(t *testing.T) {
 	if previous == "" {
 		t.Skip("needs -dmt.previous")
 	}
+	if version := readVersion(t, previous); version == readVersion(t, current) {
+		t.Fatalf("both binaries are %s, want two releases", version)
+	}
 
-	// The history has enough label sets for the archive.
-	history := rollOuts{name: "imported", days: 2, histograms: 600, scrapes: 3, interval: time.Minute, isClassic: true}
+	// The archive begins at 1,024 idle label sets. Those of the last slice of an import are not idle yet.
+	history := rollOuts{name: "imported", days: 4, histograms: 600, scrapes: 3, interval: time.Minute, isClassic: true}
 	source := startPrometheusWith(t, history)
 
 	r := &rollback{
@@ -50,6 +53,7 @@ func TestRollback_KeepsEveryValue(t *testing.T) {
 		t.Fatalf("import: %v\n%s", err, out)
 	}
 	r.want[history.name] = history.values()
+	r.archiveHistory()
 	r.checkRestore(current, previous)
 
 	r.replaceMembers(current, previous)
@@ -59,6 +63,18 @@ func TestRollback_KeepsEveryValue(t *testing.T) {
 		m.stop()
 		r.run(previous, "verify", "--dir", filepath.Join(m.dir, "dmt-data"))
 	}
+}
+
+// readVersion returns the name and release of a binary, without its Go version and platform.
+func readVersion(t *testing.T, binary string) string {
+	t.Helper()
+	out, err := exec.CommandContext(t.Context(), binary, "version").Output()
+	if err != nil {
+		t.Fatalf("%s version: %v", binary, err)
+	}
+
+	version, _, _ := strings.Cut(string(out), " go")
+	return version
 }
 
 // rollback is a cluster whose members change their release.
@@ -110,6 +126,21 @@ func (r *rollback) lead(m *process, binary string) {
 	r.run(binary, "add", "added", "3", "--node", "deleted", "--addr", m.addr)
 	r.run(binary, "delete", "added", "--node", "deleted", "--yes", "--addr", m.addr)
 	r.want["added"] += 2
+}
+
+// archiveHistory restarts each member, because a clean stop archives at once. A running member may take minutes.
+func (r *rollback) archiveHistory() {
+	r.checkCounts(r.members...) // a follower may not have applied the whole history yet
+
+	for _, m := range r.members {
+		m.stop()
+		m.start()
+		m.callUntilOK(http.MethodGet, "/readyz", "")
+		if m.sumMetric("dmt_store_archived_label_sets") == 0 {
+			r.t.Fatalf("%s has no archived label sets, want some for the other release to read", m.name)
+		}
+	}
+	r.waitForLeader(1)
 }
 
 // fillSpool returns the spool of an agent that could not reach a stopped member.
