@@ -98,6 +98,11 @@ func (p CalendarPeriod) Previous(now time.Time, zone Zone) (CalendarPeriod, erro
 
 // Unit returns Daily, Weekly, Monthly or Quarterly, or 0 if p is empty or invalid.
 func (p CalendarPeriod) Unit() CalendarStep {
+	// Every query asks, and most have no period. Formatting the error would slow them down.
+	if p == "" {
+		return 0
+	}
+
 	parsed, _ := p.parse(time.Time{}, Zone{}) // the zero value after an error
 	return parsed.unit
 }
