@@ -43,20 +43,19 @@ type jobTraffic struct {
 // trafficByJob holds the traffic of the jobs of a selector.
 type trafficByJob map[string]*jobTraffic
 
-// record adds the result of a job in one of the given base buckets. It ignores wider or empty ones.
-func (t trafficByJob) record(job string, buckets []window.Span, r *window.Result) {
-	span := window.Span{From: buckets[0].From, To: buckets[len(buckets)-1].To}
-	base := buckets[0].Seconds()
-	if r.Span.Seconds() != base || r.Count == 0 {
-		return
-	}
-
+// getOrAdd returns the traffic of a job in a span with the given number of buckets.
+func (t trafficByJob) getOrAdd(job string, span window.Span, numBuckets int) *jobTraffic {
 	if t[job] == nil {
-		t[job] = &jobTraffic{job: job, span: span, levels: make([]int, len(buckets))}
+		t[job] = &jobTraffic{job: job, span: span, levels: make([]int, numBuckets)}
 	}
-	t[job].levels[(r.Span.From-span.From)/base] = int(math.Sqrt(float64(r.Count)))
-	t[job].values += r.Count
-	t[job].points += uint64(r.Nodes)
+	return t[job]
+}
+
+// record adds the result of the job in the bucket with the given index.
+func (t *jobTraffic) record(bucket int, r *window.Result) {
+	t.levels[bucket] = int(math.Sqrt(float64(r.Count)))
+	t.values += r.Count
+	t.points += uint64(r.Nodes)
 }
 
 // findSchedule returns the schedule of some histories that end at a time. If they do not explain the traffic of

@@ -383,11 +383,23 @@ func (v *evaluation) readJobHistories(s *resolvedSelector, span window.Span) (se
 
 	traffic := make(trafficByJob)
 	err := v.Source.QueryWindows(v.ctx, q, func(part storage.WindowsPart) error {
+		var t *jobTraffic
+		var nodeCounts []int
 		for i := range part.Results {
 			r := &part.Results[i]
+			bucket, ok := findBucket(q.Windows, r.Span)
+			if !ok || r.Count == 0 {
+				continue
+			}
+
+			// The results of a job are adjacent, so one lookup serves them all.
 			sender := senderOf(r.Labels, window.AllNodes)
-			histories.record(sender, q.Windows, r.Span, r.Nodes)
-			traffic.record(sender.job, q.Windows, r)
+			if t == nil || t.job != sender.job {
+				t = traffic.getOrAdd(sender.job, span, len(q.Windows))
+				nodeCounts = histories.getOrAdd(sender, len(q.Windows))
+			}
+			nodeCounts[bucket] = r.Nodes
+			t.record(bucket, r)
 		}
 		return nil
 	})
@@ -404,7 +416,9 @@ func (v *evaluation) readNodeHistories(s *resolvedSelector, nodes []string, span
 	histories := make(pointHistories)
 	_, err := v.Source.QueryNumbers(v.ctx, q, evaluate.Numbers{OnlyPresence: true, OnSeries: func(series evaluate.Series) error {
 		for _, i := range series.Windows {
-			histories.record(senderOf(series.Labels, series.Node), q.Windows, series.Spans[i], 1)
+			if bucket, ok := findBucket(q.Windows, series.Spans[i]); ok {
+				histories.getOrAdd(senderOf(series.Labels, series.Node), len(q.Windows))[bucket] = 1
+			}
 		}
 		return nil
 	}})
@@ -415,26 +429,28 @@ func (v *evaluation) readNodeHistories(s *resolvedSelector, nodes []string, span
 func (v *evaluation) historyQuery(s *resolvedSelector, span window.Span) storage.WindowsQuery {
 	base := int64(v.Tiers.Base())
 	q := s.storageQuery(window.Query{GroupBy: s.senderLabels()})
+	q.Windows = make([]window.Span, 0, span.Seconds()/base)
 	for t := span.From; t < span.To; t += base {
 		q.Windows = append(q.Windows, window.Span{From: t, To: t + base})
 	}
 	return q
 }
 
-// record sets a sender's number of nodes in one of the given base buckets. Buckets that have been replaced by a
-// wider one count as empty.
-func (h pointHistories) record(sender senderKey, buckets []window.Span, bucket window.Span, numNodes int) {
+// findBucket returns the index of a result's span among consecutive base buckets. It returns false for a wider
+// bucket that has replaced some of them, so that those count as empty.
+func findBucket(buckets []window.Span, span window.Span) (index int, ok bool) {
 	base := buckets[0].Seconds()
-	if bucket.Seconds() != base {
-		return
-	}
+	return int((span.From - buckets[0].From) / base), span.Seconds() == base
+}
 
+// getOrAdd returns the history of a sender, which begins with the given number of empty buckets.
+func (h pointHistories) getOrAdd(sender senderKey, numBuckets int) []int {
 	counts := h[sender]
 	if counts == nil {
-		counts = make([]int, len(buckets))
+		counts = make([]int, numBuckets)
 		h[sender] = counts
 	}
-	counts[(bucket.From-buckets[0].From)/base] = numNodes
+	return counts
 }
 
 // senderLabels returns the labels that distinguish the senders of s on one node.
