@@ -49,10 +49,10 @@ func (f *scanReader[R]) gapWeights(gap window.Span, w *windowWithStoredSpans) (o
 	}
 	switch r := f.r; {
 	case r.estimateOrBound == evaluate.Estimate && !f.calculator.needsFullyCoveredBuckets:
-		weight := r.gapShare(gap, w.Outer, f.Tiers.Base()) - stored(w.Outer)
+		weight := r.gapShare(gap, w.Outer, f.scan.Tiers.Base()) - stored(w.Outer)
 		return weight, weight
 	case r.estimateOrBound == evaluate.Estimate:
-		share := r.gapShare(gap, w.requested, f.Tiers.Base())
+		share := r.gapShare(gap, w.requested, f.scan.Tiers.Base())
 		return share - stored(w.Outer), share - stored(w.Inner)
 	case gap.Intersect(w.requested) == gap || !gap.Overlaps(w.requested):
 		return 0, 0
@@ -63,7 +63,7 @@ func (f *scanReader[R]) gapWeights(gap window.Span, w *windowWithStoredSpans) (o
 // apportionGaps corrects the samples of one label set for its gaps. It adds samples for the steps
 // within a gap.
 func (f *scanReader[R]) apportionGaps(gaps []gapValues, column int, samples []stepSample[R]) ([]stepSample[R], error) {
-	windows, isCut, add := f.windows, false, f.calculator.addWeighted
+	windows, isCut, add := f.scan.windows, false, f.calculator.addWeighted
 	indexByStep := make(map[int]int, len(samples))
 	for i, s := range samples {
 		indexByStep[s.stepIndex] = i
@@ -95,12 +95,12 @@ func (f *scanReader[R]) apportionGaps(gaps []gapValues, column int, samples []st
 				pair.inner = add(pair.inner, value, inner)
 			}
 		}
-		if err := f.ctx.Err(); err != nil {
+		if err := f.scan.ctx.Err(); err != nil {
 			return nil, err
 		}
 	}
 	if isCut {
-		f.addInfo("values of %s arrived after a gap: rates spread them over the gap, quantiles have them at its end, "+
+		f.scan.addInfo("values of %s arrived after a gap: rates spread them over the gap, quantiles have them at its end, "+
 			"and %s allows for any time within it", f.r.name, boundLabel)
 	}
 	slices.SortFunc(samples, func(a, b stepSample[R]) int { return cmp.Compare(a.stepIndex, b.stepIndex) })

@@ -100,12 +100,12 @@ func (v *evaluation) evaluateHeatMap(r *sketchQuery) (*Result, error) {
 		m := HeatMap{s.labels, make([]Histogram, len(samples))}
 		size := seriesBytes + int(s.labels.ByteSize())
 		for i, p := range samples {
-			m.Histograms[i] = r.applyRateToHistogram(p.outer, &f.windows[p.stepIndex])
+			m.Histograms[i] = r.applyRateToHistogram(p.outer, &f.scan.windows[p.stepIndex])
 			m.Histograms[i].T = r.instants.At(p.stepIndex)
 			size += int(unsafe.Sizeof(Histogram{})) + cap(p.outer.Bins)*int(unsafe.Sizeof(Bin{}))
 		}
 		result.HeatMaps = append(result.HeatMaps, m)
-		return cmp.Or(v.addToPointCount(len(samples)*f.pointsChargedPerValue), v.hold(size))
+		return cmp.Or(v.addToPointCount(len(samples)*f.scan.pointsChargedPerValue), v.hold(size))
 	})
 	return result, cmp.Or(err, v.ctx.Err())
 }

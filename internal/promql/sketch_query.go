@@ -57,7 +57,7 @@ type seriesFunc func() ([]prom.Series, error)
 
 // scanReader reads the columns of one sketch query from a scan.
 type scanReader[R any] struct {
-	*scan
+	scan        *scan // not embedded, or each R would get a wrapper for every method of evaluation
 	r           *sketchQuery
 	calculator  windowResultCalculator[R]
 	firstColumn func() int
@@ -77,17 +77,17 @@ func newScanReader[R any](v *evaluation, r *sketchQuery, calc windowResultCalcul
 
 // eachSeries visits the label sets in order, and then adds the notes on the result.
 func (f *scanReader[R]) eachSeries(visit func(*scannedSeries) error) error {
-	if len(f.requested) == 0 {
+	if len(f.scan.requested) == 0 {
 		return nil
 	}
-	noteMissingNodes := f.planMissingNodesNote(f.r, f.requested)
-	if err := f.fetch(); err != nil {
+	noteMissingNodes := f.scan.planMissingNodesNote(f.r, f.scan.requested)
+	if err := f.scan.fetch(); err != nil {
 		return err
 	}
-	f.rowEnds, f.samples = make([]int, 2*len(f.windows)+1), make([]stepSample[R], 0, len(f.windows))
-	f.numReaders--
-	f.numPoints -= f.numValues * max(1, f.calculator.pointsChargedPerValue)
-	for i, s := range f.series {
+	f.rowEnds, f.samples = make([]int, 2*len(f.scan.windows)+1), make([]stepSample[R], 0, len(f.scan.windows))
+	f.scan.numReaders--
+	f.scan.numPoints -= f.scan.numValues * max(1, f.calculator.pointsChargedPerValue)
+	for i, s := range f.scan.series {
 		n := &s.numbers
 		width := len(n.Values) / max(1, len(n.Windows))
 		for row, w := range n.Windows {
@@ -97,15 +97,15 @@ func (f *scanReader[R]) eachSeries(visit func(*scannedSeries) error) error {
 			return err
 		}
 		clear(f.rowEnds)
-		if f.numReaders == 0 {
-			f.series[i] = nil
-			f.heldBytes -= s.sizeBytes
+		if f.scan.numReaders == 0 {
+			f.scan.series[i] = nil
+			f.scan.heldBytes -= s.sizeBytes
 		}
 	}
 	if f.hasSamples {
-		f.noteInexactWindows(f.r, f.windows)
+		f.scan.noteInexactWindows(f.r, f.scan.windows)
 	}
-	return noteMissingNodes(f.completeness)
+	return noteMissingNodes(f.scan.completeness)
 }
 
 // summariseSteps returns the summaries of the series that is being visited, from the given column on.
@@ -123,9 +123,9 @@ func (f *scanReader[R]) summariseSteps(s *scannedSeries, column int) (_ []stepSa
 		live = nil
 	}
 	from, to := s.timeBounds()
-	step := sort.Search(len(f.requested), func(i int) bool { return f.requested[i].To > from })
-	for ; step < len(f.requested) && f.requested[step].From < to; step++ {
-		if at := f.spanIndexes[step]; f.rowEnds[at.outer] > 0 {
+	step := sort.Search(len(f.scan.requested), func(i int) bool { return f.scan.requested[i].To > from })
+	for ; step < len(f.scan.requested) && f.scan.requested[step].From < to; step++ {
+		if at := f.scan.spanIndexes[step]; f.rowEnds[at.outer] > 0 {
 			outer := summarise(at.outer)
 			inner := outer
 			if calc.needsFullyCoveredBuckets && at.inner != at.outer {
@@ -134,10 +134,10 @@ func (f *scanReader[R]) summariseSteps(s *scannedSeries, column int) (_ []stepSa
 			samples = append(samples, stepSample[R]{step, summaryPair[R]{outer, inner}})
 			continue
 		}
-		for len(live) > 0 && live[0].To <= f.requested[step].From {
+		for len(live) > 0 && live[0].To <= f.scan.requested[step].From {
 			live = live[1:]
 		}
-		if len(live) > 0 && live[0].From < f.requested[step].To {
+		if len(live) > 0 && live[0].From < f.scan.requested[step].To {
 			samples = append(samples, stepSample[R]{stepIndex: step})
 		}
 	}
@@ -157,9 +157,9 @@ func (f *scanReader[R]) computePoints(s *scannedSeries, column int) ([]prom.FPoi
 	points := make([]prom.FPoint, len(samples))
 	for i := range samples {
 		p := &samples[i]
-		points[i] = prom.FPoint{T: f.r.instants.At(p.stepIndex), F: f.calculator.computeValue(p.outer, p.inner, &f.windows[p.stepIndex])}
+		points[i] = prom.FPoint{T: f.r.instants.At(p.stepIndex), F: f.calculator.computeValue(p.outer, p.inner, &f.scan.windows[p.stepIndex])}
 	}
-	return points, f.addToPointCount(len(points))
+	return points, f.scan.addToPointCount(len(points))
 }
 
 // planFloatSeries returns the function that computes one series for each label set of r.
