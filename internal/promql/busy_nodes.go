@@ -58,6 +58,13 @@ func (t *jobTraffic) record(bucket int, r *window.Result) {
 	t.points += uint64(r.Nodes)
 }
 
+// isBusy reports whether the job may have busy nodes. An empty bucket counts as a point without values, because
+// rare errors often come a few at a time.
+func (t *jobTraffic) isBusy() bool {
+	emptyBuckets := len(t.levels) - countNonZero(t.levels)
+	return t.values >= minBusyValues*(t.points+uint64(emptyBuckets))
+}
+
 // findSchedule returns the schedule of some histories that end at a time. If they do not explain the traffic of
 // a job, it also examines the busiest nodes of that job.
 func (v *evaluation) findSchedule(s *resolvedSelector, h senderHistories, end int64) (reportingSchedule, error) {
@@ -80,7 +87,7 @@ func (v *evaluation) findSchedule(s *resolvedSelector, h senderHistories, end in
 		// Busy nodes show as a cycle in the traffic, unless they are evenly staggered or the traffic is erratic.
 		buckets, _ := findCycle(t.levels, base)
 		hasOtherCycle := buckets > 1 && !schedule.includes(int64(buckets)*base)
-		hasIdleSample := i == 0 && !schedule.hasCycleOfNode && t.values >= minBusyValues*t.points
+		hasIdleSample := i == 0 && !schedule.hasCycleOfNode && t.isBusy()
 		if !hasOtherCycle && !hasIdleSample {
 			continue
 		}

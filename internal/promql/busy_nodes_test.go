@@ -1,11 +1,15 @@
 package promql
 
 import (
+	"context"
 	"fmt"
 	"math"
 	"math/rand/v2"
 	"testing"
+	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -121,4 +125,39 @@ func TestBusyNodes_PeriodicTrafficIsNoInterval(t *testing.T) {
 
 	s.wantNear("sum(rate(own_count[5m]))", instant(530), 30)
 	s.wantNear("sum(rate(pay_count[5m]))", instant(530), 37)
+}
+
+// searchCounter counts the queries that read the values of every node.
+type searchCounter struct {
+	Source
+	searches int
+}
+
+func (c *searchCounter) QueryNumbers(ctx context.Context, q storage.WindowsQuery, n evaluate.Numbers) (storage.WindowsPart, error) {
+	if q.Query.ByNode && len(q.Query.Nodes) == 0 {
+		c.searches++
+	}
+	return c.Source.QueryNumbers(ctx, q, n)
+}
+
+func TestBusyNodes_AreNotSearchedAmongRareErrors(t *testing.T) {
+	for valuesInPoint, want := range map[uint64]int{3: 0, 30: 1} {
+		s := newStore(t, window.ForeverTiers())
+		rng := rand.New(rand.NewPCG(1, 0))
+		for node := range int64(5) {
+			for at := -1500 + 6*node; at < 610; at += 30 {
+				if rng.IntN(3) == 0 {
+					s.scrape("errors", fmt.Sprint("n", node), begin+at, valuesInPoint, 0)
+				}
+			}
+		}
+		s.commit()
+
+		source := &searchCounter{Source: s.db}
+		evaluator := Evaluator{Source: source, Now: time.Unix(s.now, 0), Tiers: s.tiers}
+		_, err := evaluator.Eval(t.Context(), "sum(rate(errors_count[5m]))", instant(600))
+		if err != nil || source.searches != want {
+			t.Errorf("%d values in a point: %d searches, error %v; want %d", valuesInPoint, source.searches, err, want)
+		}
+	}
 }
