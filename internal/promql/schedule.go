@@ -429,7 +429,7 @@ func (v *evaluation) readNodeHistories(s *resolvedSelector, nodes []string, span
 func (v *evaluation) historyQuery(s *resolvedSelector, span window.Span) storage.WindowsQuery {
 	base := int64(v.Tiers.Base())
 	q := s.storageQuery(window.Query{GroupBy: s.senderLabels()})
-	q.Windows = make([]window.Span, 0, span.Seconds()/base)
+	q.Windows = make([]window.Span, 0, max(0, span.Seconds()/base))
 	for t := span.From; t < span.To; t += base {
 		q.Windows = append(q.Windows, window.Span{From: t, To: t + base})
 	}
