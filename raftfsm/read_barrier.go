@@ -8,6 +8,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftshim"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -91,11 +92,14 @@ func (n *Node) readBarrier(ctx context.Context, read window.Read, maxStale time.
 	if read == window.Stale {
 		return n.CheckAge(maxStale)
 	}
-	if _, ok := ctx.Deadline(); !ok {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, readDeadline)
-		defer cancel()
+
+	limit, ok := progress.WaitLimit(ctx)
+	if !ok {
+		limit = readDeadline
 	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+
 	index, err := n.fetchReadIndex(ctx, read)
 	if err != nil {
 		return err

@@ -17,6 +17,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
+	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 	"github.com/distributed-median-tracker/dmt/internal/server/peer"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
@@ -192,10 +193,10 @@ func (f *Forwarder) forwardedHeader(ctx context.Context) http.Header {
 // request is tried once, because the forwarding member retries it.
 func Retry[Res any](ctx context.Context, f *Forwarder, forwarded bool, try func(context.Context) (Res, error)) (Res, error) {
 	until := time.Now().Add(RetryTimeout)
-	if deadline, ok := ctx.Deadline(); ok {
-		// End the attempts shortly before the client's deadline, so that the client receives the
+	if limit, ok := progress.WaitLimit(ctx); ok {
+		// End the attempts shortly before the client gives up, so that the client receives the
 		// cause of the failure.
-		early := deadline.Add(-min(time.Until(deadline)/10, time.Second))
+		early := time.Now().Add(limit - min(limit/10, time.Second))
 		if early.Before(until) {
 			until = early
 		}

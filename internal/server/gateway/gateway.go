@@ -23,6 +23,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/base/certs"
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
+	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
@@ -195,8 +196,8 @@ func (g *Clusters) newSession(ctx context.Context, r query.Request) *session {
 
 // timeoutWithin returns the given timeout, or less if the caller would give up before it learns the cause.
 func timeoutWithin(ctx context.Context, timeout time.Duration) time.Duration {
-	if deadline, ok := ctx.Deadline(); ok {
-		return min(timeout, time.Until(deadline)*4/5)
+	if limit, ok := progress.WaitLimit(ctx); ok {
+		return min(timeout, limit*4/5)
 	}
 	return timeout
 }
