@@ -36,9 +36,10 @@ type Backup struct {
 func (c *Client) Backup(ctx context.Context, w io.Writer, read window.Read, begun func(Backup)) (Backup, error) {
 	request := &dmtv1.BackupRequest{Read: read.String()}
 	// the timeout covers only the wait for the first message, not the transfer
-	headerCtx, cancel := context.WithTimeout(ctx, callTimeout)
+	clock := newWaitClock()
+	headerCtx, cancel := clock.withLimit(ctx, callTimeout)
 	defer cancel()
-	r, err := callQueryOrCommand(headerCtx, c, func(attemptCtx context.Context, m *member) (*responseStream[dmtv1.BackupResponse], error) {
+	r, err := callWithClock(headerCtx, c, clock, func(attemptCtx context.Context, m *member) (*responseStream[dmtv1.BackupResponse], error) {
 		return openStream(ctx, attemptCtx, m, (*member).Backup, request)
 	})
 	if err != nil {

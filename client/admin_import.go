@@ -20,8 +20,6 @@ func (c importCalls) PlanImport(ctx context.Context, r *dmtv1.PlanImportRequest)
 }
 
 func (c importCalls) Import(ctx context.Context, r *dmtv1.ImportRequest) (*dmtv1.ImportResponse, error) {
-	// An attempt that is given up on a busy leader wastes its work, and its counts are lost.
-	ctx = context.WithValue(ctx, longAttemptsKey{}, true)
 	res, err := callUnary(ctx, c.client, (*member).Import, r)
 	return res, reportOldMember(err)
 }

@@ -27,11 +27,11 @@ const (
 	// A smaller interval is rejected, since it is usually a number that lacks its unit.
 	minFlushEvery = time.Millisecond
 
-	// defaultCloseTimeout bounds a Close whose context has no deadline. A larger value gives a slow
-	// cluster more time, a smaller one lets the process exit sooner.
+	// defaultCloseTimeout is how long a Close whose context has no deadline may go without progress. A larger
+	// value gives a failing cluster more time, a smaller one lets the process exit sooner.
 	defaultCloseTimeout = 30 * time.Second
 
-	// backpressureTimeout is how long backpressure blocks a caller while no batch completes. The
+	// backpressureTimeout is how long backpressure blocks a caller while no batch makes progress. The
 	// caller then continues, so the client may have to merge old values into wider buckets. The
 	// timeout is longer than an election.
 	backpressureTimeout = 10 * time.Second
@@ -54,11 +54,11 @@ type Options struct {
 	FlushEvery time.Duration
 
 	// MaxInFlight is the number of batches that may be sent concurrently. The default is 4 and the
-	// maximum is 8.
+	// maximum is 8. On a narrow link the client sends fewer.
 	MaxInFlight int
 
-	// Timeout bounds one attempt at a request. The default is 5 s. An attempt of Client.Changes may take up to
-	// eight times as long, if its context leaves that time.
+	// Timeout is how long an attempt at a request may go without progress before the client tries another member.
+	// An attempt progresses while the member receives it, works on it or responds. The default is 5 s.
 	Timeout time.Duration
 
 	// MaxPendingBytes bounds the memory of unacknowledged sketches. The default is 64 MiB.
@@ -267,14 +267,14 @@ func (c *Client) Sync(ctx context.Context) error {
 }
 
 // Close flushes all recorders and trackers, waits until their values are acknowledged or ctx ends,
-// and stops the client's goroutines. If ctx has no deadline, Close waits at most 30 s. With a
-// cancelled context nothing can be sent, so pass a new context rather than the program's.
+// and stops the client's goroutines. If ctx has no deadline, Close gives up after 30 s without progress.
+// With a cancelled context nothing can be sent, so pass a new context rather than the program's.
 //
 // Values that could not be sent are described by an *UnsentError and, unless they are in the spool,
 // reported to the logger and OnDrop. Losses that no Flush has returned are joined to the error. A
 // second Close returns ErrClosed.
 func (c *Client) Close(ctx context.Context) error {
-	ctx, cancel := withDefaultTimeout(ctx, defaultCloseTimeout)
+	ctx, cancel := c.sender.clock.withDefaultLimit(ctx, defaultCloseTimeout)
 	defer cancel()
 	sources, ok := c.sender.markClosed()
 	if !ok {
@@ -282,14 +282,6 @@ func (c *Client) Close(ctx context.Context) error {
 	}
 	defer c.conn.close()
 	return c.sender.shutdown(ctx, sources)
-}
-
-// withDefaultTimeout applies the timeout to ctx unless ctx already has a deadline.
-func withDefaultTimeout(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
-	if _, ok := ctx.Deadline(); ok {
-		return ctx, func() {}
-	}
-	return context.WithTimeout(ctx, timeout)
 }
 
 // Stats returns a snapshot of the client's counters.

@@ -13,13 +13,14 @@ import (
 // retries and fails over, and tracks whether the cluster responds and accepts the client's token.
 // It is shared by batches, queries and admin commands, and is safe for concurrent use.
 type clusterConn struct {
-	members        *memberList
-	discovery      *discovery
-	transport      *httpTransport
-	log            *slog.Logger
-	attemptTimeout time.Duration
-	onTokenDenied  func(error)    // Options.OnDenied; may be nil
-	randomFloat    func() float64 // returns a random number in [0, 1)
+	members       *memberList
+	discovery     *discovery
+	transport     *httpTransport
+	log           *slog.Logger
+	uploads       *uploadWindow
+	stallLimit    time.Duration  // Options.Timeout
+	onTokenDenied func(error)    // Options.OnDenied; may be nil
+	randomFloat   func() float64 // returns a random number in [0, 1)
 
 	mu               sync.Mutex    // guards the fields below
 	lastErr          error         // error of the last failed attempt; nil after a success
@@ -43,7 +44,8 @@ func newClusterConn(addrs []string, o *Options) (*clusterConn, error) {
 		members:          members,
 		transport:        t,
 		log:              o.Logger,
-		attemptTimeout:   o.Timeout,
+		uploads:          newUploadWindow(o.Timeout),
+		stallLimit:       o.Timeout,
 		onTokenDenied:    o.OnDenied,
 		randomFloat:      rand.Float64,
 		backoffInterrupt: make(chan struct{}),

@@ -16,6 +16,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/attempt"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -256,6 +257,7 @@ func newHTTPTransport(o *Options, token *tokenCredential) *httpTransport {
 		TLSClientConfig:       o.TLS.Clone(),
 		TLSHandshakeTimeout:   5 * time.Second,
 		ExpectContinueTimeout: time.Second,
+		DisableCompression:    true, // Connect negotiates it
 	}
 	return &httpTransport{scheme: scheme, token: token, maySendCredentials: hasToken, ownedTransport: transport, httpClient: &http.Client{
 		Transport: transport,
@@ -270,24 +272,33 @@ func (t *httpTransport) Do(r *http.Request) (*http.Response, error) {
 		if r.ContentLength > 0 {
 			t.bytesSent.Add(uint64(r.ContentLength))
 		}
+		r.Header.Del("Accept-Encoding") // the response to a compressed request may be compressed anyway
 	}
-	if strings.HasSuffix(r.URL.Path, dmtv1connect.TrackerChangesProcedure) {
-		// With Connect's user agent, a member responds as to the client of 0.6.0.
-		r.Header.Set("User-Agent", "dmt")
-	}
-	if began, ok := r.Context().Value(firstAttemptTimeKey{}).(time.Time); ok {
-		api.SetRepeated(r.Header, time.Since(began))
-	}
+
+	// Headers are most of a small batch. Besides, with Connect's user agent a member responds to Changes as to the
+	// client of 0.6.0.
+	r.Header.Set("User-Agent", "dmt")
+	r.Header.Del("Connect-Protocol-Version")
+
 	api.SetCommandID(r.Header, commandid.FromContext(r.Context()))
 	if secret := t.token.currentSecret(); secret != "" {
 		r.Header.Set("Authorization", "Bearer "+secret)
 	}
-	return t.httpClient.Do(r)
+
+	info, ok := r.Context().Value(attemptKey{}).(attemptInfo)
+	if !ok {
+		return t.httpClient.Do(r)
+	}
+	if !info.firstAttemptAt.IsZero() {
+		api.SetRepeated(r.Header, time.Since(info.firstAttemptAt))
+	}
+	return attempt.Do(t.httpClient, r, info.Options)
 }
 
 func (t *httpTransport) newMember(base string) *member {
 	m := &member{baseURL: base, send: t.Do}
 	m.TrackerClient = dmtv1connect.NewTrackerClient(m, base,
+		connect.WithInterceptors(connect.UnaryInterceptorFunc(adaptAttempt)),
 		connect.WithSendGzip(),
 		connect.WithCompressMinBytes(compressMinBytes),
 		connect.WithReadMaxBytes(api.MaxResponseBytes))

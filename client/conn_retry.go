@@ -9,6 +9,9 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/attempt"
+	"github.com/distributed-median-tracker/dmt/internal/base/progress"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 const (
@@ -31,24 +34,47 @@ const (
 	backoffMaxShortened = 250 * time.Millisecond
 )
 
-// firstAttemptTimeKey is the context key for the start time of a call's first attempt.
-// Retries send the elapsed time to the member in a header.
-type firstAttemptTimeKey struct{}
+// attemptKey is the context key of an attemptInfo. Connect has no other way from a call to its HTTP request.
+type attemptKey struct{}
 
-// longAttemptsKey is the context key that marks a call which does less, or nothing, if its attempt has less time.
-type longAttemptsKey struct{}
+// attemptInfo tells httpTransport about the attempt that a request belongs to.
+type attemptInfo struct {
+	attempt.Options
+	firstAttemptAt time.Time // zero unless the attempt retries a query or command
+}
+
+// attemptFor returns the attempt of ctx, adapted to its request.
+func attemptFor(ctx context.Context, request any) (info attemptInfo, ok bool) {
+	info, ok = ctx.Value(attemptKey{}).(attemptInfo)
+	if read, isRead := request.(interface{ GetRead() string }); isRead && read.GetRead() == window.Stale.String() {
+		info.Kind = attempt.StaleRead
+	}
+	return info, ok
+}
+
+// adaptAttempt is an interceptor that applies attemptFor to unary RPCs.
+func adaptAttempt(next connect.UnaryFunc) connect.UnaryFunc {
+	return func(ctx context.Context, r connect.AnyRequest) (connect.AnyResponse, error) {
+		if info, ok := attemptFor(ctx, r.Any()); ok {
+			ctx = context.WithValue(ctx, attemptKey{}, info)
+		}
+		return next(ctx, r)
+	}
+}
 
 // errOutcomeUnknown is returned when the context ends before a call has succeeded or been rejected.
 var errOutcomeUnknown = errors.New("gave up")
 
-// retryPolicy controls how a call is retried. The zero value suits background requests, which are
+// retryPolicy controls how a call is retried. By default it is a background request, which is
 // retried until they succeed or are rejected.
 type retryPolicy struct {
-	// isForeground marks a query or command, whose caller is waiting. Such a call has a short
-	// back-off, and allows more time per attempt after a timeout.
+	// isForeground marks a query or command, whose caller is waiting. Such a call has a short back-off.
 	isForeground             bool
 	retryPermanentRejections bool  // keep retrying even if the cluster rejects the request permanently
 	maybeApplied             *bool // if not nil, set when a failed attempt may have taken effect
+
+	batchBytes int64      // if not 0, the call uploads a batch of this size, and waits for the uploadWindow
+	clock      *waitClock // stands still during the call's long attempts
 }
 
 // callWithRetries calls f on one member after another until it succeeds, is permanently rejected,
@@ -57,67 +83,59 @@ type retryPolicy struct {
 func callWithRetries[R any](ctx context.Context, c *clusterConn, p retryPolicy, f func(context.Context, *member) (R, error)) (R, error) {
 	var zero R
 	r := retrier{conn: c, policy: p, firstAttemptAt: time.Now()}
-	var last error
-	for try := 0; ; try++ {
-		if ctx.Err() != nil {
-			return zero, contextEndedError(ctx, last)
+	for try := 0; ctx.Err() == nil; try++ {
+		release, ok := c.uploads.acquire(ctx, p.batchBytes)
+		if !ok {
+			break
 		}
-		m, turn := c.pickMember()
-		if r.learnedLeader != nil && !m.isLearned {
-			m = r.learnedLeader
-		}
-		r.learnedLeader = nil
 
-		preferred := false
-		if !p.isForeground && try == 0 && !m.isLearned {
-			m, preferred = c.members.pickPreferredMemberIfDue(m)
-		}
-		attemptCtx, cancel := r.attemptContext(ctx, try)
-		stop := context.AfterFunc(turn, cancel)
+		m, turn, preferred := r.pickMember(try)
+		attemptCtx, end := r.beginAttempt(ctx, turn, try)
 		res, err := f(attemptCtx, m)
-		stop()
-		cancel()
+		end()
+
 		decision := classifyError(err)
 		if r.authErrorCount > 0 && !p.isForeground && (err == nil || decision.kind == failureRejected) {
 			c.clearAuthError()
 		}
 		if err == nil {
+			release(nil)
 			c.recordRequestSuccess()
 			if preferred {
 				c.members.switchTo(m)
 			}
 			return res, nil
 		}
-		if turn.Err() != nil && decision.kind == failureRetryable {
-			// The client itself may have aborted the attempt, so its error says nothing about the cluster.
-			p.recordMaybeApplied(decision)
-			continue
-		}
-		// A gateway takes seconds to give up on a cluster, so the last attempt is often cut short. Its
-		// error would hide the name of that cluster.
-		cutShort := ctx.Err() != nil || connect.CodeOf(err) == connect.CodeDeadlineExceeded
-		if !cutShort || classifyError(last).reason != api.ReasonClusterUnavailable {
-			last = err
-		}
-		if ctx.Err() != nil {
-			p.recordMaybeApplied(decision)
-			return zero, contextEndedError(ctx, last)
-		}
-		if r.shouldStop(err, decision) {
+
+		// Fail over before the next upload picks its member.
+		next := r.handleFailure(ctx, turn, m, err, decision)
+		release(err)
+
+		switch next {
+		case stopRetrying:
 			return zero, err
-		}
-		r.recordFailure(err, decision)
-		if retryNow := r.failOver(m, err, decision); !retryNow {
+		case retryAfterBackoff:
 			c.backOff(ctx, p, try, decision)
 		}
 	}
+	return zero, contextEndedError(ctx, r.lastErr)
 }
+
+// retryStep is the step after a failed attempt.
+type retryStep int
+
+const (
+	retryAtOnce retryStep = iota // unless the call's context has ended
+	retryAfterBackoff
+	stopRetrying
+)
 
 // retrier holds the state of one call across its attempts.
 type retrier struct {
 	conn           *clusterConn
 	policy         retryPolicy
 	firstAttemptAt time.Time // start of the first attempt
+	lastErr        error     // explains the failure if the call gives up
 
 	// Numbers of failed attempts, by cause.
 	memberErrorCount, timeoutCount, connectErrorCount, authErrorCount int
@@ -128,26 +146,89 @@ type retrier struct {
 	learnedLeader *member
 }
 
-// attemptContext returns the context for one attempt, with its timeout. For a query or command,
-// each attempt that times out doubles the timeout, at most three times.
-func (r *retrier) attemptContext(ctx context.Context, try int) (context.Context, context.CancelFunc) {
+// pickMember returns the member for an attempt, and the turn of clusterConn.pickMember. preferred is true if the
+// attempt tests whether the client's preferred member is back.
+func (r *retrier) pickMember(try int) (m *member, turn context.Context, preferred bool) {
+	m, turn = r.conn.pickMember()
+	if r.learnedLeader != nil && !m.isLearned {
+		m = r.learnedLeader
+	}
+	r.learnedLeader = nil
+
+	if !r.policy.isForeground && try == 0 && !m.isLearned {
+		m, preferred = r.conn.members.pickPreferredMemberIfDue(m)
+	}
+	return m, turn, preferred
+}
+
+// beginAttempt returns the context for one attempt, which also ends with turn.
+func (r *retrier) beginAttempt(ctx, turn context.Context, try int) (_ context.Context, end func()) {
+	onProgress, resumeClock := r.policy.clock.beginAttempt(r.conn.stallLimit)
+
+	info := attemptInfo{Options: attempt.Options{Limit: r.stallLimit(), OnProgress: onProgress}}
+	if r.policy.batchBytes > 0 {
+		info.Kind = attempt.Upload
+	}
+	if r.policy.isForeground && try > 0 {
+		info.firstAttemptAt = r.firstAttemptAt
+	}
+
+	ctx, cancel := context.WithCancel(context.WithValue(ctx, attemptKey{}, info))
+	stop := context.AfterFunc(turn, cancel)
+	return ctx, func() {
+		stop()
+		cancel()
+		resumeClock()
+	}
+}
+
+// stallLimit returns how long the next attempt may go without progress. Each stall doubles the limit, as in TCP,
+// because a congested link also delays the signs of progress.
+func (r *retrier) stallLimit() time.Duration {
 	const maxDoublings = 3
 
-	timeout := r.conn.attemptTimeout
+	limit := r.conn.stallLimit << min(r.timeoutCount, maxDoublings)
 	if r.policy.isForeground {
-		timeout <<= min(r.timeoutCount, maxDoublings)
+		return limit
 	}
 
-	// Such a query would never time out and earn more. A third of its time is kept for another member.
-	if deadline, ok := ctx.Deadline(); ok && ctx.Value(longAttemptsKey{}) != nil {
-		timeout = min(max(timeout, time.Until(deadline)/3*2), r.conn.attemptTimeout<<maxDoublings)
+	// A background request outlasts any outage, and must notice its end. So it allows only for its own bytes.
+	return min(limit, r.conn.stallLimit+progress.MinClientRate.TimeFor(r.policy.batchBytes).Truncate(time.Second))
+}
+
+// handleFailure records a failed attempt on m, and prepares the next.
+func (r *retrier) handleFailure(ctx, turn context.Context, m *member, err error, decision retryDecision) retryStep {
+	if turn.Err() != nil && decision.kind == failureRetryable {
+		// The client itself may have aborted the attempt, so its error says nothing about the cluster.
+		r.policy.recordMaybeApplied(decision)
+		return retryAtOnce
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	if r.policy.isForeground && try > 0 {
-		ctx = context.WithValue(ctx, firstAttemptTimeKey{}, r.firstAttemptAt)
+	// The limit of a waitClock is a deadline, although it cancels the context.
+	if cause := context.Cause(ctx); errors.Is(cause, context.DeadlineExceeded) && errors.Is(err, context.Canceled) {
+		err = connect.NewError(connect.CodeDeadlineExceeded, cause)
 	}
-	return ctx, cancel
+
+	// A gateway takes seconds to give up on a cluster, so the last attempt is often cut short. Its
+	// error would hide the name of that cluster.
+	cutShort := ctx.Err() != nil || connect.CodeOf(err) == connect.CodeDeadlineExceeded
+	if !cutShort || classifyError(r.lastErr).reason != api.ReasonClusterUnavailable {
+		r.lastErr = err
+	}
+
+	if ctx.Err() != nil {
+		r.policy.recordMaybeApplied(decision)
+		return retryAtOnce
+	}
+	if r.shouldStop(err, decision) {
+		return stopRetrying
+	}
+
+	r.recordFailure(err, decision)
+	if r.failOver(m, err, decision) {
+		return retryAtOnce
+	}
+	return retryAfterBackoff
 }
 
 // shouldStop reports whether the call should return err instead of retrying.

@@ -4,15 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"connectrpc.com/connect"
 )
 
-var (
-	errNoFinalMessage = errors.New("the response stream ended without its final message")
-	errStreamIdle     = fmt.Errorf("no message received for %v", callTimeout)
-)
+var errNoFinalMessage = errors.New("the response stream ended without its final message")
 
 // responseStream is the response to a server-streaming RPC, with its first message already
 // received.
@@ -26,7 +22,11 @@ type responseStream[M any] struct {
 // openStream starts a streaming RPC and waits for its first message. attemptCtx bounds only that
 // wait; the stream itself lasts until ctx ends.
 func openStream[Q, M any](ctx, attemptCtx context.Context, m *member, method func(*member, context.Context, *Q) (*connect.ServerStreamForClient[M], error), request *Q) (*responseStream[M], error) {
-	ctx, cancel := context.WithCancel(ctx)
+	// A stream cannot be retried once it has begun, so it may pause for as long as a whole call.
+	info, _ := attemptFor(attemptCtx, request)
+	info.BodyLimit = callTimeout
+
+	ctx, cancel := context.WithCancel(context.WithValue(ctx, attemptKey{}, info))
 	r := &responseStream[M]{member: m, cancel: cancel}
 	inTime := context.AfterFunc(attemptCtx, cancel)
 	var err error
@@ -43,14 +43,9 @@ func openStream[Q, M any](ctx, attemptCtx context.Context, m *member, method fun
 	return r, nil
 }
 
-// next returns the next message. It fails if none arrives within callTimeout.
+// next returns the next message. It fails if no bytes arrive for callTimeout.
 func (r *responseStream[M]) next() (*M, error) {
-	idle := time.AfterFunc(callTimeout, r.cancel)
-	received := r.stream.Receive()
-	if !idle.Stop() {
-		return nil, errStreamIdle
-	}
-	if received {
+	if r.stream.Receive() {
 		return r.stream.Msg(), nil
 	}
 	if err := r.stream.Err(); err != nil {

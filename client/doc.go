@@ -220,7 +220,7 @@
 //
 // The bound is a theoretical minimum: the entropy of the bin counts for a known
 // distribution, without count, minimum, maximum, sum, names and time. HTTP headers
-// add 268 bytes per request and 219 per response. Each step of precision halves the
+// add 201 bytes per request and 110 per response. Each step of precision halves the
 // certified interval, and costs about one bit for each value that is alone in its bin.
 //
 // Options.FlushEvery trades freshness for traffic. At the default of ten seconds,

@@ -18,8 +18,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// callTimeout bounds a query or command whose context has no deadline, and the wait for each
-// message of a streaming response.
+// callTimeout is how long a query or command whose context has no deadline may go without progress. It also bounds
+// each pause of a streaming response.
 const callTimeout = 30 * time.Second
 
 // MetricInfo describes one metric of the cluster.
@@ -43,8 +43,8 @@ type NodeInfo struct {
 }
 
 // Query runs a query. For each requested node and step, the result holds a certified estimate of
-// every quantile, count, statistic and bin. Query retries across members until ctx ends, or for 30
-// s if ctx has no deadline.
+// every quantile, count, statistic and bin. Query retries across members until ctx ends. If ctx has no
+// deadline, it gives up after 30 s without progress. It runs once for as long as its member works on it.
 //
 // If no values match, it returns an Answer without Results, and ErrNoData. Other errors are
 // ErrUnknownMetric, ErrUnavailable and *RefusedError.
@@ -246,13 +246,19 @@ func callUnary[Q, R any](ctx context.Context, c *Client, method func(*member, co
 // callQueryOrCommand runs a query or command: it retries f until f succeeds, is rejected or times
 // out, and converts the error with rpcErrorToClientError.
 func callQueryOrCommand[R any](ctx context.Context, c *Client, f func(context.Context, *member) (R, error)) (R, error) {
+	clock := newWaitClock()
+	ctx, cancel := clock.withDefaultLimit(ctx, callTimeout)
+	defer cancel()
+	return callWithClock(ctx, c, clock, f)
+}
+
+// callWithClock is callQueryOrCommand for a caller that has set its own limit on clock.
+func callWithClock[R any](ctx context.Context, c *Client, clock *waitClock, f func(context.Context, *member) (R, error)) (R, error) {
 	var zero R
 	if c.sender.isClosed() {
 		return zero, ErrClosed
 	}
-	ctx, cancel := withDefaultTimeout(ctx, callTimeout)
-	defer cancel()
-	res, err := callWithRetries(ctx, c.conn, retryPolicy{isForeground: true}, func(ctx context.Context, m *member) (R, error) {
+	res, err := callWithRetries(ctx, c.conn, retryPolicy{isForeground: true, clock: clock}, func(ctx context.Context, m *member) (R, error) {
 		res, err := f(ctx, m)
 		return res, rejectOversizedResponse(err)
 	})
@@ -346,8 +352,7 @@ func warnIgnoredFields(q window.Query) (warnings []string) {
 // distribution has changed, each with its time. Both lists are empty for a quiet system. Retries and errors are as for
 // Query. If no matching name has values in the window, it returns the response and ErrNoData.
 //
-// A member that is short of time examines less, and warns of that. So an attempt gets two thirds of the time that ctx
-// has left, up to eight times Options.Timeout.
+// A member that is short of time examines less, and warns of that. It has until the deadline of ctx, or else 30 s.
 func (c *Client) Changes(ctx context.Context, q window.ChangesQuery) (window.Changes, error) {
 	if _, err := q.Check(time.Now()); err != nil {
 		return window.Changes{}, newRefusedError(err, "")
@@ -358,7 +363,14 @@ func (c *Client) Changes(ctx context.Context, q window.ChangesQuery) (window.Cha
 
 	request := api.ChangesQueryToProto(q)
 	request.Partial = c.allowPartial()
-	ctx = context.WithValue(ctx, longAttemptsKey{}, true)
+
+	// The member plans its search by the deadline.
+	if _, ok := ctx.Deadline(); !ok {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, callTimeout)
+		defer cancel()
+	}
+
 	res, err := callUnary(ctx, c, (*member).Changes, request)
 	if err != nil {
 		return window.Changes{}, reportOldMember(err)

@@ -19,6 +19,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -257,7 +258,7 @@ func TestQueryStream_GivesUpOnASilentMember(t *testing.T) {
 		for _, last = range c.QueryStream(t.Context(), window.Query{Metric: "m", ByNode: true}) {
 			parts++
 		}
-		if took := time.Since(began); parts != 2 || !errors.Is(last, ErrUnavailable) || !errors.Is(last, errStreamIdle) || took != callTimeout {
+		if took := time.Since(began); parts != 2 || !errors.Is(last, ErrUnavailable) || !errors.As(last, new(*progress.StallError)) || took != callTimeout {
 			t.Errorf("%d elements, the last %v, after %v", parts, last, took)
 		}
 	})

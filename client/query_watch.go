@@ -10,11 +10,12 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/attempt"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// watchIdleTimeout is how long a watch waits for a message before it tries another member. Members
+// watchIdleTimeout is how long a watch waits for any bytes before it tries another member. Members
 // send a keep-alive every five seconds.
 const watchIdleTimeout = 15 * time.Second
 
@@ -140,15 +141,14 @@ func (c *clusterConn) watchMember(ctx, turn context.Context, m *member, w *watch
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(turn, cancel)()
-	idle := time.AfterFunc(watchIdleTimeout, cancel)
-	defer idle.Stop()
+
+	ctx = context.WithValue(ctx, attemptKey{}, attemptInfo{Options: attempt.Options{Kind: attempt.Watch, Limit: watchIdleTimeout}})
 	stream, err := m.Watch(ctx, w.request)
 	if err != nil {
 		return false, err
 	}
 	defer func() { err = errors.Join(err, stream.Close()) }()
 	for stream.Receive() {
-		idle.Reset(watchIdleTimeout)
 		if !received {
 			received = true
 			c.recordRequestSuccess()

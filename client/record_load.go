@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/distributed-median-tracker/dmt/client/internal/record"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -29,7 +31,8 @@ const (
 type LoadOptions struct {
 	// Timeout is how long the Load waits for the next acknowledgement before it fails. An
 	// acknowledgement of any batch restarts the timeout. If a busy cluster requests retry delays,
-	// the longest one extends the timeout. The default is 30 s.
+	// the longest one extends the timeout. An upload that keeps progressing counts for at most
+	// Options.Timeout. The default is 30 s.
 	Timeout time.Duration
 
 	// OnWait, if not nil, is called at most once a second while a method of the Load waits for a
@@ -409,7 +412,8 @@ func (l *Load) deliverBatch(ctx context.Context, b *loadBatch) (*dmtv1.BatchResu
 // ingest sends a batch until it is acknowledged or rejected, or ctx ends.
 func (l *Load) ingest(ctx context.Context, b *loadBatch) (*dmtv1.BatchResult, error) {
 	try := newIngestAttempt(&dmtv1.IngestRequest{Batches: []*dmtv1.Batch{b.message}})
-	res, err := callWithRetries(ctx, l.client.conn, retryPolicy{isForeground: true}, func(ctx context.Context, m *member) (*dmtv1.IngestResponse, error) {
+	policy := retryPolicy{isForeground: true, batchBytes: int64(proto.Size(b.message)), clock: l.watchdog.clock}
+	res, err := callWithRetries(ctx, l.client.conn, policy, func(ctx context.Context, m *member) (*dmtv1.IngestResponse, error) {
 		res, err := try(ctx, m)
 		if err != nil {
 			l.watchdog.recordFailedAttempt(err)

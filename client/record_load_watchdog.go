@@ -46,7 +46,7 @@ type LoadWait struct {
 // loadWatchdog aborts a Load when none of its batches makes progress.
 //
 // One batch may be rejected many times while the others advance, because all compete for the
-// cluster's capacity. The batches therefore share one deadline:
+// cluster's capacity. The batches therefore share one deadline, on a waitClock:
 //
 //	last acknowledgement + timeout + longest retry delay requested since then
 //
@@ -54,6 +54,7 @@ type LoadWait struct {
 // the longest delay is added, so that the load still ends if the cluster rejects everything.
 type loadWatchdog struct {
 	timeout    time.Duration
+	clock      *waitClock      // restarted at lastProgressAt
 	ctx        context.Context // cancelled when the load fails, with the error as its cause
 	cancelLoad context.CancelCauseFunc
 
@@ -75,7 +76,7 @@ type loadWatchdog struct {
 }
 
 func newLoadWatchdog(timeout time.Duration) *loadWatchdog {
-	w := &loadWatchdog{timeout: timeout}
+	w := &loadWatchdog{timeout: timeout, clock: newWaitClock()}
 	w.ctx, w.cancelLoad = context.WithCancelCause(context.Background())
 	return w
 }
@@ -87,6 +88,7 @@ func (w *loadWatchdog) startBatch(ctx context.Context) (_ context.Context, done 
 	defer w.mu.Unlock()
 	if w.inFlightCount++; w.inFlightCount == 1 {
 		w.lastProgressAt, w.longestRetryDelay = time.Now(), 0
+		w.clock.restart()
 		wait := w.timeout
 		if w.abortErr != nil { // The load is already being aborted, so give this batch only a short time to finish.
 			wait = loadAbortGracePeriod
@@ -113,6 +115,7 @@ func (w *loadWatchdog) recordAck(values uint64) {
 	defer w.mu.Unlock()
 	w.ackedValues += values
 	w.lastProgressAt = time.Now()
+	w.clock.restart()
 	// Other batches may still be waiting out a retry delay. Add the remainder of that delay to the
 	// restarted timeout.
 	w.longestRetryDelay = max(0, w.retryAt.Sub(w.lastProgressAt))
@@ -146,8 +149,13 @@ func isOverloadError(err error) bool {
 // resetTimer moves the timer to the current deadline. mu is held.
 func (w *loadWatchdog) resetTimer() {
 	if w.abortErr == nil {
-		w.timer.Reset(time.Until(w.lastProgressAt.Add(w.timeout).Add(w.longestRetryDelay)))
+		w.timer.Reset(w.timeLeft())
 	}
+}
+
+// timeLeft returns 0 once the deadline has passed. mu is held.
+func (w *loadWatchdog) timeLeft() time.Duration {
+	return w.clock.timeLeft(0, max(w.timeout, w.timeout+w.longestRetryDelay)) // the sum may overflow
 }
 
 // abort makes the load fail with err. It first gives the batches in flight loadAbortGracePeriod to
@@ -168,6 +176,14 @@ func (w *loadWatchdog) onTimeout() {
 		w.cancelLoad(w.abortErr)
 		return
 	}
+	if w.inFlightCount == 0 {
+		return // the last batch has just ended
+	}
+	if left := w.timeLeft(); left > 0 {
+		w.timer.Reset(left)
+		return
+	}
+
 	stalled := time.Since(w.lastProgressAt).Round(time.Millisecond)
 	err := fmt.Errorf("%w: no batch was acknowledged for %v: %w", errOutcomeUnknown, stalled, context.DeadlineExceeded)
 	if last := w.lastErrSince(w.lastProgressAt); last != nil {

@@ -139,15 +139,20 @@ func (t *MedianTracker) AddFloat(nodeID string, value float64) error {
 // precision the error is at most 0.55 %, provided that the two middle values have the same sign.
 //
 // It first waits until the cluster has ingested this tracker's values. It returns NaN if there are
-// no values. It also returns NaN if it gets no result within 30 s, and Err then reports the
+// no values. It also returns NaN after 30 s without progress, and Err then reports the
 // failure.
 //
 // The error may be larger if other processes send coarser histograms for the same metric. If the
 // median lies in the +Inf bucket of a classic histogram, the result is that bucket's lower edge.
 // Use Median to detect this case.
 func (t *MedianTracker) EstimateMedian() float64 {
-	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
-	defer cancel()
+	ctx := context.Background()
+	if t.client != nil {
+		var cancel context.CancelFunc
+		ctx, cancel = t.sender.clock.withLimit(ctx, callTimeout)
+		defer cancel()
+	}
+
 	ans, err := t.flushAndQuery(ctx)
 	if errors.Is(err, ErrNoData) {
 		err = nil
@@ -252,7 +257,7 @@ func (t *MedianTracker) Close() error {
 	if t.client == nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), defaultCloseTimeout)
+	ctx, cancel := t.sender.clock.withLimit(context.Background(), defaultCloseTimeout)
 	defer cancel()
 	if t.ownsClient {
 		return t.client.Close(ctx)

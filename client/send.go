@@ -30,6 +30,7 @@ type sender struct {
 	randomFloat func() float64   // returns a random number in [0, 1)
 	now         func() time.Time // reads the clock that decides the current bucket
 	burst       burstDetector
+	clock       *waitClock // restarted by each completed batch
 
 	ctx          context.Context // cancelled by Close to stop background work
 	cancel       context.CancelFunc
@@ -83,6 +84,7 @@ func newSender(conn *clusterConn, o Options) *sender {
 		conn:         conn,
 		randomFloat:  rand.Float64,
 		now:          time.Now,
+		clock:        newWaitClock(),
 		tickerWakeup: make(chan struct{}, 1),
 		sources:      make(map[*sourceState]struct{}),
 		producer:     newProducer(),

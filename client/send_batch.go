@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/distributed-median-tracker/dmt/client/internal/record"
 	"github.com/distributed-median-tracker/dmt/internal/api"
@@ -130,7 +131,7 @@ func (s *sender) nextBatch() *batch {
 			return nil
 		}
 	}
-	limit := cmp.Or(s.queue.reducedMaxBatchBytes, maxBatchBytes)
+	limit := min(cmp.Or(s.queue.reducedMaxBatchBytes, maxBatchBytes), s.conn.uploads.batchLimitBytes())
 	n, bytes := 0, int64(0)
 	for n < len(s.queue.readyDeltas) && n < maxBatchEntries && (n == 0 || s.isSendable(s.queue.readyDeltas[n])) {
 		bytes += s.queue.readyDeltas[n].wireBytes()
@@ -181,7 +182,8 @@ func boolToInt(b bool) int {
 // fetchClusterInfo requests the cluster's settings until it succeeds or the client is closed, and
 // then resumes sending.
 func (s *sender) fetchClusterInfo() {
-	status, err := callWithRetries(s.ctx, s.conn, retryPolicy{retryPermanentRejections: true}, func(ctx context.Context, m *member) (*dmtv1.StatusResponse, error) {
+	policy := retryPolicy{retryPermanentRejections: true, clock: s.clock}
+	status, err := callWithRetries(s.ctx, s.conn, policy, func(ctx context.Context, m *member) (*dmtv1.StatusResponse, error) {
 		res, err := m.Status(ctx, &dmtv1.StatusRequest{Clusters: new(api.ContactWrites)})
 		if err == nil {
 			err = writeClusterError(res)
@@ -282,6 +284,12 @@ func (s *sender) deliverBatch(b *batch) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
+	// An unwritable spool holds back older deltas, so a wait for those comes no closer to its end.
+	if s.spool == nil || s.spool.commitErr == nil {
+		s.clock.restart()
+	}
+
 	s.batchesInFlight--
 	s.backpressureTimedOut = false
 	close(s.batchDone)
@@ -293,7 +301,8 @@ func (s *sender) deliverBatch(b *batch) {
 // message is either the wire form of b, or an empty batch with the sequence number of b.
 func (s *sender) sendWithRetries(b *batch, message *dmtv1.Batch) (*dmtv1.BatchResult, error) {
 	request := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{message}}
-	res, err := callWithRetries(s.ctx, s.conn, retryPolicy{maybeApplied: &b.maybeIngested}, newIngestAttempt(request))
+	policy := retryPolicy{maybeApplied: &b.maybeIngested, batchBytes: int64(proto.Size(request)), clock: s.clock}
+	res, err := callWithRetries(s.ctx, s.conn, policy, newIngestAttempt(request))
 	if err != nil {
 		return nil, err
 	}

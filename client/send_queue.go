@@ -131,27 +131,25 @@ func (s *sender) enqueue(l *deltaList) {
 }
 
 // awaitMemoryCapacity blocks while unacknowledged deltas use more than half of the memory limit. It
-// stops waiting if no batch completes for backpressureTimeout.
+// stops waiting if no batch makes progress for backpressureTimeout.
 func (s *sender) awaitMemoryCapacity() {
-	idle := time.NewTimer(backpressureTimeout)
-	defer idle.Stop()
-	for {
+	for s.ctx.Err() == nil {
 		s.mu.Lock()
 		wait, moved := s.queue.pendingBytes > s.memoryLimit()/2 && !s.backpressureTimedOut, s.batchDone
 		s.mu.Unlock()
 		if !wait {
 			return
 		}
+
+		idle, cancel := s.clock.withLimit(s.ctx, backpressureTimeout)
 		select {
 		case <-moved:
-			idle.Reset(backpressureTimeout)
-		case <-idle.C:
+		case <-idle.Done():
 			s.mu.Lock()
 			s.backpressureTimedOut = true
 			s.mu.Unlock()
-		case <-s.ctx.Done():
-			return
 		}
+		cancel()
 	}
 }
 

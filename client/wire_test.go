@@ -20,6 +20,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/attempt"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	serverdiscovery "github.com/distributed-median-tracker/dmt/internal/server/discovery"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
@@ -109,7 +110,7 @@ func poissonBits(mean float64) (bits float64) {
 
 // wireHeaders holds the documented sizes in bytes of the HTTP headers of an ingest request and of
 // the whole response, excluding TCP.
-var wireHeaders = struct{ request, answer int }{268, 219}
+var wireHeaders = struct{ request, answer int }{201, 110}
 
 // The test counts every byte on a real connection.
 func TestWire_HeadersAreAsDocumented(t *testing.T) {
@@ -117,7 +118,7 @@ func TestWire_HeadersAreAsDocumented(t *testing.T) {
 	_, handler := dmtv1connect.NewTrackerHandler(f)
 	var in, out atomic.Int64
 	node := fakeNode{cluster: f.id}
-	srv := httptest.NewUnstartedServer(serverdiscovery.Wrap(node, serverdiscovery.ListMembers(node, handler)))
+	srv := httptest.NewUnstartedServer(serverdiscovery.Wrap(node, attempt.Wrap(serverdiscovery.ListMembers(node, handler))))
 	srv.Listener = countingListener{srv.Listener, &in, &out}
 	srv.Start()
 	defer srv.Close()

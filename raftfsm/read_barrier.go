@@ -97,6 +97,9 @@ func (n *Node) readBarrier(ctx context.Context, read window.Read, maxStale time.
 	if !ok {
 		limit = readDeadline
 	}
+	if stall, ok := progress.StallLimit(ctx); ok {
+		limit = min(limit, stall*9/10) // the client should be at another member by then
+	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 

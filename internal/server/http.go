@@ -15,6 +15,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/attempt"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
@@ -34,7 +35,6 @@ import (
 // deadlines of hijacked connections.
 const (
 	readHeaderTimeout = 5 * time.Second
-	readTimeout       = 60 * time.Second // limit for reading header and body; a request of 8 MiB needs 140 KB/s
 	writeTimeout      = 90 * time.Second // limit for writing the whole response; the slowest queries take seconds
 	idleTimeout       = 2 * time.Minute
 )
@@ -139,12 +139,12 @@ func (f *frontend) newHTTPServer(o Options, routes []route.Route, authorize rout
 	protocols.SetUnencryptedHTTP2(true)
 	protocols.SetHTTP2(true)
 	return &http.Server{
-		Handler:           f.rejectionReporter.Wrap(httpjson.Wrap(mux)),
+		Handler:           attempt.Wrap(f.rejectionReporter.Wrap(httpjson.Wrap(mux))),
 		ConnState:         f.onConnState,
 		ConnContext:       f.listener.ConnContext,
 		Protocols:         protocols,
 		ReadHeaderTimeout: readHeaderTimeout,
-		ReadTimeout:       readTimeout,
+		ReadTimeout:       admission.ReadTimeout,
 		WriteTimeout:      writeTimeout,
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,

@@ -23,7 +23,7 @@ func (c *changesTimer) Do(r *http.Request) (*http.Response, error) {
 	return inMemoryHTTP().Do(r)
 }
 
-func TestChanges_GivesAnAttemptMostOfItsTime(t *testing.T) {
+func TestChanges_GivesTheMemberAllOfItsTime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		timer := new(changesTimer)
@@ -41,9 +41,9 @@ func TestChanges_GivesAnAttemptMostOfItsTime(t *testing.T) {
 				t.Errorf("Changes within %v = %v after an attempt with %v, want ErrNoData and %v", timeout, err, timer.timeout, want)
 			}
 		}
-		f(6*time.Second, 5*time.Second)
-		f(15*time.Second, 10*time.Second)
-		f(time.Hour, 40*time.Second)
+		f(6*time.Second, 6*time.Second)
+		f(15*time.Second, 15*time.Second)
+		f(time.Hour, time.Hour)
 
 		if err := c.Close(t.Context()); err != nil {
 			t.Error(err)

@@ -27,10 +27,16 @@ func WithStallLimit(ctx context.Context, limit time.Duration) context.Context {
 	return context.WithValue(ctx, stallLimitKey{}, limit)
 }
 
+// StallLimit returns the limit of WithStallLimit.
+func StallLimit(ctx context.Context) (limit time.Duration, ok bool) {
+	limit, ok = ctx.Value(stallLimitKey{}).(time.Duration)
+	return limit, ok
+}
+
 // WaitLimit returns how long a request may wait for another server, such as the leader. That is the time until the
 // deadline of ctx, or its stall limit if that is shorter. ok is false if ctx has neither.
 func WaitLimit(ctx context.Context) (limit time.Duration, ok bool) {
-	limit, ok = ctx.Value(stallLimitKey{}).(time.Duration)
+	limit, ok = StallLimit(ctx)
 	if deadline, hasDeadline := ctx.Deadline(); hasDeadline && (!ok || time.Until(deadline) < limit) {
 		return time.Until(deadline), true
 	}

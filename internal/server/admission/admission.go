@@ -247,6 +247,11 @@ func (res *requestResources) bufferBody(r *http.Request, limit int64) error {
 	size := max(res.body.sizeBytes, r.ContentLength)
 	res.body.free()
 	drainBody(r)
+	if isDisconnect(r, err) {
+		// Its sender still has the values, and gets no response that would make it drop them.
+		rejection.RecordError(r.Context(), api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonTimeout},
+			"the sender disconnected during the upload; if this continues, check its link and its timeout"))
+	}
 	if !errors.Is(err, errBuffersFull) {
 		return err
 	}

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 )
 
 // maxWriteWait limits how long an overloaded member holds a large write before rejecting it. A longer
@@ -22,6 +24,9 @@ func (res *requestResources) remainingWait(r *http.Request) time.Duration {
 	}
 	if timeout, ok := timeoutFromHeader(r.Header); ok {
 		limit = min(limit, timeout/2)
+	}
+	if wait, ok := progress.WaitLimit(r.Context()); ok {
+		limit = min(limit, wait/2)
 	}
 	return limit - time.Since(res.bufferedAt)
 }

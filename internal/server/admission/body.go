@@ -80,6 +80,10 @@ func (b *bodyBuffer) fillFrom(r io.Reader, limit int64) error {
 // lossy links.
 const stallTimeout = 10 * time.Second
 
+// ReadTimeout is the time in which each chunk of a body must arrive. The HTTP server applies it to the first. A longer
+// timeout lets a trickle occupy the buffers; a shorter one cuts uploads that share a narrow link.
+const ReadTimeout = time.Minute
+
 // stallTimeoutReader reads a request body into a bodyBuffer, and fails if the client stalls for
 // stallTimeout.
 type stallTimeoutReader struct {
@@ -92,8 +96,14 @@ func (r stallTimeoutReader) Read(p []byte) (int, error) {
 	if r.buffer.sharedLimitUsedBytes == 0 {
 		return r.body.Read(p)
 	}
+
+	if r.buffer.sizeBytes%chunkBytes == 0 {
+		// After an error, the previous deadline stays or the connection is closed.
+		_ = http.NewResponseController(r.responseWriter).SetReadDeadline(time.Now().Add(ReadTimeout))
+	}
+
 	// Detect a stalled client with a timer. Setting a deadline for each read would override the
-	// deadline of the whole request.
+	// deadline of the chunk.
 	aborted := make(chan error, 1)
 	timer := time.AfterFunc(stallTimeout, func() { aborted <- http.NewResponseController(r.responseWriter).SetReadDeadline(time.Now()) })
 	n, err := r.body.Read(p)
@@ -152,6 +162,14 @@ func bodyErrorToConnect(r *http.Request, err error) *connect.Error {
 	}
 	// the body is malformed or truncated
 	return api.FieldError(connect.CodeInvalidArgument, api.ErrorDetail{Field: "body"}, "%v", err)
+}
+
+// isDisconnect reports whether receiving the body of r has failed with err because the client is gone.
+func isDisconnect(r *http.Request, err error) bool {
+	if errors.Is(err, errTooLong) || errors.Is(err, errBuffersFull) || errors.Is(err, os.ErrDeadlineExceeded) {
+		return false
+	}
+	return r.Context().Err() != nil || errors.Is(err, io.ErrUnexpectedEOF)
 }
 
 // sizeAdviceOf returns the remedy for a request that is too large.

@@ -11,6 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -77,6 +78,9 @@ func (a *Authorizer) waitForTokens(r *http.Request) ([]storage.Token, error) {
 		wait := forward.RetryTimeout
 		if ms, err := strconv.ParseInt(r.Header.Get("Connect-Timeout-Ms"), 10, 64); err == nil && ms < wait.Milliseconds() {
 			wait = time.Duration(ms) * time.Millisecond * 9 / 10 // respond with the cause before the client times out
+		}
+		if limit, ok := progress.WaitLimit(r.Context()); ok {
+			wait = min(wait, limit*9/10)
 		}
 		ctx, cancel := context.WithTimeout(r.Context(), wait)
 		defer cancel()

@@ -1,0 +1,163 @@
+package attempt
+
+import (
+	"bufio"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/progress"
+)
+
+// minReportInterval bounds the work that a client can cause with a tiny stall limit.
+const minReportInterval = 20 * time.Millisecond
+
+// Wrap reports the progress of the requests that ask for it, and answers probes. It must precede all middleware
+// that inspects responses.
+//
+// A request that has arrived makes progress for as long as next runs. So next must limit each wait for another
+// server to progress.WaitLimit.
+func Wrap(next http.Handler) http.Handler {
+	var running sync.Map // from the ID of an attempt to its *reportingWriter
+
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		isDirect := r.Header.Get(directHeader) == directValue && r.ProtoAtLeast(1, 1)
+
+		if id := r.Header.Get(findHeader); id != "" {
+			state := stateUnknown
+			if found, ok := running.Load(id); ok && found.(*reportingWriter).body.isProgressing() {
+				state = stateRunning
+			} else if isDirect {
+				state = stateLost
+			}
+			w.Header().Set(attemptHeader, state)
+			w.Header().Set("Cache-Control", "no-store")
+			return
+		}
+
+		limit, id, ok := parseHeader(r.Header.Get(attemptHeader))
+		if !ok {
+			next.ServeHTTP(w, r)
+			return
+		}
+
+		response := &reportingWriter{
+			ResponseWriter: w,
+			header:         w.Header().Clone(),
+			body:           requestBody{ReadCloser: r.Body, limit: limit, isComplete: r.ContentLength == 0},
+			stopReports:    func() {},
+		}
+		clear(w.Header()) // each report would repeat these headers
+		defer response.begin()
+
+		// With Expect, net/http writes to the connection while the body is read.
+		if isDirect && r.Header.Get("Expect") == "" {
+			response.stopReports = progress.Every(max(limit/reportsPerLimit, minReportInterval), response.report)
+		}
+		if id != "" {
+			running.Store(id, response)
+			defer running.Delete(id)
+		}
+
+		r = r.WithContext(progress.WithStallLimit(r.Context(), limit))
+		r.Body = &response.body
+		next.ServeHTTP(response, r)
+	})
+}
+
+// requestBody records the arrival of a request's body.
+type requestBody struct {
+	io.ReadCloser
+	limit time.Duration
+
+	mu         sync.Mutex // guards the fields below
+	lastReadAt time.Time
+	isComplete bool
+}
+
+func (b *requestBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if n > 0 {
+		b.lastReadAt = time.Now()
+	}
+	if err == io.EOF {
+		b.isComplete = true
+	}
+	return n, err
+}
+
+// isProgressing reports whether the body is complete or still arriving. It allows for a pause, because one lost
+// packet holds back all later ones.
+func (b *requestBody) isProgressing() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.isComplete || time.Since(b.lastReadAt) < b.limit
+}
+
+// reportingWriter sends reports until the handler begins its response. Until then the handler has its own headers,
+// because the reports come from another goroutine.
+type reportingWriter struct {
+	http.ResponseWriter
+	header      http.Header // nil once the response has begun
+	body        requestBody
+	stopReports func()
+}
+
+func (w *reportingWriter) report() {
+	if w.body.isProgressing() {
+		w.ResponseWriter.WriteHeader(http.StatusProcessing)
+	}
+}
+
+// begin ends the reports, and leaves the connection to the handler. It is idempotent.
+func (w *reportingWriter) begin() {
+	if w.header == nil {
+		return
+	}
+	w.stopReports()
+
+	// The caller is dmt's own client, which reads neither header. A nil value keeps net/http from adding one.
+	w.header["Date"] = nil
+	w.header.Del("Accept-Encoding")
+
+	maps.Copy(w.ResponseWriter.Header(), w.header)
+	w.header = nil
+}
+
+func (w *reportingWriter) Header() http.Header {
+	if w.header != nil {
+		return w.header
+	}
+	return w.ResponseWriter.Header()
+}
+
+func (w *reportingWriter) WriteHeader(status int) {
+	w.begin()
+	w.ResponseWriter.WriteHeader(status)
+}
+
+func (w *reportingWriter) Write(p []byte) (int, error) {
+	w.begin()
+	return w.ResponseWriter.Write(p)
+}
+
+// Flush implements http.Flusher, which Connect requires for streams.
+func (w *reportingWriter) Flush() {
+	w.begin()
+	_ = http.NewResponseController(w.ResponseWriter).Flush() // the next write reports a broken connection
+}
+
+// Hijack implements http.Hijacker, so that no report follows the handler's own bytes.
+func (w *reportingWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
+	w.begin()
+	return http.NewResponseController(w.ResponseWriter).Hijack()
+}
+
+// Unwrap lets http.ResponseController set deadlines.
+func (w *reportingWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
