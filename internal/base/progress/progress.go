@@ -68,15 +68,17 @@ func (w *Watchdog) end() bool {
 
 // Every calls f after each interval, until stop is called. stop is idempotent, and waits for a running f.
 func Every(interval time.Duration, f func()) (stop func()) {
-	var mu sync.Mutex // guards timer and isStopped, and is held while f runs
+	// lock guards timer and isStopped, and is held while f runs. f may block, and a wait for a mutex would stop
+	// the fake time of package clustertest.
+	lock := make(chan struct{}, 1)
 	var timer *time.Timer
 	isStopped := false
 
-	mu.Lock()
-	defer mu.Unlock()
+	lock <- struct{}{}
+	defer func() { <-lock }()
 	timer = time.AfterFunc(interval, func() {
-		mu.Lock()
-		defer mu.Unlock()
+		lock <- struct{}{}
+		defer func() { <-lock }()
 		if !isStopped {
 			f()
 			timer.Reset(interval)
@@ -84,8 +86,8 @@ func Every(interval time.Duration, f func()) (stop func()) {
 	})
 
 	return func() {
-		mu.Lock()
-		defer mu.Unlock()
+		lock <- struct{}{}
+		defer func() { <-lock }()
 		isStopped = true
 		timer.Stop()
 	}
