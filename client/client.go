@@ -147,6 +147,10 @@ type Options struct {
 	// is unavailable. The error names the cluster. It is called with nil when the watch has resumed. Each watch
 	// calls it from its own goroutine, so it should return quickly.
 	OnWatchOutage func(error)
+
+	// CloseTimeout is how long Close may go without progress if its context has no deadline. It also applies to
+	// recorders and trackers. The default is 30 s.
+	CloseTimeout time.Duration
 }
 
 // Client is a client of one cluster. It sends recorded values in the background, exactly once, and
@@ -222,6 +226,8 @@ func (o *Options) validateAndSetDefaults() error {
 		return bad("MaxInFlight", "must be between 0 and 8")
 	case o.Timeout < 0:
 		return bad("Timeout", "is negative")
+	case o.CloseTimeout < 0:
+		return bad("CloseTimeout", "is negative")
 	case o.MaxPendingBytes < 0:
 		return bad("MaxPendingBytes", "is negative")
 	case o.SpoolBytes < 0:
@@ -230,6 +236,7 @@ func (o *Options) validateAndSetDefaults() error {
 	o.FlushEvery = cmp.Or(o.FlushEvery, defaultFlushEvery)
 	o.MaxInFlight = cmp.Or(o.MaxInFlight, defaultMaxInFlight)
 	o.Timeout = cmp.Or(o.Timeout, defaultTimeout)
+	o.CloseTimeout = cmp.Or(o.CloseTimeout, defaultCloseTimeout)
 	o.MaxPendingBytes = cmp.Or(o.MaxPendingBytes, defaultMaxPendingBytes)
 	o.MaxMetrics = cmp.Or(o.MaxMetrics, defaultMaxMetrics)
 	if o.Logger == nil {
@@ -267,14 +274,15 @@ func (c *Client) Sync(ctx context.Context) error {
 }
 
 // Close flushes all recorders and trackers, waits until their values are acknowledged or ctx ends,
-// and stops the client's goroutines. If ctx has no deadline, Close gives up after 30 s without progress.
-// With a cancelled context nothing can be sent, so pass a new context rather than the program's.
+// and stops the client's goroutines. If ctx has no deadline, Close waits for as long as the backlog
+// drains; see Options.CloseTimeout. With a cancelled context nothing can be sent, so pass a new
+// context rather than the program's.
 //
 // Values that could not be sent are described by an *UnsentError and, unless they are in the spool,
 // reported to the logger and OnDrop. Losses that no Flush has returned are joined to the error. A
 // second Close returns ErrClosed.
 func (c *Client) Close(ctx context.Context) error {
-	ctx, cancel := c.sender.clock.withDefaultLimit(ctx, defaultCloseTimeout)
+	ctx, cancel := c.sender.clock.withDefaultLimit(ctx, c.options.CloseTimeout)
 	defer cancel()
 	sources, ok := c.sender.markClosed()
 	if !ok {

@@ -2,6 +2,7 @@ package client
 
 import (
 	"cmp"
+	"crypto/tls"
 	"math/rand/v2"
 	"net"
 	"net/http"
@@ -254,7 +255,7 @@ func newHTTPTransport(o *Options, token *tokenCredential) *httpTransport {
 		DialContext:           (&net.Dialer{Timeout: 3 * time.Second, KeepAlive: 15 * time.Second}).DialContext,
 		MaxIdleConnsPerHost:   o.MaxInFlight + 2,
 		IdleConnTimeout:       90 * time.Second,
-		TLSClientConfig:       o.TLS.Clone(),
+		TLSClientConfig:       withSessionCache(o.TLS),
 		TLSHandshakeTimeout:   5 * time.Second,
 		ExpectContinueTimeout: time.Second,
 		DisableCompression:    true, // Connect negotiates it
@@ -264,6 +265,16 @@ func newHTTPTransport(o *Options, token *tokenCredential) *httpTransport {
 		// Members never redirect, so a redirect must come from some other server.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
+}
+
+// withSessionCache returns a copy of config, which may be nil, that resumes sessions. A client whose certificate can
+// change does not resume them, because a session would keep its old identity.
+func withSessionCache(config *tls.Config) *tls.Config {
+	config = cmp.Or(config.Clone(), new(tls.Config))
+	if config.ClientSessionCache == nil && config.GetClientCertificate == nil {
+		config.ClientSessionCache = tls.NewLRUClientSessionCache(0)
+	}
+	return config
 }
 
 func (t *httpTransport) Do(r *http.Request) (*http.Response, error) {

@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// minUploadWindowBytes takes 4 s on the narrowest supported link. It is also the size of a full batch there.
+	// minUploadWindowBytes takes 4 s on the narrowest supported link. It holds two full batches there.
 	// Smaller batches compress worse, and larger ones waste more bytes when their attempt fails.
 	minUploadWindowBytes = 4 * int64(progress.MinClientRate)
 
@@ -49,7 +49,7 @@ func newUploadWindow(stallLimit time.Duration) *uploadWindow {
 func (w *uploadWindow) batchLimitBytes() int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return min(max(w.limitBytes/defaultMaxInFlight, minUploadWindowBytes), maxBatchBytes)
+	return min(max(w.limitBytes/defaultMaxInFlight, minUploadWindowBytes/2), maxBatchBytes)
 }
 
 // acquire waits until the window is empty, or has room for half of the batch. The caller must call release with

@@ -239,13 +239,12 @@ func (r *Recorder) Flush(ctx context.Context) error {
 
 // Close flushes and closes the recorder. Values added later are rejected. If ctx ends first, an
 // *UnsentError describes the pending values, which the client keeps sending until it is closed
-// itself. If ctx has no deadline, Close gives up after 30 s without progress. A second Close
-// returns ErrClosed.
+// itself. If ctx has no deadline, Options.CloseTimeout applies. A second Close returns ErrClosed.
 func (r *Recorder) Close(ctx context.Context) error {
 	if r.closed.Swap(true) {
 		return ErrClosed
 	}
-	ctx, cancel := r.sender.clock.withDefaultLimit(ctx, defaultCloseTimeout)
+	ctx, cancel := r.sender.clock.withDefaultLimit(ctx, r.sender.options.CloseTimeout)
 	defer cancel()
 	r.rejectNewValues()
 	err := r.sender.flush(ctx, []*sourceState{&r.sourceState})

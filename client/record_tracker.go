@@ -243,7 +243,8 @@ func (t *MedianTracker) Err() error {
 	return err
 }
 
-// Close sends the remaining values and waits up to 30 s for their acknowledgement. An *UnsentError
+// Close sends the remaining values and waits for their acknowledgement; see Options.CloseTimeout.
+// An *UnsentError
 // describes the values that could not be sent. A second Close returns ErrClosed.
 func (t *MedianTracker) Close() error {
 	t.mu.Lock()
@@ -257,7 +258,7 @@ func (t *MedianTracker) Close() error {
 	if t.client == nil {
 		return nil
 	}
-	ctx, cancel := t.sender.clock.withLimit(context.Background(), defaultCloseTimeout)
+	ctx, cancel := t.sender.clock.withLimit(context.Background(), t.sender.options.CloseTimeout)
 	defer cancel()
 	if t.ownsClient {
 		return t.client.Close(ctx)

@@ -130,7 +130,7 @@ func runAdd(ctx context.Context, s cli.Streams, a *addArgs) error {
 			inputErr = errors.Join(inputErr, addNumber(h, v, at))
 		}
 	}
-	ctx, cancel := context.WithTimeout(allowed, a.Timeout)
+	ctx, cancel := a.CloseContext(allowed)
 	defer cancel()
 	err = c.Close(ctx)
 	if denial := context.Cause(allowed); denial != nil {

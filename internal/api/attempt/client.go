@@ -72,6 +72,10 @@ func Do(client HTTPClient, r *http.Request, o Options) (*http.Response, error) {
 		r.Header.Set(directHeader, directValue)
 	}
 
+	if progress.MinClientRate.TimeFor(r.ContentLength) > o.Limit {
+		defer progress.Every(max(o.Limit/reportsPerLimit, minReportInterval), a.newAckPoller())()
+	}
+
 	res, err := client.Do(r.WithContext(httptrace.WithClientTrace(a.ctx, a.newTrace())))
 	stopProbes()
 	a.endRequest()
@@ -116,6 +120,9 @@ func (a *attempt) newTrace() *httptrace.ClientTrace {
 			a.mu.Lock()
 			defer a.mu.Unlock()
 			a.conn = info.Conn
+			if secure, ok := a.conn.(*tls.Conn); ok {
+				a.conn = secure.NetConn()
+			}
 			a.wasConnIdle = info.IdleTime > a.Limit
 		},
 		Got1xxResponse: func(int, textproto.MIMEHeader) error {
@@ -126,6 +133,25 @@ func (a *attempt) newTrace() *httptrace.ClientTrace {
 			a.hasReports = true
 			return nil
 		},
+	}
+}
+
+// newAckPoller returns a function that records progress if TCP has delivered more of a large request since the
+// previous call. That stands in for the reports of a proxy or an older release, because on a narrow link a probe
+// waits behind the upload.
+func (a *attempt) newAckPoller() (poll func()) {
+	var previous uint64
+	return func() {
+		a.mu.Lock()
+		conn, hasReports := a.conn, a.hasReports
+		a.mu.Unlock()
+
+		// The first bytes do not count: on a fast link they fill the buffer of a frozen server.
+		acked := ackedBytes(conn)
+		if !hasReports && previous > 0 && acked > previous {
+			a.advance()
+		}
+		previous = acked
 	}
 }
 
@@ -171,11 +197,7 @@ func (a *attempt) abandon() {
 	defer a.mu.Unlock()
 
 	// After an ordinary close, the kernel would still send the rest of the request, in competition with the retry.
-	conn := a.conn
-	if secure, ok := conn.(*tls.Conn); ok {
-		conn = secure.NetConn()
-	}
-	if tcp, ok := conn.(interface{ SetLinger(int) error }); ok {
+	if tcp, ok := a.conn.(interface{ SetLinger(int) error }); ok {
 		_ = tcp.SetLinger(0) // fails only if the connection is closed
 	}
 

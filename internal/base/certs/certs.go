@@ -195,9 +195,8 @@ func ServerConfig(certificates, secret *Identity) *tls.Config {
 			MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{creds.cert},
 			ClientAuth: clientAuth, ClientCAs: creds.caPool,
 			NextProtos: []string{"h2", "http/1.1"},
-			// Disable session resumption, so that each connection is verified against the current
-			// CA.
-			SessionTicketsDisabled: true,
+			// crypto/tls resumes a session only while its client certificate is valid under ClientCAs.
+			SessionTicketsDisabled: id == secret,
 		}, nil
 	}
 	return &tls.Config{MinVersion: tls.VersionTLS13, GetConfigForClient: forClient}
@@ -206,16 +205,19 @@ func ServerConfig(certificates, secret *Identity) *tls.Config {
 // Client returns a TLS configuration for dialling members. It presents the certificate that is
 // current at each handshake, but trusts the CA that was loaded when Client was called.
 func (id *Identity) Client() *tls.Config {
-	return &tls.Config{
+	config := &tls.Config{
 		// A reverse proxy in front of the cluster may support only TLS 1.2. Members themselves
 		// require TLS 1.3.
 		MinVersion: tls.VersionTLS12,
 		RootCAs:    id.currentCredentials().caPool,
-		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			cert := id.currentCredentials().cert // empty if the client has no certificate
-			return &cert, nil
-		},
 	}
+	if len(id.currentCredentials().cert.Certificate) > 0 {
+		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			cert := id.currentCredentials().cert
+			return &cert, nil
+		}
+	}
+	return config
 }
 
 // Dial wraps dial so that its connections use TLS.

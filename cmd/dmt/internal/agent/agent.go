@@ -169,12 +169,16 @@ func run(ctx context.Context, s cli.Streams, a *options) error {
 
 	cli.Notify(logger, "STOPPING=1")
 	// Close gets its own timeout, so that values read before an interrupt are still sent.
-	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.Timeout)
+	closing, cancel := a.CloseContext(context.WithoutCancel(ctx))
 	defer cancel()
 	if ctx.Err() == nil {
 		// The agent is stopping because stdin has ended, so a pipeline is waiting for it to exit.
 		// Give up at the first authorisation error instead of retrying.
 		closing, cancel = c.UntilDenied(closing, nil)
+		defer cancel()
+	} else if a.spoolDir != "" {
+		// The spool keeps the rest of a backlog, so do not let a supervisor wait for it.
+		closing, cancel = context.WithTimeout(closing, a.Timeout)
 		defer cancel()
 	}
 	closeErr := c.Close(closing)

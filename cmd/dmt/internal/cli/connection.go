@@ -76,6 +76,7 @@ func (c *Connection) OpenSender() (*Sender, error) {
 // Options returns client options with the command's certificate and token.
 func (c *Connection) Options() (client.Options, error) {
 	o := client.Options{Logger: Discard, MaxMetrics: -1, OnWatchOutage: c.OnWatchOutage, OnPartial: c.OnPartial}
+	o.CloseTimeout = max(c.Timeout, 0)
 	if c.Partial {
 		o.OnPartial = c.output.addMissingClusters
 	}
@@ -85,6 +86,15 @@ func (c *Connection) Options() (client.Options, error) {
 	}
 	err = c.Token.configure(&o)
 	return o, err
+}
+
+// CloseContext returns the context in which a command delivers its last values. A --timeout that the user has chosen
+// is its deadline. The default limits only the time without progress, through the client's options.
+func (c *Connection) CloseContext(ctx context.Context) (context.Context, context.CancelFunc) {
+	if c.Timeout == RequestTimeout && !c.cmd.Flags().Changed("timeout") {
+		return context.WithCancel(ctx)
+	}
+	return context.WithTimeout(ctx, c.Timeout)
 }
 
 // WithClient opens a client, calls f with a context limited by --timeout, and closes the client.
@@ -198,7 +208,7 @@ func (c *Connection) explainIfLeaderless(err error) error {
 }
 
 // NoTimeout is the default --timeout of commands that read or write a whole database. It is a deadline that
-// is never reached, because the client limits a call without any deadline to 30 s.
+// is never reached, because the client ends a call without any deadline after 30 s without progress.
 const NoTimeout = 10 * 365 * 24 * time.Hour
 
 // RemoveDefaultTimeout is for commands that read or write a whole database. They need a StallLimit instead.
