@@ -84,13 +84,13 @@ func callWithRetries[R any](ctx context.Context, c *clusterConn, p retryPolicy, 
 	var zero R
 	r := retrier{conn: c, policy: p, firstAttemptAt: time.Now()}
 	for try := 0; ctx.Err() == nil; try++ {
-		release, ok := c.uploads.acquire(ctx, p.batchBytes)
+		upload, ok := c.uploads.acquire(ctx, p.batchBytes)
 		if !ok {
 			break
 		}
 
 		m, turn, preferred := r.pickMember(try)
-		attemptCtx, end := r.beginAttempt(ctx, turn, try)
+		attemptCtx, end := r.beginAttempt(ctx, turn, try, upload)
 		res, err := f(attemptCtx, m)
 		end()
 
@@ -99,7 +99,7 @@ func callWithRetries[R any](ctx context.Context, c *clusterConn, p retryPolicy, 
 			c.clearAuthError()
 		}
 		if err == nil {
-			release(nil)
+			upload.end(nil)
 			c.recordRequestSuccess()
 			if preferred {
 				c.members.switchTo(m)
@@ -109,7 +109,7 @@ func callWithRetries[R any](ctx context.Context, c *clusterConn, p retryPolicy, 
 
 		// Fail over before the next upload picks its member.
 		next := r.handleFailure(ctx, turn, m, err, decision)
-		release(err)
+		upload.end(err)
 
 		switch next {
 		case stopRetrying:
@@ -162,12 +162,14 @@ func (r *retrier) pickMember(try int) (m *member, turn context.Context, preferre
 }
 
 // beginAttempt returns the context for one attempt, which also ends with turn.
-func (r *retrier) beginAttempt(ctx, turn context.Context, try int) (_ context.Context, end func()) {
+func (r *retrier) beginAttempt(ctx, turn context.Context, try int, u *upload) (_ context.Context, end func()) {
 	onProgress, resumeClock := r.policy.clock.beginAttempt(r.conn.stallLimit)
 
 	info := attemptInfo{Options: attempt.Options{Limit: r.stallLimit(), OnProgress: onProgress}}
-	if r.policy.batchBytes > 0 {
+	if u != nil {
 		info.Kind = attempt.Upload
+		info.OnRate = u.setRate
+		info.QueueMovedAt = u.loadQueueMovedAt
 	}
 	if r.policy.isForeground && try > 0 {
 		info.firstAttemptAt = r.firstAttemptAt

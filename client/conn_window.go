@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -18,6 +19,10 @@ const (
 	// maxUploadWindowGrowth limits the conclusions from one quick upload, because many links allow a short burst.
 	// A smaller factor needs more round trips to fill a fast link.
 	maxUploadWindowGrowth = 8
+
+	// spareRate is the speed from which an upload takes no room in the window. Lost packets limit each TCP connection,
+	// so only several fill a lossy link. With a lower rate, uploads starve each other.
+	spareRate = progress.MinClientRate * 3 / 2
 )
 
 // uploadWindow limits the batches in flight to the measured speed of the link and the cluster. Concurrent uploads
@@ -29,18 +34,30 @@ type uploadWindow struct {
 	targetTime time.Duration
 
 	turnstile chan struct{} // held by the upload that is next in line
-	released  chan struct{} // wakes that upload
+	changed   chan struct{} // wakes that upload
 
-	mu            sync.Mutex // guards the fields below
-	limitBytes    int64
-	inFlightBytes int64
+	mu         sync.Mutex // guards the fields below
+	limitBytes int64
+	inFlight   []*upload
+}
+
+// upload is an attempt that an uploadWindow has admitted.
+type upload struct {
+	window     *uploadWindow
+	began      time.Time
+	sizeBytes  int64
+	totalBytes int64 // of all uploads in flight, when this one began
+
+	// window.mu guards these fields.
+	rate         progress.Rate
+	queueMovedAt time.Time // when an earlier upload last used the link
 }
 
 func newUploadWindow(stallLimit time.Duration) *uploadWindow {
 	return &uploadWindow{
 		targetTime: max(stallLimit, defaultTimeout) / 5 * 4,
 		turnstile:  make(chan struct{}, 1),
-		released:   make(chan struct{}, 1),
+		changed:    make(chan struct{}, 1),
 		limitBytes: minUploadWindowBytes,
 	}
 }
@@ -52,11 +69,11 @@ func (w *uploadWindow) batchLimitBytes() int64 {
 	return min(max(w.limitBytes/defaultMaxInFlight, minUploadWindowBytes/2), maxBatchBytes)
 }
 
-// acquire waits until the window is empty, or has room for half of the batch. The caller must call release with
-// the result of its attempt. ok is false if ctx ends first. A size of 0 never waits.
-func (w *uploadWindow) acquire(ctx context.Context, sizeBytes int64) (release func(error), ok bool) {
+// acquire waits until the window is empty, or has room for half of the batch. The caller must end the upload. ok is
+// false if ctx ends first. A size of 0 gets nil at once.
+func (w *uploadWindow) acquire(ctx context.Context, sizeBytes int64) (_ *upload, ok bool) {
 	if sizeBytes == 0 {
-		return func(error) {}, true
+		return nil, true
 	}
 
 	select {
@@ -66,39 +83,87 @@ func (w *uploadWindow) acquire(ctx context.Context, sizeBytes int64) (release fu
 		return nil, false
 	}
 
-	for {
-		if totalBytes, ok := w.tryAdd(sizeBytes); ok {
-			began := time.Now()
-			return func(err error) { w.release(sizeBytes, totalBytes, time.Since(began), err) }, true
+	for ctx.Err() == nil {
+		if u := w.tryAdd(sizeBytes); u != nil {
+			return u, true
 		}
 
 		select {
-		case <-w.released:
+		case <-w.changed:
 		case <-ctx.Done():
-			return nil, false
 		}
 	}
+	return nil, false
 }
 
-func (w *uploadWindow) tryAdd(sizeBytes int64) (totalBytes int64, ok bool) {
+func (w *uploadWindow) tryAdd(sizeBytes int64) *upload {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.inFlightBytes > 0 && w.inFlightBytes+sizeBytes/2 > w.limitBytes {
-		return 0, false
+
+	var usedBytes, totalBytes int64
+	for _, u := range w.inFlight {
+		totalBytes += u.sizeBytes
+		if u.rate < spareRate {
+			usedBytes += u.sizeBytes
+		}
+	}
+	if usedBytes > 0 && usedBytes+sizeBytes/2 > w.limitBytes {
+		return nil
 	}
 
-	w.inFlightBytes += sizeBytes
-	return w.inFlightBytes, true
+	u := &upload{window: w, began: time.Now(), sizeBytes: sizeBytes, totalBytes: totalBytes + sizeBytes}
+	w.inFlight = append(w.inFlight, u)
+	return u
 }
 
-// release ends an upload, at whose start totalBytes were in flight.
-func (w *uploadWindow) release(sizeBytes, totalBytes int64, took time.Duration, err error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.inFlightBytes -= sizeBytes
+func (w *uploadWindow) unlockAndWake() {
+	w.mu.Unlock()
+	select {
+	case w.changed <- struct{}{}:
+	default: // a signal is already pending
+	}
+}
 
-	took = max(took, w.targetTime/maxUploadWindowGrowth)
-	measured := int64(float64(totalBytes) * w.targetTime.Seconds() / took.Seconds())
+// setRate records the speed at which the member receives the upload.
+func (u *upload) setRate(rate progress.Rate) {
+	u.window.mu.Lock()
+	defer u.window.unlockAndWake()
+	u.rate = rate
+	if rate > 0 {
+		u.moveQueue()
+	}
+}
+
+// moveQueue tells the later uploads that u has made progress. The caller holds window.mu.
+func (u *upload) moveQueue() {
+	inFlight := u.window.inFlight
+	for _, later := range inFlight[slices.Index(inFlight, u)+1:] {
+		later.queueMovedAt = time.Now()
+	}
+}
+
+func (u *upload) loadQueueMovedAt() time.Time {
+	u.window.mu.Lock()
+	defer u.window.mu.Unlock()
+	return u.queueMovedAt
+}
+
+// end frees the room of the upload, and adapts the window to the result of its attempt. u may be nil.
+func (u *upload) end(err error) {
+	if u == nil {
+		return
+	}
+	w := u.window
+	w.mu.Lock()
+	defer w.unlockAndWake()
+
+	if err == nil {
+		u.moveQueue()
+	}
+	w.inFlight = slices.DeleteFunc(w.inFlight, func(other *upload) bool { return other == u })
+
+	took := max(time.Since(u.began), w.targetTime/maxUploadWindowGrowth)
+	measured := int64(float64(u.totalBytes) * w.targetTime.Seconds() / took.Seconds())
 
 	switch {
 	case connect.IsWireError(err):
@@ -110,10 +175,5 @@ func (w *uploadWindow) release(sizeBytes, totalBytes int64, took time.Duration, 
 	default:
 		// A quick upload may have been too small to fill the link.
 		w.limitBytes = max(measured, w.limitBytes)
-	}
-
-	select {
-	case w.released <- struct{}{}:
-	default: // a signal is already pending
 	}
 }

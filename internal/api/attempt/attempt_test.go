@@ -21,10 +21,11 @@ const testLimit = 5 * time.Second
 // fixture is a client and a server on the narrowest supported link, without delay.
 type fixture struct {
 	*testing.T
-	link   *memnet.Link
-	client *http.Client
-	base   string
-	probes atomic.Int64
+	link    *memnet.Link
+	client  *http.Client
+	base    string
+	options Options
+	probes  atomic.Int64
 }
 
 func serve(t *testing.T, h http.Handler) *fixture {
@@ -57,7 +58,9 @@ func isProbe(r *http.Request) bool { return r.Method == http.MethodGet }
 
 func (f *fixture) send(kind Kind, sizeBytes int) (*http.Response, error) {
 	r, _ := http.NewRequestWithContext(f.Context(), http.MethodPost, f.base+"/Service/Method", bytes.NewReader(make([]byte, sizeBytes)))
-	return Do(f.client, r, Options{Kind: kind, Limit: testLimit})
+	f.options.Kind = kind
+	f.options.Limit = testLimit
+	return Do(f.client, r, f.options)
 }
 
 // expect checks that a request stalls at the latest after stallsBy, or that it succeeds if that is 0.
@@ -196,6 +199,28 @@ func TestDo_LongUploadSurvivesAPause(t *testing.T) {
 
 		time.AfterFunc(2*time.Minute, func() { f.link.Interrupt(time.Hour) })
 		f.expect(Upload, 1<<20, 2*time.Minute+maxEarnedPause)
+	})
+}
+
+func TestDo_WaitsBehindEarlierRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := serve(t, working(8*time.Second))
+		movedAt := time.Now().Add(4 * time.Second)
+		f.options.QueueMovedAt = func() time.Time { return movedAt }
+		f.expect(Upload, 300, 0)
+		f.expect(Upload, 300, testLimit)
+	})
+}
+
+func TestDo_ReportsTheRateUntilTheBodyIsComplete(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := serve(t, Wrap(working(3*time.Second)))
+		var rates []progress.Rate
+		f.options.OnRate = func(rate progress.Rate) { rates = append(rates, rate) }
+		f.expect(Upload, 100_000, 0)
+		if len(rates) != 15 || rates[10] < 7500 || rates[10] > 8500 || rates[14] != 0 {
+			t.Errorf("rates = %v, want 15 that are about 8000 and then 0", rates)
+		}
 	})
 }
 

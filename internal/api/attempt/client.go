@@ -11,6 +11,7 @@ import (
 	"net/http/httptrace"
 	"net/textproto"
 	"net/url"
+	"strconv"
 	"sync"
 	"time"
 
@@ -54,6 +55,14 @@ type Options struct {
 
 	// OnProgress, if not nil, is called on any goroutine for each sign of progress.
 	OnProgress func()
+
+	// OnRate, if not nil, is called on any goroutine with the speed at which the request arrives. That is 0 once it
+	// has arrived.
+	OnRate func(progress.Rate)
+
+	// QueueMovedAt, if not nil, returns the latest progress of the requests that precede this one on its link. To
+	// wait behind them is no stall.
+	QueueMovedAt func() time.Time
 }
 
 // Do sends an RPC's request. If it stalls, Do or a read of the response's body fails with a *progress.StallError.
@@ -125,8 +134,12 @@ func (a *attempt) newTrace() *httptrace.ClientTrace {
 			}
 			a.wasConnIdle = info.IdleTime > a.Limit
 		},
-		Got1xxResponse: func(int, textproto.MIMEHeader) error {
+		Got1xxResponse: func(_ int, header textproto.MIMEHeader) error {
 			a.advance()
+			if a.OnRate != nil {
+				rate, _ := strconv.ParseInt(header.Get(attemptHeader), 10, 64) // 0 without the header
+				a.OnRate(progress.Rate(rate))
+			}
 
 			a.mu.Lock()
 			defer a.mu.Unlock()
@@ -195,6 +208,13 @@ func (a *attempt) endRequest() {
 func (a *attempt) abandon() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
+	if a.QueueMovedAt != nil && !a.hasResponse {
+		if left := a.Limit - time.Since(a.QueueMovedAt()); left > 0 {
+			a.timer.Reset(left)
+			return
+		}
+	}
 
 	// After an ordinary close, the kernel would still send the rest of the request, in competition with the retry.
 	if tcp, ok := a.conn.(interface{ SetLinger(int) error }); ok {

@@ -5,6 +5,7 @@
 //	request     Dmt-Attempt: <stall limit in ms> [<ID>]
 //	            Keep-Alive: dmt
 //	reports     102 Processing, five times within the stall limit, until the response begins
+//	            Dmt-Attempt: <average bytes per second>, while the body arrives
 //
 // Some HTTP proxies mistake a report for the response. They remove Keep-Alive, which is a hop-by-hop header, and
 // so get no reports. A client without reports sends probes on another connection:

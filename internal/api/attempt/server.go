@@ -6,6 +6,7 @@ import (
 	"maps"
 	"net"
 	"net/http"
+	"strconv"
 	"sync"
 	"time"
 
@@ -47,7 +48,7 @@ func Wrap(next http.Handler) http.Handler {
 		response := &reportingWriter{
 			ResponseWriter: w,
 			header:         w.Header().Clone(),
-			body:           requestBody{ReadCloser: r.Body, limit: limit, isComplete: r.ContentLength == 0},
+			body:           requestBody{ReadCloser: r.Body, began: time.Now(), limit: limit, isComplete: r.ContentLength == 0},
 			stopReports:    func() {},
 		}
 		clear(w.Header()) // each report would repeat these headers
@@ -71,9 +72,11 @@ func Wrap(next http.Handler) http.Handler {
 // requestBody records the arrival of a request's body.
 type requestBody struct {
 	io.ReadCloser
+	began time.Time
 	limit time.Duration
 
 	mu         sync.Mutex // guards the fields below
+	sizeBytes  int64
 	lastReadAt time.Time
 	isComplete bool
 }
@@ -84,6 +87,7 @@ func (b *requestBody) Read(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if n > 0 {
+		b.sizeBytes += int64(n)
 		b.lastReadAt = time.Now()
 	}
 	if err == io.EOF {
@@ -100,6 +104,16 @@ func (b *requestBody) isProgressing() bool {
 	return b.isComplete || time.Since(b.lastReadAt) < b.limit
 }
 
+// rate returns the average speed of the body, or 0 once it is complete.
+func (b *requestBody) rate() progress.Rate {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.isComplete {
+		return 0
+	}
+	return progress.Rate(float64(b.sizeBytes) / time.Since(b.began).Seconds())
+}
+
 // reportingWriter sends reports until the handler begins its response. Until then the handler has its own headers,
 // because the reports come from another goroutine.
 type reportingWriter struct {
@@ -110,9 +124,16 @@ type reportingWriter struct {
 }
 
 func (w *reportingWriter) report() {
-	if w.body.isProgressing() {
-		w.ResponseWriter.WriteHeader(http.StatusProcessing)
+	if !w.body.isProgressing() {
+		return
 	}
+
+	if rate := w.body.rate(); rate > 0 {
+		header := w.ResponseWriter.Header()
+		header.Set(attemptHeader, strconv.FormatInt(int64(rate), 10))
+		defer header.Del(attemptHeader)
+	}
+	w.ResponseWriter.WriteHeader(http.StatusProcessing)
 }
 
 // begin ends the reports, and leaves the connection to the handler. It is idempotent.

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/reload"
+	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 )
 
 func TestIdentity_KeepsOldCertificateUntilNewOneIsValid(t *testing.T) {
@@ -156,4 +157,49 @@ func TestCheckMember_NeedsBothUsages(t *testing.T) {
 	f("any", true, x509.ExtKeyUsageAny)
 	f("none", true)
 	f("client", false, x509.ExtKeyUsageClientAuth)
+}
+
+func TestServerConfig_ResumesNoSessionOfAReplacedCA(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir, next := newCA(t), newCA(t)
+		for _, d := range []string{dir, next} {
+			if err := MakeMember(d, "m", []string{"localhost"}, time.Hour); err != nil {
+				t.Fatal(err)
+			}
+		}
+		id, err := Open(Files{filepath.Join(dir, "m.crt"), filepath.Join(dir, "m.key"), filepath.Join(dir, AuthorityCert)})
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		server, client := ServerConfig(id, nil), id.Client()
+		client.ServerName = "localhost"
+		client.InsecureSkipVerify = true
+		client.ClientSessionCache = tls.NewLRUClientSessionCache(1)
+
+		var network memnet.Network
+		l, _ := network.Listen("localhost:0")
+		resumes := func() bool {
+			far, _ := network.Dial(t.Context(), l.Addr().String())
+			near, _ := l.Accept()
+			go io.Copy(io.Discard, tls.Client(far, client))
+			conn := tls.Server(near, server)
+			defer conn.Close()
+			defer synctest.Wait() // for the client to store its ticket
+			return conn.Handshake() == nil && conn.ConnectionState().DidResume
+		}
+
+		resumes()
+		if !resumes() {
+			t.Error("the second connection does not resume the session")
+		}
+
+		if err := errors.Join(os.RemoveAll(dir), os.Rename(next, dir)); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(reload.Interval)
+		if resumes() {
+			t.Error("the session is resumed after the CA was replaced")
+		}
+	})
 }

@@ -1,0 +1,60 @@
+package client
+
+import (
+	"io"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/progress"
+)
+
+func TestUploadWindow_FollowsTheLink(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newUploadWindow(defaultTimeout)
+		f := func(sizeBytes int64, took time.Duration, err error, wantBytes int64) {
+			t.Helper()
+			u, _ := w.acquire(t.Context(), sizeBytes)
+			time.Sleep(took)
+			u.end(err)
+			if w.limitBytes != wantBytes {
+				t.Errorf("after %d bytes in %v with error %v: window of %d bytes, want %d", sizeBytes, took, err, w.limitBytes, wantBytes)
+			}
+		}
+		f(100_000, 0, nil, 800_000)
+		f(100, time.Second, nil, 800_000)
+		f(1_000_000, 0, connect.NewWireError(connect.CodeResourceExhausted, io.EOF), 800_000)
+		f(1_000_000, 8*time.Second, nil, 500_000)
+		f(100, time.Second, io.EOF, minUploadWindowBytes)
+		f(100, time.Minute, nil, minUploadWindowBytes)
+	})
+}
+
+func TestUploadWindow_OnlyEarlierUploadsMoveTheQueue(t *testing.T) {
+	w := newUploadWindow(defaultTimeout)
+	first, second, third := w.tryAdd(1), w.tryAdd(1), w.tryAdd(1)
+	second.setRate(1)
+	first.setRate(0)
+	first.end(io.EOF)
+	if !first.queueMovedAt.IsZero() || !second.queueMovedAt.IsZero() || third.queueMovedAt.IsZero() {
+		t.Errorf("the queue moved at %v, %v and %v, want only the last", first.queueMovedAt, second.queueMovedAt, third.queueMovedAt)
+	}
+}
+
+func TestUploadWindow_AddsLargeUploadsWhileAllArriveFast(t *testing.T) {
+	w := newUploadWindow(defaultTimeout)
+	first := w.tryAdd(maxBatchBytes)
+	f := func(rate progress.Rate, want bool) {
+		t.Helper()
+		first.setRate(rate)
+		if got := w.tryAdd(maxBatchBytes) != nil; got != want {
+			t.Errorf("admitted beside an upload at %d bytes/s: %v, want %v", rate, got, want)
+		}
+	}
+	f(0, false)
+	f(progress.MinClientRate, false)
+	f(spareRate, true)
+	f(spareRate, false) // the speed of the second is not known yet
+}
