@@ -80,12 +80,14 @@ func (x BatchResult_Status) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use BatchResult_Status.Descriptor instead.
 func (BatchResult_Status) EnumDescriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{9, 0}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{10, 0}
 }
 
 type IngestRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Batches       []*Batch               `protobuf:"bytes,1,rep,name=batches,proto3" json:"batches,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Batches []*Batch               `protobuf:"bytes,1,rep,name=batches,proto3" json:"batches,omitempty"`
+	// Set only while the client's clock seems wrong. Retries may differ in it.
+	Clock         *ClockReport `protobuf:"bytes,2,opt,name=clock,proto3" json:"clock,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -127,6 +129,68 @@ func (x *IngestRequest) GetBatches() []*Batch {
 	return nil
 }
 
+func (x *IngestRequest) GetClock() *ClockReport {
+	if x != nil {
+		return x.Clock
+	}
+	return nil
+}
+
+// A client's report that its clock differs from the log clock. It affects only the table of senders.
+type ClockReport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The client's clock was at least this far ahead at its last response, or behind if negative.
+	AheadMs int64 `protobuf:"zigzag64,1,opt,name=ahead_ms,json=aheadMs,proto3" json:"ahead_ms,omitempty"`
+	// The client's clock at the start of this attempt, in Unix milliseconds.
+	SentMs        int64 `protobuf:"zigzag64,2,opt,name=sent_ms,json=sentMs,proto3" json:"sent_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClockReport) Reset() {
+	*x = ClockReport{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClockReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClockReport) ProtoMessage() {}
+
+func (x *ClockReport) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClockReport.ProtoReflect.Descriptor instead.
+func (*ClockReport) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *ClockReport) GetAheadMs() int64 {
+	if x != nil {
+		return x.AheadMs
+	}
+	return 0
+}
+
+func (x *ClockReport) GetSentMs() int64 {
+	if x != nil {
+		return x.SentMs
+	}
+	return 0
+}
+
 type PeerIngestRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Requests      []*IngestRequest       `protobuf:"bytes,1,rep,name=requests,proto3" json:"requests,omitempty"`
@@ -136,7 +200,7 @@ type PeerIngestRequest struct {
 
 func (x *PeerIngestRequest) Reset() {
 	*x = PeerIngestRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[1]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -148,7 +212,7 @@ func (x *PeerIngestRequest) String() string {
 func (*PeerIngestRequest) ProtoMessage() {}
 
 func (x *PeerIngestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[1]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -161,7 +225,7 @@ func (x *PeerIngestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerIngestRequest.ProtoReflect.Descriptor instead.
 func (*PeerIngestRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{1}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *PeerIngestRequest) GetRequests() []*IngestRequest {
@@ -181,7 +245,7 @@ type PeerIngestResponse struct {
 
 func (x *PeerIngestResponse) Reset() {
 	*x = PeerIngestResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[2]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -193,7 +257,7 @@ func (x *PeerIngestResponse) String() string {
 func (*PeerIngestResponse) ProtoMessage() {}
 
 func (x *PeerIngestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[2]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -206,7 +270,7 @@ func (x *PeerIngestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerIngestResponse.ProtoReflect.Descriptor instead.
 func (*PeerIngestResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{2}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *PeerIngestResponse) GetAnswers() []*PeerIngestAnswer {
@@ -232,7 +296,7 @@ type PeerIngestAnswer struct {
 
 func (x *PeerIngestAnswer) Reset() {
 	*x = PeerIngestAnswer{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[3]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -244,7 +308,7 @@ func (x *PeerIngestAnswer) String() string {
 func (*PeerIngestAnswer) ProtoMessage() {}
 
 func (x *PeerIngestAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[3]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -257,7 +321,7 @@ func (x *PeerIngestAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerIngestAnswer.ProtoReflect.Descriptor instead.
 func (*PeerIngestAnswer) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{3}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *PeerIngestAnswer) GetCode() uint32 {
@@ -323,7 +387,7 @@ type Batch struct {
 
 func (x *Batch) Reset() {
 	*x = Batch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[4]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -335,7 +399,7 @@ func (x *Batch) String() string {
 func (*Batch) ProtoMessage() {}
 
 func (x *Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[4]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -348,7 +412,7 @@ func (x *Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Batch.ProtoReflect.Descriptor instead.
 func (*Batch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{4}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Batch) GetProducer() []byte {
@@ -419,7 +483,7 @@ type Acknowledged struct {
 
 func (x *Acknowledged) Reset() {
 	*x = Acknowledged{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[5]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -431,7 +495,7 @@ func (x *Acknowledged) String() string {
 func (*Acknowledged) ProtoMessage() {}
 
 func (x *Acknowledged) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[5]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -444,7 +508,7 @@ func (x *Acknowledged) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acknowledged.ProtoReflect.Descriptor instead.
 func (*Acknowledged) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{5}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Acknowledged) GetProducer() []byte {
@@ -476,7 +540,7 @@ type Salvaged struct {
 
 func (x *Salvaged) Reset() {
 	*x = Salvaged{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[6]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -488,7 +552,7 @@ func (x *Salvaged) String() string {
 func (*Salvaged) ProtoMessage() {}
 
 func (x *Salvaged) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[6]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -501,7 +565,7 @@ func (x *Salvaged) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Salvaged.ProtoReflect.Descriptor instead.
 func (*Salvaged) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{6}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Salvaged) GetHash() uint64 {
@@ -537,7 +601,7 @@ type Entry struct {
 
 func (x *Entry) Reset() {
 	*x = Entry{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[7]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -549,7 +613,7 @@ func (x *Entry) String() string {
 func (*Entry) ProtoMessage() {}
 
 func (x *Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[7]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -562,7 +626,7 @@ func (x *Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Entry.ProtoReflect.Descriptor instead.
 func (*Entry) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{7}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Entry) GetMetric() string {
@@ -611,14 +675,16 @@ type IngestResponse struct {
 	ClusterId string `protobuf:"bytes,4,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// If not 0, the cluster is busy. A client that sends every ten seconds should then send each bucket
 	// at a random time within this many milliseconds after its end, instead of within one second.
-	SendSpreadMs  uint32 `protobuf:"varint,5,opt,name=send_spread_ms,json=sendSpreadMs,proto3" json:"send_spread_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	SendSpreadMs uint32 `protobuf:"varint,5,opt,name=send_spread_ms,json=sendSpreadMs,proto3" json:"send_spread_ms,omitempty"`
+	// Set if clock_ms may be far behind the members' clocks, as right after an outage.
+	ClockUnsettled *bool `protobuf:"varint,6,opt,name=clock_unsettled,json=clockUnsettled,proto3,oneof" json:"clock_unsettled,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *IngestResponse) Reset() {
 	*x = IngestResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[8]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -630,7 +696,7 @@ func (x *IngestResponse) String() string {
 func (*IngestResponse) ProtoMessage() {}
 
 func (x *IngestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[8]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -643,7 +709,7 @@ func (x *IngestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IngestResponse.ProtoReflect.Descriptor instead.
 func (*IngestResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{8}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *IngestResponse) GetResults() []*BatchResult {
@@ -681,6 +747,13 @@ func (x *IngestResponse) GetSendSpreadMs() uint32 {
 	return 0
 }
 
+func (x *IngestResponse) GetClockUnsettled() bool {
+	if x != nil && x.ClockUnsettled != nil {
+		return *x.ClockUnsettled
+	}
+	return false
+}
+
 type BatchResult struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Status BatchResult_Status     `protobuf:"varint,1,opt,name=status,proto3,enum=dmt.v1.BatchResult_Status" json:"status,omitempty"`
@@ -698,7 +771,7 @@ type BatchResult struct {
 
 func (x *BatchResult) Reset() {
 	*x = BatchResult{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[9]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -710,7 +783,7 @@ func (x *BatchResult) String() string {
 func (*BatchResult) ProtoMessage() {}
 
 func (x *BatchResult) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[9]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -723,7 +796,7 @@ func (x *BatchResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchResult.ProtoReflect.Descriptor instead.
 func (*BatchResult) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{9}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *BatchResult) GetStatus() BatchResult_Status {
@@ -774,7 +847,7 @@ type Refusal struct {
 
 func (x *Refusal) Reset() {
 	*x = Refusal{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[10]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -786,7 +859,7 @@ func (x *Refusal) String() string {
 func (*Refusal) ProtoMessage() {}
 
 func (x *Refusal) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[10]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -799,7 +872,7 @@ func (x *Refusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refusal.ProtoReflect.Descriptor instead.
 func (*Refusal) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{10}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Refusal) GetEntry() uint32 {
@@ -826,14 +899,16 @@ func (x *Refusal) GetMessage() string {
 type SettledRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Producer IDs, 16 bytes each.
-	Producers     [][]byte `protobuf:"bytes,1,rep,name=producers,proto3" json:"producers,omitempty"`
+	Producers [][]byte `protobuf:"bytes,1,rep,name=producers,proto3" json:"producers,omitempty"`
+	// Asks for the fingerprints of the producers that pass this filter.
+	Filter        *ProducerFilter `protobuf:"bytes,2,opt,name=filter,proto3" json:"filter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SettledRequest) Reset() {
 	*x = SettledRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[11]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -845,7 +920,7 @@ func (x *SettledRequest) String() string {
 func (*SettledRequest) ProtoMessage() {}
 
 func (x *SettledRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[11]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -858,7 +933,7 @@ func (x *SettledRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettledRequest.ProtoReflect.Descriptor instead.
 func (*SettledRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{11}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *SettledRequest) GetProducers() [][]byte {
@@ -866,6 +941,132 @@ func (x *SettledRequest) GetProducers() [][]byte {
 		return x.Producers
 	}
 	return nil
+}
+
+func (x *SettledRequest) GetFilter() *ProducerFilter {
+	if x != nil {
+		return x.Filter
+	}
+	return nil
+}
+
+// A Bloom filter of producer IDs. Package internal/base/idfilter defines its bits.
+type ProducerFilter struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Every producer passes an empty filter.
+	Bits []byte `protobuf:"bytes,1,opt,name=bits,proto3" json:"bits,omitempty"`
+	// The number of bits that each producer sets.
+	Hashes        uint32 `protobuf:"varint,2,opt,name=hashes,proto3" json:"hashes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ProducerFilter) Reset() {
+	*x = ProducerFilter{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ProducerFilter) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ProducerFilter) ProtoMessage() {}
+
+func (x *ProducerFilter) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ProducerFilter.ProtoReflect.Descriptor instead.
+func (*ProducerFilter) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *ProducerFilter) GetBits() []byte {
+	if x != nil {
+		return x.Bits
+	}
+	return nil
+}
+
+func (x *ProducerFilter) GetHashes() uint32 {
+	if x != nil {
+		return x.Hashes
+	}
+	return 0
+}
+
+// The producers that pass a ProducerFilter.
+type ProducerMatches struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The last four bytes of each ID, big-endian. Expired producers may be included.
+	Fingerprints []uint32 `protobuf:"fixed32,1,rep,packed,name=fingerprints,proto3" json:"fingerprints,omitempty"`
+	// If false, too many producers passed, and none are listed.
+	Complete bool `protobuf:"varint,2,opt,name=complete,proto3" json:"complete,omitempty"`
+	// The number of all producers, from which a client derives the size of its filter.
+	Total         uint64 `protobuf:"varint,3,opt,name=total,proto3" json:"total,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ProducerMatches) Reset() {
+	*x = ProducerMatches{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ProducerMatches) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ProducerMatches) ProtoMessage() {}
+
+func (x *ProducerMatches) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ProducerMatches.ProtoReflect.Descriptor instead.
+func (*ProducerMatches) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *ProducerMatches) GetFingerprints() []uint32 {
+	if x != nil {
+		return x.Fingerprints
+	}
+	return nil
+}
+
+func (x *ProducerMatches) GetComplete() bool {
+	if x != nil {
+		return x.Complete
+	}
+	return false
+}
+
+func (x *ProducerMatches) GetTotal() uint64 {
+	if x != nil {
+		return x.Total
+	}
+	return 0
 }
 
 type SettledResponse struct {
@@ -876,14 +1077,16 @@ type SettledResponse struct {
 	AppliedIndex uint64 `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	ClusterId    string `protobuf:"bytes,3,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// The log clock, in Unix milliseconds. A producer's record expires a week after its last batch.
-	ClockMs       int64 `protobuf:"varint,4,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
+	ClockMs int64 `protobuf:"varint,4,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
+	// Absent if the request has no filter, or if the member is too old or too busy to apply it.
+	Matches       *ProducerMatches `protobuf:"bytes,5,opt,name=matches,proto3" json:"matches,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SettledResponse) Reset() {
 	*x = SettledResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[12]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -895,7 +1098,7 @@ func (x *SettledResponse) String() string {
 func (*SettledResponse) ProtoMessage() {}
 
 func (x *SettledResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[12]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -908,7 +1111,7 @@ func (x *SettledResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettledResponse.ProtoReflect.Descriptor instead.
 func (*SettledResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{12}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SettledResponse) GetProducers() []*SettledProducer {
@@ -939,6 +1142,13 @@ func (x *SettledResponse) GetClockMs() int64 {
 	return 0
 }
 
+func (x *SettledResponse) GetMatches() *ProducerMatches {
+	if x != nil {
+		return x.Matches
+	}
+	return nil
+}
+
 // SettledProducer lists a producer's resolved sequence numbers, whose batches need not be sent
 // again.
 type SettledProducer struct {
@@ -957,7 +1167,7 @@ type SettledProducer struct {
 
 func (x *SettledProducer) Reset() {
 	*x = SettledProducer{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[13]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -969,7 +1179,7 @@ func (x *SettledProducer) String() string {
 func (*SettledProducer) ProtoMessage() {}
 
 func (x *SettledProducer) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[13]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -982,7 +1192,7 @@ func (x *SettledProducer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettledProducer.ProtoReflect.Descriptor instead.
 func (*SettledProducer) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{13}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SettledProducer) GetProducer() []byte {
@@ -1025,7 +1235,7 @@ type HandInStreamsRequest struct {
 
 func (x *HandInStreamsRequest) Reset() {
 	*x = HandInStreamsRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[14]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1037,7 +1247,7 @@ func (x *HandInStreamsRequest) String() string {
 func (*HandInStreamsRequest) ProtoMessage() {}
 
 func (x *HandInStreamsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[14]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1050,7 +1260,7 @@ func (x *HandInStreamsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandInStreamsRequest.ProtoReflect.Descriptor instead.
 func (*HandInStreamsRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{14}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *HandInStreamsRequest) GetStreams() []*SalvagedStream {
@@ -1085,7 +1295,7 @@ type SalvagedStream struct {
 
 func (x *SalvagedStream) Reset() {
 	*x = SalvagedStream{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[15]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1097,7 +1307,7 @@ func (x *SalvagedStream) String() string {
 func (*SalvagedStream) ProtoMessage() {}
 
 func (x *SalvagedStream) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[15]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1110,7 +1320,7 @@ func (x *SalvagedStream) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SalvagedStream.ProtoReflect.Descriptor instead.
 func (*SalvagedStream) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{15}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SalvagedStream) GetStream() []byte {
@@ -1155,7 +1365,7 @@ type HandInStreamsResponse struct {
 
 func (x *HandInStreamsResponse) Reset() {
 	*x = HandInStreamsResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[16]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1167,7 +1377,7 @@ func (x *HandInStreamsResponse) String() string {
 func (*HandInStreamsResponse) ProtoMessage() {}
 
 func (x *HandInStreamsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[16]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1180,7 +1390,7 @@ func (x *HandInStreamsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandInStreamsResponse.ProtoReflect.Descriptor instead.
 func (*HandInStreamsResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{16}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *HandInStreamsResponse) GetStreams() []*StreamMemory {
@@ -1217,7 +1427,7 @@ type StreamMemory struct {
 
 func (x *StreamMemory) Reset() {
 	*x = StreamMemory{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[17]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1229,7 +1439,7 @@ func (x *StreamMemory) String() string {
 func (*StreamMemory) ProtoMessage() {}
 
 func (x *StreamMemory) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[17]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1242,7 +1452,7 @@ func (x *StreamMemory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamMemory.ProtoReflect.Descriptor instead.
 func (*StreamMemory) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{17}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *StreamMemory) GetCounted() bool {
@@ -1282,15 +1492,17 @@ type AddValuesRequest struct {
 	// its calls: 1, 2, 3, ... A retry reuses the number of its call, which must be one of the last 8
 	// calls or among the 63 after the first missing number. The record expires a week after the
 	// caller's last call.
-	Caller        string `protobuf:"bytes,10,opt,name=caller,proto3" json:"caller,omitempty"`
-	Number        uint64 `protobuf:"varint,11,opt,name=number,proto3" json:"number,omitempty"`
+	Caller string `protobuf:"bytes,10,opt,name=caller,proto3" json:"caller,omitempty"`
+	Number uint64 `protobuf:"varint,11,opt,name=number,proto3" json:"number,omitempty"`
+	// As in IngestRequest.
+	Clock         *ClockReport `protobuf:"bytes,12,opt,name=clock,proto3" json:"clock,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AddValuesRequest) Reset() {
 	*x = AddValuesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[18]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1302,7 +1514,7 @@ func (x *AddValuesRequest) String() string {
 func (*AddValuesRequest) ProtoMessage() {}
 
 func (x *AddValuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[18]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1315,7 +1527,7 @@ func (x *AddValuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddValuesRequest.ProtoReflect.Descriptor instead.
 func (*AddValuesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{18}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AddValuesRequest) GetMetric() string {
@@ -1374,6 +1586,13 @@ func (x *AddValuesRequest) GetNumber() uint64 {
 	return 0
 }
 
+func (x *AddValuesRequest) GetClock() *ClockReport {
+	if x != nil {
+		return x.Clock
+	}
+	return nil
+}
+
 type AddValuesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The number of values that the request added, in this call or an earlier attempt.
@@ -1387,7 +1606,7 @@ type AddValuesResponse struct {
 
 func (x *AddValuesResponse) Reset() {
 	*x = AddValuesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[19]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1399,7 +1618,7 @@ func (x *AddValuesResponse) String() string {
 func (*AddValuesResponse) ProtoMessage() {}
 
 func (x *AddValuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[19]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1412,7 +1631,7 @@ func (x *AddValuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddValuesResponse.ProtoReflect.Descriptor instead.
 func (*AddValuesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{19}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AddValuesResponse) GetCount() uint64 {
@@ -1448,7 +1667,7 @@ type PlanImportRequest struct {
 
 func (x *PlanImportRequest) Reset() {
 	*x = PlanImportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[20]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1460,7 +1679,7 @@ func (x *PlanImportRequest) String() string {
 func (*PlanImportRequest) ProtoMessage() {}
 
 func (x *PlanImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[20]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1473,7 +1692,7 @@ func (x *PlanImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanImportRequest.ProtoReflect.Descriptor instead.
 func (*PlanImportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{20}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PlanImportRequest) GetName() string {
@@ -1532,7 +1751,7 @@ type PlanImportResponse struct {
 
 func (x *PlanImportResponse) Reset() {
 	*x = PlanImportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[21]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1544,7 +1763,7 @@ func (x *PlanImportResponse) String() string {
 func (*PlanImportResponse) ProtoMessage() {}
 
 func (x *PlanImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[21]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1557,7 +1776,7 @@ func (x *PlanImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanImportResponse.ProtoReflect.Descriptor instead.
 func (*PlanImportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{21}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PlanImportResponse) GetNodeLabel() string {
@@ -1642,7 +1861,7 @@ type ImportRequest struct {
 
 func (x *ImportRequest) Reset() {
 	*x = ImportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1654,7 +1873,7 @@ func (x *ImportRequest) String() string {
 func (*ImportRequest) ProtoMessage() {}
 
 func (x *ImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1667,7 +1886,7 @@ func (x *ImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportRequest.ProtoReflect.Descriptor instead.
 func (*ImportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{22}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ImportRequest) GetFrom() int64 {
@@ -1729,7 +1948,7 @@ type ImportResponse struct {
 
 func (x *ImportResponse) Reset() {
 	*x = ImportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1741,7 +1960,7 @@ func (x *ImportResponse) String() string {
 func (*ImportResponse) ProtoMessage() {}
 
 func (x *ImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1754,7 +1973,7 @@ func (x *ImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportResponse.ProtoReflect.Descriptor instead.
 func (*ImportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{23}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ImportResponse) GetBusy() string {
@@ -1805,7 +2024,7 @@ type ImportOutcome struct {
 
 func (x *ImportOutcome) Reset() {
 	*x = ImportOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1817,7 +2036,7 @@ func (x *ImportOutcome) String() string {
 func (*ImportOutcome) ProtoMessage() {}
 
 func (x *ImportOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1830,7 +2049,7 @@ func (x *ImportOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportOutcome.ProtoReflect.Descriptor instead.
 func (*ImportOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{24}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ImportOutcome) GetOutcome() string {
@@ -1869,7 +2088,7 @@ type ImportLoadRequest struct {
 
 func (x *ImportLoadRequest) Reset() {
 	*x = ImportLoadRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1881,7 +2100,7 @@ func (x *ImportLoadRequest) String() string {
 func (*ImportLoadRequest) ProtoMessage() {}
 
 func (x *ImportLoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1894,7 +2113,7 @@ func (x *ImportLoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportLoadRequest.ProtoReflect.Descriptor instead.
 func (*ImportLoadRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{25}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{28}
 }
 
 type ImportLoadResponse struct {
@@ -1910,7 +2129,7 @@ type ImportLoadResponse struct {
 
 func (x *ImportLoadResponse) Reset() {
 	*x = ImportLoadResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1922,7 +2141,7 @@ func (x *ImportLoadResponse) String() string {
 func (*ImportLoadResponse) ProtoMessage() {}
 
 func (x *ImportLoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1935,7 +2154,7 @@ func (x *ImportLoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportLoadResponse.ProtoReflect.Descriptor instead.
 func (*ImportLoadResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{26}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ImportLoadResponse) GetAppliedIndex() uint64 {
@@ -2062,7 +2281,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2074,7 +2293,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2087,7 +2306,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{27}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *QueryRequest) GetMetric() string {
@@ -2398,7 +2617,7 @@ type QueryResponse struct {
 
 func (x *QueryResponse) Reset() {
 	*x = QueryResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2410,7 +2629,7 @@ func (x *QueryResponse) String() string {
 func (*QueryResponse) ProtoMessage() {}
 
 func (x *QueryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2423,7 +2642,7 @@ func (x *QueryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryResponse.ProtoReflect.Descriptor instead.
 func (*QueryResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{28}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *QueryResponse) GetMetric() string {
@@ -2607,7 +2826,7 @@ type Calendar struct {
 
 func (x *Calendar) Reset() {
 	*x = Calendar{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2619,7 +2838,7 @@ func (x *Calendar) String() string {
 func (*Calendar) ProtoMessage() {}
 
 func (x *Calendar) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2632,7 +2851,7 @@ func (x *Calendar) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Calendar.ProtoReflect.Descriptor instead.
 func (*Calendar) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{29}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Calendar) GetPeriod() string {
@@ -2686,7 +2905,7 @@ type NodeMatches struct {
 
 func (x *NodeMatches) Reset() {
 	*x = NodeMatches{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2698,7 +2917,7 @@ func (x *NodeMatches) String() string {
 func (*NodeMatches) ProtoMessage() {}
 
 func (x *NodeMatches) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2711,7 +2930,7 @@ func (x *NodeMatches) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeMatches.ProtoReflect.Descriptor instead.
 func (*NodeMatches) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{30}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *NodeMatches) GetList() []*NodeMatch {
@@ -2742,7 +2961,7 @@ type NodeMatch struct {
 
 func (x *NodeMatch) Reset() {
 	*x = NodeMatch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2754,7 +2973,7 @@ func (x *NodeMatch) String() string {
 func (*NodeMatch) ProtoMessage() {}
 
 func (x *NodeMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2767,7 +2986,7 @@ func (x *NodeMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeMatch.ProtoReflect.Descriptor instead.
 func (*NodeMatch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{31}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *NodeMatch) GetText() string {
@@ -2825,7 +3044,7 @@ type MatchNodesRequest struct {
 
 func (x *MatchNodesRequest) Reset() {
 	*x = MatchNodesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2837,7 +3056,7 @@ func (x *MatchNodesRequest) String() string {
 func (*MatchNodesRequest) ProtoMessage() {}
 
 func (x *MatchNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2850,7 +3069,7 @@ func (x *MatchNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MatchNodesRequest.ProtoReflect.Descriptor instead.
 func (*MatchNodesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{32}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *MatchNodesRequest) GetMetric() string {
@@ -2884,7 +3103,7 @@ type MatchNodesResponse struct {
 
 func (x *MatchNodesResponse) Reset() {
 	*x = MatchNodesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2896,7 +3115,7 @@ func (x *MatchNodesResponse) String() string {
 func (*MatchNodesResponse) ProtoMessage() {}
 
 func (x *MatchNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2909,7 +3128,7 @@ func (x *MatchNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MatchNodesResponse.ProtoReflect.Descriptor instead.
 func (*MatchNodesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{33}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *MatchNodesResponse) GetMatches() *NodeMatches {
@@ -2934,7 +3153,7 @@ type QueryStreamResponse struct {
 
 func (x *QueryStreamResponse) Reset() {
 	*x = QueryStreamResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2946,7 +3165,7 @@ func (x *QueryStreamResponse) String() string {
 func (*QueryStreamResponse) ProtoMessage() {}
 
 func (x *QueryStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2959,7 +3178,7 @@ func (x *QueryStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryStreamResponse.ProtoReflect.Descriptor instead.
 func (*QueryStreamResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{34}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *QueryStreamResponse) GetHead() *QueryResponse {
@@ -2993,7 +3212,7 @@ type QueryStreamEnd struct {
 
 func (x *QueryStreamEnd) Reset() {
 	*x = QueryStreamEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3005,7 +3224,7 @@ func (x *QueryStreamEnd) String() string {
 func (*QueryStreamEnd) ProtoMessage() {}
 
 func (x *QueryStreamEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3018,7 +3237,7 @@ func (x *QueryStreamEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryStreamEnd.ProtoReflect.Descriptor instead.
 func (*QueryStreamEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{35}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *QueryStreamEnd) GetResults() uint64 {
@@ -3062,7 +3281,7 @@ type Completeness struct {
 
 func (x *Completeness) Reset() {
 	*x = Completeness{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3074,7 +3293,7 @@ func (x *Completeness) String() string {
 func (*Completeness) ProtoMessage() {}
 
 func (x *Completeness) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3087,7 +3306,7 @@ func (x *Completeness) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Completeness.ProtoReflect.Descriptor instead.
 func (*Completeness) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Completeness) GetExpectedFrom() *timestamppb.Timestamp {
@@ -3194,7 +3413,7 @@ type ReplacedNodes struct {
 
 func (x *ReplacedNodes) Reset() {
 	*x = ReplacedNodes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3206,7 +3425,7 @@ func (x *ReplacedNodes) String() string {
 func (*ReplacedNodes) ProtoMessage() {}
 
 func (x *ReplacedNodes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3219,7 +3438,7 @@ func (x *ReplacedNodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacedNodes.ProtoReflect.Descriptor instead.
 func (*ReplacedNodes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ReplacedNodes) GetCount() int32 {
@@ -3247,7 +3466,7 @@ type MissingNode struct {
 
 func (x *MissingNode) Reset() {
 	*x = MissingNode{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3259,7 +3478,7 @@ func (x *MissingNode) String() string {
 func (*MissingNode) ProtoMessage() {}
 
 func (x *MissingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3272,7 +3491,7 @@ func (x *MissingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingNode.ProtoReflect.Descriptor instead.
 func (*MissingNode) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MissingNode) GetNode() string {
@@ -3326,7 +3545,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3338,7 +3557,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3351,7 +3570,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Result) GetNode() string {
@@ -3477,7 +3696,7 @@ type Extremes struct {
 
 func (x *Extremes) Reset() {
 	*x = Extremes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3489,7 +3708,7 @@ func (x *Extremes) String() string {
 func (*Extremes) ProtoMessage() {}
 
 func (x *Extremes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3502,7 +3721,7 @@ func (x *Extremes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Extremes.ProtoReflect.Descriptor instead.
 func (*Extremes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Extremes) GetMin() *QuantileEstimate {
@@ -3530,7 +3749,7 @@ type Resolutions struct {
 
 func (x *Resolutions) Reset() {
 	*x = Resolutions{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3542,7 +3761,7 @@ func (x *Resolutions) String() string {
 func (*Resolutions) ProtoMessage() {}
 
 func (x *Resolutions) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3555,7 +3774,7 @@ func (x *Resolutions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolutions.ProtoReflect.Descriptor instead.
 func (*Resolutions) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Resolutions) GetParts() []*Resolution {
@@ -3580,7 +3799,7 @@ type Resolution struct {
 
 func (x *Resolution) Reset() {
 	*x = Resolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3592,7 +3811,7 @@ func (x *Resolution) String() string {
 func (*Resolution) ProtoMessage() {}
 
 func (x *Resolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3605,7 +3824,7 @@ func (x *Resolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolution.ProtoReflect.Descriptor instead.
 func (*Resolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Resolution) GetExplicit() bool {
@@ -3654,7 +3873,7 @@ type Votes struct {
 
 func (x *Votes) Reset() {
 	*x = Votes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3666,7 +3885,7 @@ func (x *Votes) String() string {
 func (*Votes) ProtoMessage() {}
 
 func (x *Votes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3679,7 +3898,7 @@ func (x *Votes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Votes.ProtoReflect.Descriptor instead.
 func (*Votes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Votes) GetNode() string {
@@ -3730,7 +3949,7 @@ type Shape struct {
 
 func (x *Shape) Reset() {
 	*x = Shape{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3742,7 +3961,7 @@ func (x *Shape) String() string {
 func (*Shape) ProtoMessage() {}
 
 func (x *Shape) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3755,7 +3974,7 @@ func (x *Shape) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shape.ProtoReflect.Descriptor instead.
 func (*Shape) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Shape) GetCounts() []*RangeCount {
@@ -3799,7 +4018,7 @@ type RangeCount struct {
 
 func (x *RangeCount) Reset() {
 	*x = RangeCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3811,7 +4030,7 @@ func (x *RangeCount) String() string {
 func (*RangeCount) ProtoMessage() {}
 
 func (x *RangeCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3824,7 +4043,7 @@ func (x *RangeCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeCount.ProtoReflect.Descriptor instead.
 func (*RangeCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RangeCount) GetRange() string {
@@ -3906,7 +4125,7 @@ type StatEstimate struct {
 
 func (x *StatEstimate) Reset() {
 	*x = StatEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3918,7 +4137,7 @@ func (x *StatEstimate) String() string {
 func (*StatEstimate) ProtoMessage() {}
 
 func (x *StatEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3931,7 +4150,7 @@ func (x *StatEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatEstimate.ProtoReflect.Descriptor instead.
 func (*StatEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *StatEstimate) GetStat() string {
@@ -4010,7 +4229,7 @@ type Histogram struct {
 
 func (x *Histogram) Reset() {
 	*x = Histogram{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4022,7 +4241,7 @@ func (x *Histogram) String() string {
 func (*Histogram) ProtoMessage() {}
 
 func (x *Histogram) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4035,7 +4254,7 @@ func (x *Histogram) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Histogram.ProtoReflect.Descriptor instead.
 func (*Histogram) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Histogram) GetEdges() []*structpb.Value {
@@ -4078,7 +4297,7 @@ type BinCount struct {
 
 func (x *BinCount) Reset() {
 	*x = BinCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4090,7 +4309,7 @@ func (x *BinCount) String() string {
 func (*BinCount) ProtoMessage() {}
 
 func (x *BinCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4103,7 +4322,7 @@ func (x *BinCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BinCount.ProtoReflect.Descriptor instead.
 func (*BinCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *BinCount) GetCount() uint64 {
@@ -4152,7 +4371,7 @@ type QuantileEstimate struct {
 
 func (x *QuantileEstimate) Reset() {
 	*x = QuantileEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4164,7 +4383,7 @@ func (x *QuantileEstimate) String() string {
 func (*QuantileEstimate) ProtoMessage() {}
 
 func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4177,7 +4396,7 @@ func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileEstimate.ProtoReflect.Descriptor instead.
 func (*QuantileEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *QuantileEstimate) GetQ() float64 {
@@ -4258,7 +4477,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4270,7 +4489,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4283,7 +4502,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *WatchRequest) GetQuery() *QueryRequest {
@@ -4320,7 +4539,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4332,7 +4551,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4345,7 +4564,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *WatchResponse) GetAnswer() *QueryResponse {
@@ -4385,7 +4604,7 @@ type MetricsRequest struct {
 
 func (x *MetricsRequest) Reset() {
 	*x = MetricsRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4397,7 +4616,7 @@ func (x *MetricsRequest) String() string {
 func (*MetricsRequest) ProtoMessage() {}
 
 func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4410,7 +4629,7 @@ func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsRequest.ProtoReflect.Descriptor instead.
 func (*MetricsRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *MetricsRequest) GetRead() string {
@@ -4479,7 +4698,7 @@ type MetricsResponse struct {
 
 func (x *MetricsResponse) Reset() {
 	*x = MetricsResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4491,7 +4710,7 @@ func (x *MetricsResponse) String() string {
 func (*MetricsResponse) ProtoMessage() {}
 
 func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4504,7 +4723,7 @@ func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsResponse.ProtoReflect.Descriptor instead.
 func (*MetricsResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *MetricsResponse) GetMetrics() []*MetricInfo {
@@ -4556,7 +4775,7 @@ type LabelSetMatch struct {
 
 func (x *LabelSetMatch) Reset() {
 	*x = LabelSetMatch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4568,7 +4787,7 @@ func (x *LabelSetMatch) String() string {
 func (*LabelSetMatch) ProtoMessage() {}
 
 func (x *LabelSetMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4581,7 +4800,7 @@ func (x *LabelSetMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LabelSetMatch.ProtoReflect.Descriptor instead.
 func (*LabelSetMatch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *LabelSetMatch) GetVisible() *LabelSetCount {
@@ -4617,7 +4836,7 @@ type LabelSetCount struct {
 
 func (x *LabelSetCount) Reset() {
 	*x = LabelSetCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4629,7 +4848,7 @@ func (x *LabelSetCount) String() string {
 func (*LabelSetCount) ProtoMessage() {}
 
 func (x *LabelSetCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4642,7 +4861,7 @@ func (x *LabelSetCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LabelSetCount.ProtoReflect.Descriptor instead.
 func (*LabelSetCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *LabelSetCount) GetMatched() uint32 {
@@ -4683,7 +4902,7 @@ type MetricInfo struct {
 
 func (x *MetricInfo) Reset() {
 	*x = MetricInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4695,7 +4914,7 @@ func (x *MetricInfo) String() string {
 func (*MetricInfo) ProtoMessage() {}
 
 func (x *MetricInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4708,7 +4927,7 @@ func (x *MetricInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricInfo.ProtoReflect.Descriptor instead.
 func (*MetricInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *MetricInfo) GetMetric() string {
@@ -4775,7 +4994,7 @@ type NodesRequest struct {
 
 func (x *NodesRequest) Reset() {
 	*x = NodesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4787,7 +5006,7 @@ func (x *NodesRequest) String() string {
 func (*NodesRequest) ProtoMessage() {}
 
 func (x *NodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4800,7 +5019,7 @@ func (x *NodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesRequest.ProtoReflect.Descriptor instead.
 func (*NodesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *NodesRequest) GetMetric() string {
@@ -4845,7 +5064,7 @@ type NodesResponse struct {
 
 func (x *NodesResponse) Reset() {
 	*x = NodesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4857,7 +5076,7 @@ func (x *NodesResponse) String() string {
 func (*NodesResponse) ProtoMessage() {}
 
 func (x *NodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4870,7 +5089,7 @@ func (x *NodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesResponse.ProtoReflect.Descriptor instead.
 func (*NodesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *NodesResponse) GetNodes() []*NodeInfo {
@@ -4915,7 +5134,7 @@ type NodeInfo struct {
 
 func (x *NodeInfo) Reset() {
 	*x = NodeInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4927,7 +5146,7 @@ func (x *NodeInfo) String() string {
 func (*NodeInfo) ProtoMessage() {}
 
 func (x *NodeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4940,7 +5159,7 @@ func (x *NodeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeInfo.ProtoReflect.Descriptor instead.
 func (*NodeInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *NodeInfo) GetNode() string {
@@ -5006,7 +5225,7 @@ type SketchesRequest struct {
 
 func (x *SketchesRequest) Reset() {
 	*x = SketchesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5018,7 +5237,7 @@ func (x *SketchesRequest) String() string {
 func (*SketchesRequest) ProtoMessage() {}
 
 func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5031,7 +5250,7 @@ func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesRequest.ProtoReflect.Descriptor instead.
 func (*SketchesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *SketchesRequest) GetMetric() string {
@@ -5150,7 +5369,7 @@ type SketchesResponse struct {
 
 func (x *SketchesResponse) Reset() {
 	*x = SketchesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5162,7 +5381,7 @@ func (x *SketchesResponse) String() string {
 func (*SketchesResponse) ProtoMessage() {}
 
 func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5175,7 +5394,7 @@ func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesResponse.ProtoReflect.Descriptor instead.
 func (*SketchesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *SketchesResponse) GetSketches() []*BucketSketch {
@@ -5235,7 +5454,7 @@ type BucketSketch struct {
 
 func (x *BucketSketch) Reset() {
 	*x = BucketSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5247,7 +5466,7 @@ func (x *BucketSketch) String() string {
 func (*BucketSketch) ProtoMessage() {}
 
 func (x *BucketSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5260,7 +5479,7 @@ func (x *BucketSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketSketch.ProtoReflect.Descriptor instead.
 func (*BucketSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *BucketSketch) GetMetric() string {
@@ -5325,7 +5544,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5337,7 +5556,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5350,7 +5569,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DeleteRequest) GetMetric() string {
@@ -5438,7 +5657,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5450,7 +5669,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5463,7 +5682,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DeleteResponse) GetFrom() *timestamppb.Timestamp {
@@ -5548,7 +5767,7 @@ type LostResolution struct {
 
 func (x *LostResolution) Reset() {
 	*x = LostResolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5560,7 +5779,7 @@ func (x *LostResolution) String() string {
 func (*LostResolution) ProtoMessage() {}
 
 func (x *LostResolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5573,7 +5792,7 @@ func (x *LostResolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostResolution.ProtoReflect.Descriptor instead.
 func (*LostResolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *LostResolution) GetFrom() *timestamppb.Timestamp {
@@ -5621,7 +5840,7 @@ type QuarantineRequest struct {
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5633,7 +5852,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5646,7 +5865,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *QuarantineRequest) GetMetric() string {
@@ -5740,7 +5959,7 @@ type QuarantineResponse struct {
 
 func (x *QuarantineResponse) Reset() {
 	*x = QuarantineResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5752,7 +5971,7 @@ func (x *QuarantineResponse) String() string {
 func (*QuarantineResponse) ProtoMessage() {}
 
 func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5765,7 +5984,7 @@ func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineResponse.ProtoReflect.Descriptor instead.
 func (*QuarantineResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *QuarantineResponse) GetFrom() *timestamppb.Timestamp {
@@ -5851,7 +6070,7 @@ type QuarantinesRequest struct {
 
 func (x *QuarantinesRequest) Reset() {
 	*x = QuarantinesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5863,7 +6082,7 @@ func (x *QuarantinesRequest) String() string {
 func (*QuarantinesRequest) ProtoMessage() {}
 
 func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5876,7 +6095,7 @@ func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesRequest.ProtoReflect.Descriptor instead.
 func (*QuarantinesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *QuarantinesRequest) GetRead() string {
@@ -5913,7 +6132,7 @@ type QuarantinesResponse struct {
 
 func (x *QuarantinesResponse) Reset() {
 	*x = QuarantinesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5925,7 +6144,7 @@ func (x *QuarantinesResponse) String() string {
 func (*QuarantinesResponse) ProtoMessage() {}
 
 func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5938,7 +6157,7 @@ func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesResponse.ProtoReflect.Descriptor instead.
 func (*QuarantinesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *QuarantinesResponse) GetQuarantines() []*QuarantineInfo {
@@ -5987,7 +6206,7 @@ type QuarantineInfo struct {
 
 func (x *QuarantineInfo) Reset() {
 	*x = QuarantineInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5999,7 +6218,7 @@ func (x *QuarantineInfo) String() string {
 func (*QuarantineInfo) ProtoMessage() {}
 
 func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6012,7 +6231,7 @@ func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineInfo.ProtoReflect.Descriptor instead.
 func (*QuarantineInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *QuarantineInfo) GetMetric() string {
@@ -6124,7 +6343,7 @@ type OutliersRequest struct {
 
 func (x *OutliersRequest) Reset() {
 	*x = OutliersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6136,7 +6355,7 @@ func (x *OutliersRequest) String() string {
 func (*OutliersRequest) ProtoMessage() {}
 
 func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6149,7 +6368,7 @@ func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersRequest.ProtoReflect.Descriptor instead.
 func (*OutliersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *OutliersRequest) GetMetric() string {
@@ -6308,7 +6527,7 @@ type OutliersResponse struct {
 
 func (x *OutliersResponse) Reset() {
 	*x = OutliersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6320,7 +6539,7 @@ func (x *OutliersResponse) String() string {
 func (*OutliersResponse) ProtoMessage() {}
 
 func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6333,7 +6552,7 @@ func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersResponse.ProtoReflect.Descriptor instead.
 func (*OutliersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *OutliersResponse) GetMetric() string {
@@ -6518,7 +6737,7 @@ type Outlier struct {
 
 func (x *Outlier) Reset() {
 	*x = Outlier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6530,7 +6749,7 @@ func (x *Outlier) String() string {
 func (*Outlier) ProtoMessage() {}
 
 func (x *Outlier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6543,7 +6762,7 @@ func (x *Outlier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outlier.ProtoReflect.Descriptor instead.
 func (*Outlier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Outlier) GetNode() string {
@@ -6612,7 +6831,7 @@ type Interval struct {
 
 func (x *Interval) Reset() {
 	*x = Interval{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6624,7 +6843,7 @@ func (x *Interval) String() string {
 func (*Interval) ProtoMessage() {}
 
 func (x *Interval) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6637,7 +6856,7 @@ func (x *Interval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interval.ProtoReflect.Descriptor instead.
 func (*Interval) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Interval) GetValue() *structpb.Value {
@@ -6709,7 +6928,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6721,7 +6940,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6734,7 +6953,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ExplainRequest) GetMetric() string {
@@ -6919,7 +7138,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6931,7 +7150,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6944,7 +7163,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ExplainResponse) GetVerdict() string {
@@ -7103,7 +7322,7 @@ type ComparedWindow struct {
 
 func (x *ComparedWindow) Reset() {
 	*x = ComparedWindow{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7115,7 +7334,7 @@ func (x *ComparedWindow) String() string {
 func (*ComparedWindow) ProtoMessage() {}
 
 func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7128,7 +7347,7 @@ func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ComparedWindow.ProtoReflect.Descriptor instead.
 func (*ComparedWindow) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ComparedWindow) GetMetric() string {
@@ -7203,7 +7422,7 @@ type Cause struct {
 
 func (x *Cause) Reset() {
 	*x = Cause{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7215,7 +7434,7 @@ func (x *Cause) String() string {
 func (*Cause) ProtoMessage() {}
 
 func (x *Cause) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7228,7 +7447,7 @@ func (x *Cause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cause.ProtoReflect.Descriptor instead.
 func (*Cause) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Cause) GetLabels() map[string]string {
@@ -7307,7 +7526,7 @@ type Mover struct {
 
 func (x *Mover) Reset() {
 	*x = Mover{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7319,7 +7538,7 @@ func (x *Mover) String() string {
 func (*Mover) ProtoMessage() {}
 
 func (x *Mover) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7332,7 +7551,7 @@ func (x *Mover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mover.ProtoReflect.Descriptor instead.
 func (*Mover) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *Mover) GetLabels() map[string]string {
@@ -7402,7 +7621,7 @@ type QuantileChange struct {
 
 func (x *QuantileChange) Reset() {
 	*x = QuantileChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7414,7 +7633,7 @@ func (x *QuantileChange) String() string {
 func (*QuantileChange) ProtoMessage() {}
 
 func (x *QuantileChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7427,7 +7646,7 @@ func (x *QuantileChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileChange.ProtoReflect.Descriptor instead.
 func (*QuantileChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *QuantileChange) GetQ() float64 {
@@ -7455,7 +7674,7 @@ type Comparison struct {
 
 func (x *Comparison) Reset() {
 	*x = Comparison{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7467,7 +7686,7 @@ func (x *Comparison) String() string {
 func (*Comparison) ProtoMessage() {}
 
 func (x *Comparison) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7480,7 +7699,7 @@ func (x *Comparison) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Comparison.ProtoReflect.Descriptor instead.
 func (*Comparison) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *Comparison) GetBase() *Portion {
@@ -7510,7 +7729,7 @@ type Portion struct {
 
 func (x *Portion) Reset() {
 	*x = Portion{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7522,7 +7741,7 @@ func (x *Portion) String() string {
 func (*Portion) ProtoMessage() {}
 
 func (x *Portion) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7535,7 +7754,7 @@ func (x *Portion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Portion.ProtoReflect.Descriptor instead.
 func (*Portion) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *Portion) GetCount() uint64 {
@@ -7570,7 +7789,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7582,7 +7801,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7595,7 +7814,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *StatusRequest) GetClusters() string {
@@ -7673,7 +7892,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7685,7 +7904,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7698,7 +7917,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -7928,7 +8147,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7940,7 +8159,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7953,7 +8172,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *GatewayStatus) GetClusters() []*ClusterStatus {
@@ -7983,7 +8202,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7995,7 +8214,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8008,7 +8227,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *ClusterStatus) GetName() string {
@@ -8061,7 +8280,7 @@ type SharedSeriesRequest struct {
 
 func (x *SharedSeriesRequest) Reset() {
 	*x = SharedSeriesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8073,7 +8292,7 @@ func (x *SharedSeriesRequest) String() string {
 func (*SharedSeriesRequest) ProtoMessage() {}
 
 func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8086,7 +8305,7 @@ func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesRequest.ProtoReflect.Descriptor instead.
 func (*SharedSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
 }
 
 type SharedSeriesResponse struct {
@@ -8103,7 +8322,7 @@ type SharedSeriesResponse struct {
 
 func (x *SharedSeriesResponse) Reset() {
 	*x = SharedSeriesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8115,7 +8334,7 @@ func (x *SharedSeriesResponse) String() string {
 func (*SharedSeriesResponse) ProtoMessage() {}
 
 func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8128,7 +8347,7 @@ func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesResponse.ProtoReflect.Descriptor instead.
 func (*SharedSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *SharedSeriesResponse) GetSeries() []*SharedSeries {
@@ -8164,7 +8383,7 @@ type SharedSeries struct {
 
 func (x *SharedSeries) Reset() {
 	*x = SharedSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8176,7 +8395,7 @@ func (x *SharedSeries) String() string {
 func (*SharedSeries) ProtoMessage() {}
 
 func (x *SharedSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8189,7 +8408,7 @@ func (x *SharedSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeries.ProtoReflect.Descriptor instead.
 func (*SharedSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *SharedSeries) GetMetric() string {
@@ -8226,7 +8445,7 @@ type LogHold struct {
 
 func (x *LogHold) Reset() {
 	*x = LogHold{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8238,7 +8457,7 @@ func (x *LogHold) String() string {
 func (*LogHold) ProtoMessage() {}
 
 func (x *LogHold) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8251,7 +8470,7 @@ func (x *LogHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogHold.ProtoReflect.Descriptor instead.
 func (*LogHold) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *LogHold) GetMember() string {
@@ -8286,7 +8505,7 @@ type AlarmDetail struct {
 
 func (x *AlarmDetail) Reset() {
 	*x = AlarmDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8298,7 +8517,7 @@ func (x *AlarmDetail) String() string {
 func (*AlarmDetail) ProtoMessage() {}
 
 func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8311,7 +8530,7 @@ func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlarmDetail.ProtoReflect.Descriptor instead.
 func (*AlarmDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *AlarmDetail) GetAlarm() string {
@@ -8340,7 +8559,7 @@ type HeldBack struct {
 
 func (x *HeldBack) Reset() {
 	*x = HeldBack{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8352,7 +8571,7 @@ func (x *HeldBack) String() string {
 func (*HeldBack) ProtoMessage() {}
 
 func (x *HeldBack) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8365,7 +8584,7 @@ func (x *HeldBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldBack.ProtoReflect.Descriptor instead.
 func (*HeldBack) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *HeldBack) GetEntry() string {
@@ -8395,7 +8614,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8407,7 +8626,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8420,7 +8639,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *Limit) GetName() string {
@@ -8456,7 +8675,7 @@ type Tier struct {
 
 func (x *Tier) Reset() {
 	*x = Tier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8468,7 +8687,7 @@ func (x *Tier) String() string {
 func (*Tier) ProtoMessage() {}
 
 func (x *Tier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8481,7 +8700,7 @@ func (x *Tier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tier.ProtoReflect.Descriptor instead.
 func (*Tier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *Tier) GetWidth() string {
@@ -8526,7 +8745,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8538,7 +8757,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8551,7 +8770,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *Member) GetId() string {
@@ -8646,7 +8865,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8658,7 +8877,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8671,7 +8890,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *JoinRequest) GetId() string {
@@ -8743,7 +8962,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8755,7 +8974,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8768,7 +8987,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -8808,7 +9027,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8820,7 +9039,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8833,7 +9052,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *RemoveRequest) GetId() string {
@@ -8851,7 +9070,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8863,7 +9082,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8876,7 +9095,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
 }
 
 type TransferRequest struct {
@@ -8889,7 +9108,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8901,7 +9120,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8914,7 +9133,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *TransferRequest) GetId() string {
@@ -8933,7 +9152,7 @@ type TransferResponse struct {
 
 func (x *TransferResponse) Reset() {
 	*x = TransferResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8945,7 +9164,7 @@ func (x *TransferResponse) String() string {
 func (*TransferResponse) ProtoMessage() {}
 
 func (x *TransferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8958,7 +9177,7 @@ func (x *TransferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferResponse.ProtoReflect.Descriptor instead.
 func (*TransferResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *TransferResponse) GetLeaderId() string {
@@ -8976,7 +9195,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8988,7 +9207,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9001,7 +9220,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
 }
 
 type TokensResponse struct {
@@ -9014,7 +9233,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9026,7 +9245,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9039,7 +9258,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *TokensResponse) GetTokens() []*Token {
@@ -9072,7 +9291,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9084,7 +9303,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9097,7 +9316,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *Token) GetName() string {
@@ -9165,7 +9384,7 @@ type SetTokenRequest struct {
 
 func (x *SetTokenRequest) Reset() {
 	*x = SetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9177,7 +9396,7 @@ func (x *SetTokenRequest) String() string {
 func (*SetTokenRequest) ProtoMessage() {}
 
 func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9190,7 +9409,7 @@ func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTokenRequest.ProtoReflect.Descriptor instead.
 func (*SetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *SetTokenRequest) GetToken() *Token {
@@ -9232,7 +9451,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9244,7 +9463,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9257,7 +9476,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *RevokeTokenRequest) GetName() string {
@@ -9282,7 +9501,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9294,7 +9513,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9307,7 +9526,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
 }
 
 type PeerExportRequest struct {
@@ -9330,7 +9549,7 @@ type PeerExportRequest struct {
 
 func (x *PeerExportRequest) Reset() {
 	*x = PeerExportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9342,7 +9561,7 @@ func (x *PeerExportRequest) String() string {
 func (*PeerExportRequest) ProtoMessage() {}
 
 func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9355,7 +9574,7 @@ func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportRequest.ProtoReflect.Descriptor instead.
 func (*PeerExportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *PeerExportRequest) GetBody() []byte {
@@ -9413,7 +9632,7 @@ type PeerExportResponse struct {
 
 func (x *PeerExportResponse) Reset() {
 	*x = PeerExportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9425,7 +9644,7 @@ func (x *PeerExportResponse) String() string {
 func (*PeerExportResponse) ProtoMessage() {}
 
 func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9438,7 +9657,7 @@ func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportResponse.ProtoReflect.Descriptor instead.
 func (*PeerExportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *PeerExportResponse) GetBody() []byte {
@@ -9469,7 +9688,7 @@ type PeerRefusal struct {
 
 func (x *PeerRefusal) Reset() {
 	*x = PeerRefusal{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9481,7 +9700,7 @@ func (x *PeerRefusal) String() string {
 func (*PeerRefusal) ProtoMessage() {}
 
 func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9494,7 +9713,7 @@ func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerRefusal.ProtoReflect.Descriptor instead.
 func (*PeerRefusal) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *PeerRefusal) GetReason() string {
@@ -9535,7 +9754,7 @@ type PeerResetTokenRequest struct {
 
 func (x *PeerResetTokenRequest) Reset() {
 	*x = PeerResetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9547,7 +9766,7 @@ func (x *PeerResetTokenRequest) String() string {
 func (*PeerResetTokenRequest) ProtoMessage() {}
 
 func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9560,7 +9779,7 @@ func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenRequest.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *PeerResetTokenRequest) GetName() string {
@@ -9585,7 +9804,7 @@ type PeerResetTokenResponse struct {
 
 func (x *PeerResetTokenResponse) Reset() {
 	*x = PeerResetTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9597,7 +9816,7 @@ func (x *PeerResetTokenResponse) String() string {
 func (*PeerResetTokenResponse) ProtoMessage() {}
 
 func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9610,7 +9829,7 @@ func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenResponse.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
 }
 
 type RetentionRequest struct {
@@ -9624,7 +9843,7 @@ type RetentionRequest struct {
 
 func (x *RetentionRequest) Reset() {
 	*x = RetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9636,7 +9855,7 @@ func (x *RetentionRequest) String() string {
 func (*RetentionRequest) ProtoMessage() {}
 
 func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9649,7 +9868,7 @@ func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *RetentionRequest) GetRetention() string {
@@ -9669,7 +9888,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9681,7 +9900,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9694,7 +9913,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *SetRetentionRequest) GetRetention() string {
@@ -9714,7 +9933,7 @@ type RetentionResponse struct {
 
 func (x *RetentionResponse) Reset() {
 	*x = RetentionResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9726,7 +9945,7 @@ func (x *RetentionResponse) String() string {
 func (*RetentionResponse) ProtoMessage() {}
 
 func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9739,7 +9958,7 @@ func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionResponse.ProtoReflect.Descriptor instead.
 func (*RetentionResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *RetentionResponse) GetTiers() []*KeptTier {
@@ -9763,7 +9982,7 @@ type RetentionRule struct {
 
 func (x *RetentionRule) Reset() {
 	*x = RetentionRule{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9775,7 +9994,7 @@ func (x *RetentionRule) String() string {
 func (*RetentionRule) ProtoMessage() {}
 
 func (x *RetentionRule) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9788,7 +10007,7 @@ func (x *RetentionRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRule.ProtoReflect.Descriptor instead.
 func (*RetentionRule) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *RetentionRule) GetPattern() string {
@@ -9815,7 +10034,7 @@ type RetentionRulesRequest struct {
 
 func (x *RetentionRulesRequest) Reset() {
 	*x = RetentionRulesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9827,7 +10046,7 @@ func (x *RetentionRulesRequest) String() string {
 func (*RetentionRulesRequest) ProtoMessage() {}
 
 func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9840,7 +10059,7 @@ func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRulesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *RetentionRulesRequest) GetPreview() *RetentionRule {
@@ -9859,7 +10078,7 @@ type SetRetentionRuleRequest struct {
 
 func (x *SetRetentionRuleRequest) Reset() {
 	*x = SetRetentionRuleRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9871,7 +10090,7 @@ func (x *SetRetentionRuleRequest) String() string {
 func (*SetRetentionRuleRequest) ProtoMessage() {}
 
 func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9884,7 +10103,7 @@ func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRuleRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRuleRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *SetRetentionRuleRequest) GetRule() *RetentionRule {
@@ -9908,7 +10127,7 @@ type RetentionRulesResponse struct {
 
 func (x *RetentionRulesResponse) Reset() {
 	*x = RetentionRulesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9920,7 +10139,7 @@ func (x *RetentionRulesResponse) String() string {
 func (*RetentionRulesResponse) ProtoMessage() {}
 
 func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9933,7 +10152,7 @@ func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesResponse.ProtoReflect.Descriptor instead.
 func (*RetentionRulesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *RetentionRulesResponse) GetRules() []*RetentionRule {
@@ -9974,7 +10193,7 @@ type NameRetention struct {
 
 func (x *NameRetention) Reset() {
 	*x = NameRetention{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9986,7 +10205,7 @@ func (x *NameRetention) String() string {
 func (*NameRetention) ProtoMessage() {}
 
 func (x *NameRetention) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9999,7 +10218,7 @@ func (x *NameRetention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameRetention.ProtoReflect.Descriptor instead.
 func (*NameRetention) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *NameRetention) GetName() string {
@@ -10058,7 +10277,7 @@ type KeptTier struct {
 
 func (x *KeptTier) Reset() {
 	*x = KeptTier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10070,7 +10289,7 @@ func (x *KeptTier) String() string {
 func (*KeptTier) ProtoMessage() {}
 
 func (x *KeptTier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10083,7 +10302,7 @@ func (x *KeptTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptTier.ProtoReflect.Descriptor instead.
 func (*KeptTier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *KeptTier) GetWidth() string {
@@ -10157,7 +10376,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10169,7 +10388,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10182,7 +10401,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
 }
 
 type ClockResponse struct {
@@ -10204,7 +10423,7 @@ type ClockResponse struct {
 
 func (x *ClockResponse) Reset() {
 	*x = ClockResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10216,7 +10435,7 @@ func (x *ClockResponse) String() string {
 func (*ClockResponse) ProtoMessage() {}
 
 func (x *ClockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10229,7 +10448,7 @@ func (x *ClockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockResponse.ProtoReflect.Descriptor instead.
 func (*ClockResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *ClockResponse) GetClock() *timestamppb.Timestamp {
@@ -10275,7 +10494,7 @@ type AcceptClockRequest struct {
 
 func (x *AcceptClockRequest) Reset() {
 	*x = AcceptClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10287,7 +10506,7 @@ func (x *AcceptClockRequest) String() string {
 func (*AcceptClockRequest) ProtoMessage() {}
 
 func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10300,7 +10519,7 @@ func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
 }
 
 type SetClockRequest struct {
@@ -10313,7 +10532,7 @@ type SetClockRequest struct {
 
 func (x *SetClockRequest) Reset() {
 	*x = SetClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10325,7 +10544,7 @@ func (x *SetClockRequest) String() string {
 func (*SetClockRequest) ProtoMessage() {}
 
 func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10338,7 +10557,7 @@ func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClockRequest.ProtoReflect.Descriptor instead.
 func (*SetClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *SetClockRequest) GetTime() string {
@@ -10356,7 +10575,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10368,7 +10587,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10381,7 +10600,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
 }
 
 type VerifyResponse struct {
@@ -10396,7 +10615,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10408,7 +10627,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10421,7 +10640,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *VerifyResponse) GetId() string {
@@ -10447,7 +10666,7 @@ type VerificationRequest struct {
 
 func (x *VerificationRequest) Reset() {
 	*x = VerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10459,7 +10678,7 @@ func (x *VerificationRequest) String() string {
 func (*VerificationRequest) ProtoMessage() {}
 
 func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10472,7 +10691,7 @@ func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationRequest.ProtoReflect.Descriptor instead.
 func (*VerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *VerificationRequest) GetId() string {
@@ -10497,7 +10716,7 @@ type VerificationResponse struct {
 
 func (x *VerificationResponse) Reset() {
 	*x = VerificationResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10509,7 +10728,7 @@ func (x *VerificationResponse) String() string {
 func (*VerificationResponse) ProtoMessage() {}
 
 func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10522,7 +10741,7 @@ func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationResponse.ProtoReflect.Descriptor instead.
 func (*VerificationResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *VerificationResponse) GetId() string {
@@ -10585,7 +10804,7 @@ type MemberVerification struct {
 
 func (x *MemberVerification) Reset() {
 	*x = MemberVerification{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10597,7 +10816,7 @@ func (x *MemberVerification) String() string {
 func (*MemberVerification) ProtoMessage() {}
 
 func (x *MemberVerification) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10610,7 +10829,7 @@ func (x *MemberVerification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberVerification.ProtoReflect.Descriptor instead.
 func (*MemberVerification) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *MemberVerification) GetId() string {
@@ -10723,7 +10942,7 @@ type DamagedRecord struct {
 
 func (x *DamagedRecord) Reset() {
 	*x = DamagedRecord{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10735,7 +10954,7 @@ func (x *DamagedRecord) String() string {
 func (*DamagedRecord) ProtoMessage() {}
 
 func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10748,7 +10967,7 @@ func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRecord.ProtoReflect.Descriptor instead.
 func (*DamagedRecord) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *DamagedRecord) GetTable() string {
@@ -10783,7 +11002,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10795,7 +11014,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10808,7 +11027,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *CompactRequest) GetRun() uint64 {
@@ -10841,7 +11060,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10853,7 +11072,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10866,7 +11085,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *CompactResponse) GetId() string {
@@ -10935,7 +11154,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10947,7 +11166,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10960,7 +11179,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *BackupRequest) GetRead() string {
@@ -10983,7 +11202,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10995,7 +11214,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11008,7 +11227,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *BackupResponse) GetHead() *BackupHead {
@@ -11049,7 +11268,7 @@ type BackupHead struct {
 
 func (x *BackupHead) Reset() {
 	*x = BackupHead{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11061,7 +11280,7 @@ func (x *BackupHead) String() string {
 func (*BackupHead) ProtoMessage() {}
 
 func (x *BackupHead) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11074,7 +11293,7 @@ func (x *BackupHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHead.ProtoReflect.Descriptor instead.
 func (*BackupHead) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *BackupHead) GetId() string {
@@ -11122,7 +11341,7 @@ type BackupEnd struct {
 
 func (x *BackupEnd) Reset() {
 	*x = BackupEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11134,7 +11353,7 @@ func (x *BackupEnd) String() string {
 func (*BackupEnd) ProtoMessage() {}
 
 func (x *BackupEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11147,7 +11366,7 @@ func (x *BackupEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupEnd.ProtoReflect.Descriptor instead.
 func (*BackupEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *BackupEnd) GetSha256() []byte {
@@ -11169,7 +11388,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11181,7 +11400,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11194,7 +11413,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *UsageRequest) GetPattern() string {
@@ -11227,7 +11446,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11239,7 +11458,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11252,7 +11471,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *UsageResponse) GetId() string {
@@ -11306,7 +11525,7 @@ type NameUsage struct {
 
 func (x *NameUsage) Reset() {
 	*x = NameUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11318,7 +11537,7 @@ func (x *NameUsage) String() string {
 func (*NameUsage) ProtoMessage() {}
 
 func (x *NameUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11331,7 +11550,7 @@ func (x *NameUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameUsage.ProtoReflect.Descriptor instead.
 func (*NameUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *NameUsage) GetName() string {
@@ -11423,7 +11642,7 @@ type MemberUsage struct {
 
 func (x *MemberUsage) Reset() {
 	*x = MemberUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11435,7 +11654,7 @@ func (x *MemberUsage) String() string {
 func (*MemberUsage) ProtoMessage() {}
 
 func (x *MemberUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11448,7 +11667,7 @@ func (x *MemberUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberUsage.ProtoReflect.Descriptor instead.
 func (*MemberUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *MemberUsage) GetFileBytes() int64 {
@@ -11536,7 +11755,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11548,7 +11767,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11561,7 +11780,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -11667,7 +11886,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11679,7 +11898,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11692,7 +11911,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -11815,7 +12034,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11827,7 +12046,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11840,7 +12059,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -11888,7 +12107,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11900,7 +12119,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11913,7 +12132,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -11959,7 +12178,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11971,7 +12190,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11984,7 +12203,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -12116,7 +12335,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12128,7 +12347,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12141,7 +12360,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -12272,7 +12491,7 @@ type LaterEpoch struct {
 
 func (x *LaterEpoch) Reset() {
 	*x = LaterEpoch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12284,7 +12503,7 @@ func (x *LaterEpoch) String() string {
 func (*LaterEpoch) ProtoMessage() {}
 
 func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12297,7 +12516,7 @@ func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LaterEpoch.ProtoReflect.Descriptor instead.
 func (*LaterEpoch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *LaterEpoch) GetHistory() string {
@@ -12362,7 +12581,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12374,7 +12593,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12387,7 +12606,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -12426,7 +12645,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12438,7 +12657,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12451,7 +12670,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -12514,7 +12733,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12526,7 +12745,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12539,7 +12758,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -12656,7 +12875,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12668,7 +12887,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12681,7 +12900,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -12705,7 +12924,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12717,7 +12936,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12730,7 +12949,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -12793,7 +13012,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12805,7 +13024,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12818,7 +13037,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -12907,7 +13126,7 @@ type Hint struct {
 
 func (x *Hint) Reset() {
 	*x = Hint{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12919,7 +13138,7 @@ func (x *Hint) String() string {
 func (*Hint) ProtoMessage() {}
 
 func (x *Hint) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12932,7 +13151,7 @@ func (x *Hint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hint.ProtoReflect.Descriptor instead.
 func (*Hint) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *Hint) GetGiven() string {
@@ -13052,7 +13271,7 @@ type HintCondition struct {
 
 func (x *HintCondition) Reset() {
 	*x = HintCondition{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13064,7 +13283,7 @@ func (x *HintCondition) String() string {
 func (*HintCondition) ProtoMessage() {}
 
 func (x *HintCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13077,7 +13296,7 @@ func (x *HintCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintCondition.ProtoReflect.Descriptor instead.
 func (*HintCondition) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *HintCondition) GetLabel() string {
@@ -13113,7 +13332,7 @@ type SendersRequest struct {
 
 func (x *SendersRequest) Reset() {
 	*x = SendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13125,7 +13344,7 @@ func (x *SendersRequest) String() string {
 func (*SendersRequest) ProtoMessage() {}
 
 func (x *SendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13138,7 +13357,7 @@ func (x *SendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersRequest.ProtoReflect.Descriptor instead.
 func (*SendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *SendersRequest) GetName() string {
@@ -13169,7 +13388,7 @@ type SendersResponse struct {
 
 func (x *SendersResponse) Reset() {
 	*x = SendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13181,7 +13400,7 @@ func (x *SendersResponse) String() string {
 func (*SendersResponse) ProtoMessage() {}
 
 func (x *SendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13194,7 +13413,7 @@ func (x *SendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersResponse.ProtoReflect.Descriptor instead.
 func (*SendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
@@ -13237,7 +13456,7 @@ type SenderOutcome struct {
 	Requests uint64 `protobuf:"varint,8,opt,name=requests,proto3" json:"requests,omitempty"`
 	// The time at which the latest example was processed. The remaining fields describe that example.
 	Last *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=last,proto3" json:"last,omitempty"`
-	// last minus the timestamp of the point. Absent if unknown.
+	// last minus the timestamp of the point, or minus the time on a wrong clock. Absent if unknown.
 	LagMs  *int64 `protobuf:"zigzag64,10,opt,name=lag_ms,json=lagMs,proto3,oneof" json:"lag_ms,omitempty"`
 	Metric string `protobuf:"bytes,11,opt,name=metric,proto3" json:"metric,omitempty"`
 	// For a rejected request, its protocol and client address.
@@ -13253,7 +13472,7 @@ type SenderOutcome struct {
 
 func (x *SenderOutcome) Reset() {
 	*x = SenderOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13265,7 +13484,7 @@ func (x *SenderOutcome) String() string {
 func (*SenderOutcome) ProtoMessage() {}
 
 func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13278,7 +13497,7 @@ func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SenderOutcome.ProtoReflect.Descriptor instead.
 func (*SenderOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *SenderOutcome) GetName() string {
@@ -13393,7 +13612,7 @@ type SendersMember struct {
 
 func (x *SendersMember) Reset() {
 	*x = SendersMember{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13405,7 +13624,7 @@ func (x *SendersMember) String() string {
 func (*SendersMember) ProtoMessage() {}
 
 func (x *SendersMember) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13418,7 +13637,7 @@ func (x *SendersMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersMember.ProtoReflect.Descriptor instead.
 func (*SendersMember) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *SendersMember) GetId() string {
@@ -13455,7 +13674,7 @@ type PeerSendersRequest struct {
 
 func (x *PeerSendersRequest) Reset() {
 	*x = PeerSendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13467,7 +13686,7 @@ func (x *PeerSendersRequest) String() string {
 func (*PeerSendersRequest) ProtoMessage() {}
 
 func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13480,7 +13699,7 @@ func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersRequest.ProtoReflect.Descriptor instead.
 func (*PeerSendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *PeerSendersRequest) GetClusterId() string {
@@ -13514,7 +13733,7 @@ type PeerSendersResponse struct {
 
 func (x *PeerSendersResponse) Reset() {
 	*x = PeerSendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13526,7 +13745,7 @@ func (x *PeerSendersResponse) String() string {
 func (*PeerSendersResponse) ProtoMessage() {}
 
 func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13539,7 +13758,7 @@ func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersResponse.ProtoReflect.Descriptor instead.
 func (*PeerSendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *PeerSendersResponse) GetOutcomes() []*SenderOutcome {
@@ -13589,7 +13808,7 @@ type ChangesRequest struct {
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13601,7 +13820,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13614,7 +13833,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *ChangesRequest) GetNames() []string {
@@ -13744,7 +13963,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13756,7 +13975,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13769,7 +13988,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *ChangesResponse) GetChanges() []*MetricChange {
@@ -13906,7 +14125,7 @@ type Disruption struct {
 
 func (x *Disruption) Reset() {
 	*x = Disruption{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13918,7 +14137,7 @@ func (x *Disruption) String() string {
 func (*Disruption) ProtoMessage() {}
 
 func (x *Disruption) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13931,7 +14150,7 @@ func (x *Disruption) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disruption.ProtoReflect.Descriptor instead.
 func (*Disruption) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *Disruption) GetName() string {
@@ -14025,7 +14244,7 @@ type Requests struct {
 
 func (x *Requests) Reset() {
 	*x = Requests{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14037,7 +14256,7 @@ func (x *Requests) String() string {
 func (*Requests) ProtoMessage() {}
 
 func (x *Requests) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14050,7 +14269,7 @@ func (x *Requests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requests.ProtoReflect.Descriptor instead.
 func (*Requests) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *Requests) GetFrom() *timestamppb.Timestamp {
@@ -14115,7 +14334,7 @@ type MetricChange struct {
 
 func (x *MetricChange) Reset() {
 	*x = MetricChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14127,7 +14346,7 @@ func (x *MetricChange) String() string {
 func (*MetricChange) ProtoMessage() {}
 
 func (x *MetricChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14140,7 +14359,7 @@ func (x *MetricChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricChange.ProtoReflect.Descriptor instead.
 func (*MetricChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *MetricChange) GetName() string {
@@ -14255,7 +14474,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14267,7 +14486,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14280,7 +14499,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *Period) GetFrom() *timestamppb.Timestamp {
@@ -14322,9 +14541,13 @@ var File_dmt_v1_tracker_proto protoreflect.FileDescriptor
 
 const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\n" +
-	"\x14dmt/v1/tracker.proto\x12\x06dmt.v1\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"8\n" +
+	"\x14dmt/v1/tracker.proto\x12\x06dmt.v1\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"c\n" +
 	"\rIngestRequest\x12'\n" +
-	"\abatches\x18\x01 \x03(\v2\r.dmt.v1.BatchR\abatches\"F\n" +
+	"\abatches\x18\x01 \x03(\v2\r.dmt.v1.BatchR\abatches\x12)\n" +
+	"\x05clock\x18\x02 \x01(\v2\x13.dmt.v1.ClockReportR\x05clock\"A\n" +
+	"\vClockReport\x12\x19\n" +
+	"\bahead_ms\x18\x01 \x01(\x12R\aaheadMs\x12\x17\n" +
+	"\asent_ms\x18\x02 \x01(\x12R\x06sentMs\"F\n" +
 	"\x11PeerIngestRequest\x121\n" +
 	"\brequests\x18\x01 \x03(\v2\x15.dmt.v1.IngestRequestR\brequests\"H\n" +
 	"\x12PeerIngestResponse\x122\n" +
@@ -14356,14 +14579,16 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x14\n" +
 	"\x05start\x18\x03 \x01(\x12R\x05start\x12\x16\n" +
 	"\x06sketch\x18\x04 \x01(\fR\x06sketch\x12\x17\n" +
-	"\awidth_s\x18\x05 \x01(\rR\x06widthS\"\xbd\x01\n" +
+	"\awidth_s\x18\x05 \x01(\rR\x06widthS\"\xff\x01\n" +
 	"\x0eIngestResponse\x12-\n" +
 	"\aresults\x18\x01 \x03(\v2\x13.dmt.v1.BatchResultR\aresults\x12\x19\n" +
 	"\bclock_ms\x18\x02 \x01(\x12R\aclockMs\x12\x1c\n" +
 	"\tprecision\x18\x03 \x01(\rR\tprecision\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x04 \x01(\tR\tclusterId\x12$\n" +
-	"\x0esend_spread_ms\x18\x05 \x01(\rR\fsendSpreadMs\"\x90\x02\n" +
+	"\x0esend_spread_ms\x18\x05 \x01(\rR\fsendSpreadMs\x12,\n" +
+	"\x0fclock_unsettled\x18\x06 \x01(\bH\x00R\x0eclockUnsettled\x88\x01\x01B\x12\n" +
+	"\x10_clock_unsettled\"\x90\x02\n" +
 	"\vBatchResult\x122\n" +
 	"\x06status\x18\x01 \x01(\x0e2\x1a.dmt.v1.BatchResult.StatusR\x06status\x12\x1a\n" +
 	"\baccepted\x18\x02 \x01(\x04R\baccepted\x12)\n" +
@@ -14377,15 +14602,24 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\aRefusal\x12\x14\n" +
 	"\x05entry\x18\x01 \x01(\rR\x05entry\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
-	"\amessage\x18\x03 \x01(\tR\amessage\".\n" +
+	"\amessage\x18\x03 \x01(\tR\amessage\"^\n" +
 	"\x0eSettledRequest\x12\x1c\n" +
-	"\tproducers\x18\x01 \x03(\fR\tproducers\"\xa7\x01\n" +
+	"\tproducers\x18\x01 \x03(\fR\tproducers\x12.\n" +
+	"\x06filter\x18\x02 \x01(\v2\x16.dmt.v1.ProducerFilterR\x06filter\"<\n" +
+	"\x0eProducerFilter\x12\x12\n" +
+	"\x04bits\x18\x01 \x01(\fR\x04bits\x12\x16\n" +
+	"\x06hashes\x18\x02 \x01(\rR\x06hashes\"g\n" +
+	"\x0fProducerMatches\x12\"\n" +
+	"\ffingerprints\x18\x01 \x03(\aR\ffingerprints\x12\x1a\n" +
+	"\bcomplete\x18\x02 \x01(\bR\bcomplete\x12\x14\n" +
+	"\x05total\x18\x03 \x01(\x04R\x05total\"\xda\x01\n" +
 	"\x0fSettledResponse\x125\n" +
 	"\tproducers\x18\x01 \x03(\v2\x17.dmt.v1.SettledProducerR\tproducers\x12#\n" +
 	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x03 \x01(\tR\tclusterId\x12\x19\n" +
-	"\bclock_ms\x18\x04 \x01(\x03R\aclockMs\"m\n" +
+	"\bclock_ms\x18\x04 \x01(\x03R\aclockMs\x121\n" +
+	"\amatches\x18\x05 \x01(\v2\x17.dmt.v1.ProducerMatchesR\amatches\"m\n" +
 	"\x0fSettledProducer\x12\x1a\n" +
 	"\bproducer\x18\x01 \x01(\fR\bproducer\x12\x10\n" +
 	"\x03low\x18\x02 \x01(\x04R\x03low\x12\x14\n" +
@@ -14409,7 +14643,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fStreamMemory\x12\x18\n" +
 	"\acounted\x18\x01 \x01(\bR\acounted\x12)\n" +
 	"\arefused\x18\x02 \x03(\v2\x0f.dmt.v1.RefusalR\arefused\x12\x16\n" +
-	"\x06memory\x18\x03 \x01(\fR\x06memory\"\xcd\x01\n" +
+	"\x06memory\x18\x03 \x01(\fR\x06memory\"\xf8\x01\n" +
 	"\x10AddValuesRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x16\n" +
@@ -14420,7 +14654,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x02at\x18\x06 \x01(\tR\x02at\x12\x16\n" +
 	"\x06caller\x18\n" +
 	" \x01(\tR\x06caller\x12\x16\n" +
-	"\x06number\x18\v \x01(\x04R\x06number\"G\n" +
+	"\x06number\x18\v \x01(\x04R\x06number\x12)\n" +
+	"\x05clock\x18\f \x01(\v2\x13.dmt.v1.ClockReportR\x05clock\"G\n" +
 	"\x11AddValuesResponse\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x04R\x05count\x12\x1c\n" +
 	"\tduplicate\x18\x02 \x01(\bR\tduplicate\"\x86\x01\n" +
@@ -15721,553 +15956,560 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 176)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 179)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
-	(*PeerIngestRequest)(nil),       // 2: dmt.v1.PeerIngestRequest
-	(*PeerIngestResponse)(nil),      // 3: dmt.v1.PeerIngestResponse
-	(*PeerIngestAnswer)(nil),        // 4: dmt.v1.PeerIngestAnswer
-	(*Batch)(nil),                   // 5: dmt.v1.Batch
-	(*Acknowledged)(nil),            // 6: dmt.v1.Acknowledged
-	(*Salvaged)(nil),                // 7: dmt.v1.Salvaged
-	(*Entry)(nil),                   // 8: dmt.v1.Entry
-	(*IngestResponse)(nil),          // 9: dmt.v1.IngestResponse
-	(*BatchResult)(nil),             // 10: dmt.v1.BatchResult
-	(*Refusal)(nil),                 // 11: dmt.v1.Refusal
-	(*SettledRequest)(nil),          // 12: dmt.v1.SettledRequest
-	(*SettledResponse)(nil),         // 13: dmt.v1.SettledResponse
-	(*SettledProducer)(nil),         // 14: dmt.v1.SettledProducer
-	(*HandInStreamsRequest)(nil),    // 15: dmt.v1.HandInStreamsRequest
-	(*SalvagedStream)(nil),          // 16: dmt.v1.SalvagedStream
-	(*HandInStreamsResponse)(nil),   // 17: dmt.v1.HandInStreamsResponse
-	(*StreamMemory)(nil),            // 18: dmt.v1.StreamMemory
-	(*AddValuesRequest)(nil),        // 19: dmt.v1.AddValuesRequest
-	(*AddValuesResponse)(nil),       // 20: dmt.v1.AddValuesResponse
-	(*PlanImportRequest)(nil),       // 21: dmt.v1.PlanImportRequest
-	(*PlanImportResponse)(nil),      // 22: dmt.v1.PlanImportResponse
-	(*ImportRequest)(nil),           // 23: dmt.v1.ImportRequest
-	(*ImportResponse)(nil),          // 24: dmt.v1.ImportResponse
-	(*ImportOutcome)(nil),           // 25: dmt.v1.ImportOutcome
-	(*ImportLoadRequest)(nil),       // 26: dmt.v1.ImportLoadRequest
-	(*ImportLoadResponse)(nil),      // 27: dmt.v1.ImportLoadResponse
-	(*QueryRequest)(nil),            // 28: dmt.v1.QueryRequest
-	(*QueryResponse)(nil),           // 29: dmt.v1.QueryResponse
-	(*Calendar)(nil),                // 30: dmt.v1.Calendar
-	(*NodeMatches)(nil),             // 31: dmt.v1.NodeMatches
-	(*NodeMatch)(nil),               // 32: dmt.v1.NodeMatch
-	(*MatchNodesRequest)(nil),       // 33: dmt.v1.MatchNodesRequest
-	(*MatchNodesResponse)(nil),      // 34: dmt.v1.MatchNodesResponse
-	(*QueryStreamResponse)(nil),     // 35: dmt.v1.QueryStreamResponse
-	(*QueryStreamEnd)(nil),          // 36: dmt.v1.QueryStreamEnd
-	(*Completeness)(nil),            // 37: dmt.v1.Completeness
-	(*ReplacedNodes)(nil),           // 38: dmt.v1.ReplacedNodes
-	(*MissingNode)(nil),             // 39: dmt.v1.MissingNode
-	(*Result)(nil),                  // 40: dmt.v1.Result
-	(*Extremes)(nil),                // 41: dmt.v1.Extremes
-	(*Resolutions)(nil),             // 42: dmt.v1.Resolutions
-	(*Resolution)(nil),              // 43: dmt.v1.Resolution
-	(*Votes)(nil),                   // 44: dmt.v1.Votes
-	(*Shape)(nil),                   // 45: dmt.v1.Shape
-	(*RangeCount)(nil),              // 46: dmt.v1.RangeCount
-	(*StatEstimate)(nil),            // 47: dmt.v1.StatEstimate
-	(*Histogram)(nil),               // 48: dmt.v1.Histogram
-	(*BinCount)(nil),                // 49: dmt.v1.BinCount
-	(*QuantileEstimate)(nil),        // 50: dmt.v1.QuantileEstimate
-	(*WatchRequest)(nil),            // 51: dmt.v1.WatchRequest
-	(*WatchResponse)(nil),           // 52: dmt.v1.WatchResponse
-	(*MetricsRequest)(nil),          // 53: dmt.v1.MetricsRequest
-	(*MetricsResponse)(nil),         // 54: dmt.v1.MetricsResponse
-	(*LabelSetMatch)(nil),           // 55: dmt.v1.LabelSetMatch
-	(*LabelSetCount)(nil),           // 56: dmt.v1.LabelSetCount
-	(*MetricInfo)(nil),              // 57: dmt.v1.MetricInfo
-	(*NodesRequest)(nil),            // 58: dmt.v1.NodesRequest
-	(*NodesResponse)(nil),           // 59: dmt.v1.NodesResponse
-	(*NodeInfo)(nil),                // 60: dmt.v1.NodeInfo
-	(*SketchesRequest)(nil),         // 61: dmt.v1.SketchesRequest
-	(*SketchesResponse)(nil),        // 62: dmt.v1.SketchesResponse
-	(*BucketSketch)(nil),            // 63: dmt.v1.BucketSketch
-	(*DeleteRequest)(nil),           // 64: dmt.v1.DeleteRequest
-	(*DeleteResponse)(nil),          // 65: dmt.v1.DeleteResponse
-	(*LostResolution)(nil),          // 66: dmt.v1.LostResolution
-	(*QuarantineRequest)(nil),       // 67: dmt.v1.QuarantineRequest
-	(*QuarantineResponse)(nil),      // 68: dmt.v1.QuarantineResponse
-	(*QuarantinesRequest)(nil),      // 69: dmt.v1.QuarantinesRequest
-	(*QuarantinesResponse)(nil),     // 70: dmt.v1.QuarantinesResponse
-	(*QuarantineInfo)(nil),          // 71: dmt.v1.QuarantineInfo
-	(*OutliersRequest)(nil),         // 72: dmt.v1.OutliersRequest
-	(*OutliersResponse)(nil),        // 73: dmt.v1.OutliersResponse
-	(*Outlier)(nil),                 // 74: dmt.v1.Outlier
-	(*Interval)(nil),                // 75: dmt.v1.Interval
-	(*ExplainRequest)(nil),          // 76: dmt.v1.ExplainRequest
-	(*ExplainResponse)(nil),         // 77: dmt.v1.ExplainResponse
-	(*ComparedWindow)(nil),          // 78: dmt.v1.ComparedWindow
-	(*Cause)(nil),                   // 79: dmt.v1.Cause
-	(*Mover)(nil),                   // 80: dmt.v1.Mover
-	(*QuantileChange)(nil),          // 81: dmt.v1.QuantileChange
-	(*Comparison)(nil),              // 82: dmt.v1.Comparison
-	(*Portion)(nil),                 // 83: dmt.v1.Portion
-	(*StatusRequest)(nil),           // 84: dmt.v1.StatusRequest
-	(*StatusResponse)(nil),          // 85: dmt.v1.StatusResponse
-	(*GatewayStatus)(nil),           // 86: dmt.v1.GatewayStatus
-	(*ClusterStatus)(nil),           // 87: dmt.v1.ClusterStatus
-	(*SharedSeriesRequest)(nil),     // 88: dmt.v1.SharedSeriesRequest
-	(*SharedSeriesResponse)(nil),    // 89: dmt.v1.SharedSeriesResponse
-	(*SharedSeries)(nil),            // 90: dmt.v1.SharedSeries
-	(*LogHold)(nil),                 // 91: dmt.v1.LogHold
-	(*AlarmDetail)(nil),             // 92: dmt.v1.AlarmDetail
-	(*HeldBack)(nil),                // 93: dmt.v1.HeldBack
-	(*Limit)(nil),                   // 94: dmt.v1.Limit
-	(*Tier)(nil),                    // 95: dmt.v1.Tier
-	(*Member)(nil),                  // 96: dmt.v1.Member
-	(*JoinRequest)(nil),             // 97: dmt.v1.JoinRequest
-	(*JoinResponse)(nil),            // 98: dmt.v1.JoinResponse
-	(*RemoveRequest)(nil),           // 99: dmt.v1.RemoveRequest
-	(*RemoveResponse)(nil),          // 100: dmt.v1.RemoveResponse
-	(*TransferRequest)(nil),         // 101: dmt.v1.TransferRequest
-	(*TransferResponse)(nil),        // 102: dmt.v1.TransferResponse
-	(*TokensRequest)(nil),           // 103: dmt.v1.TokensRequest
-	(*TokensResponse)(nil),          // 104: dmt.v1.TokensResponse
-	(*Token)(nil),                   // 105: dmt.v1.Token
-	(*SetTokenRequest)(nil),         // 106: dmt.v1.SetTokenRequest
-	(*RevokeTokenRequest)(nil),      // 107: dmt.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),     // 108: dmt.v1.RevokeTokenResponse
-	(*PeerExportRequest)(nil),       // 109: dmt.v1.PeerExportRequest
-	(*PeerExportResponse)(nil),      // 110: dmt.v1.PeerExportResponse
-	(*PeerRefusal)(nil),             // 111: dmt.v1.PeerRefusal
-	(*PeerResetTokenRequest)(nil),   // 112: dmt.v1.PeerResetTokenRequest
-	(*PeerResetTokenResponse)(nil),  // 113: dmt.v1.PeerResetTokenResponse
-	(*RetentionRequest)(nil),        // 114: dmt.v1.RetentionRequest
-	(*SetRetentionRequest)(nil),     // 115: dmt.v1.SetRetentionRequest
-	(*RetentionResponse)(nil),       // 116: dmt.v1.RetentionResponse
-	(*RetentionRule)(nil),           // 117: dmt.v1.RetentionRule
-	(*RetentionRulesRequest)(nil),   // 118: dmt.v1.RetentionRulesRequest
-	(*SetRetentionRuleRequest)(nil), // 119: dmt.v1.SetRetentionRuleRequest
-	(*RetentionRulesResponse)(nil),  // 120: dmt.v1.RetentionRulesResponse
-	(*NameRetention)(nil),           // 121: dmt.v1.NameRetention
-	(*KeptTier)(nil),                // 122: dmt.v1.KeptTier
-	(*ClockRequest)(nil),            // 123: dmt.v1.ClockRequest
-	(*ClockResponse)(nil),           // 124: dmt.v1.ClockResponse
-	(*AcceptClockRequest)(nil),      // 125: dmt.v1.AcceptClockRequest
-	(*SetClockRequest)(nil),         // 126: dmt.v1.SetClockRequest
-	(*VerifyRequest)(nil),           // 127: dmt.v1.VerifyRequest
-	(*VerifyResponse)(nil),          // 128: dmt.v1.VerifyResponse
-	(*VerificationRequest)(nil),     // 129: dmt.v1.VerificationRequest
-	(*VerificationResponse)(nil),    // 130: dmt.v1.VerificationResponse
-	(*MemberVerification)(nil),      // 131: dmt.v1.MemberVerification
-	(*DamagedRecord)(nil),           // 132: dmt.v1.DamagedRecord
-	(*CompactRequest)(nil),          // 133: dmt.v1.CompactRequest
-	(*CompactResponse)(nil),         // 134: dmt.v1.CompactResponse
-	(*BackupRequest)(nil),           // 135: dmt.v1.BackupRequest
-	(*BackupResponse)(nil),          // 136: dmt.v1.BackupResponse
-	(*BackupHead)(nil),              // 137: dmt.v1.BackupHead
-	(*BackupEnd)(nil),               // 138: dmt.v1.BackupEnd
-	(*UsageRequest)(nil),            // 139: dmt.v1.UsageRequest
-	(*UsageResponse)(nil),           // 140: dmt.v1.UsageResponse
-	(*NameUsage)(nil),               // 141: dmt.v1.NameUsage
-	(*MemberUsage)(nil),             // 142: dmt.v1.MemberUsage
-	(*StoredFile)(nil),              // 143: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 144: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 145: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 146: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 147: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 148: dmt.v1.HelloResponse
-	(*LaterEpoch)(nil),              // 149: dmt.v1.LaterEpoch
-	(*EntryMark)(nil),               // 150: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 151: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 152: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 153: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 154: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 155: dmt.v1.ErrorDetail
-	(*Hint)(nil),                    // 156: dmt.v1.Hint
-	(*HintCondition)(nil),           // 157: dmt.v1.HintCondition
-	(*SendersRequest)(nil),          // 158: dmt.v1.SendersRequest
-	(*SendersResponse)(nil),         // 159: dmt.v1.SendersResponse
-	(*SenderOutcome)(nil),           // 160: dmt.v1.SenderOutcome
-	(*SendersMember)(nil),           // 161: dmt.v1.SendersMember
-	(*PeerSendersRequest)(nil),      // 162: dmt.v1.PeerSendersRequest
-	(*PeerSendersResponse)(nil),     // 163: dmt.v1.PeerSendersResponse
-	(*ChangesRequest)(nil),          // 164: dmt.v1.ChangesRequest
-	(*ChangesResponse)(nil),         // 165: dmt.v1.ChangesResponse
-	(*Disruption)(nil),              // 166: dmt.v1.Disruption
-	(*Requests)(nil),                // 167: dmt.v1.Requests
-	(*MetricChange)(nil),            // 168: dmt.v1.MetricChange
-	(*Period)(nil),                  // 169: dmt.v1.Period
-	nil,                             // 170: dmt.v1.Cause.LabelsEntry
-	nil,                             // 171: dmt.v1.Cause.AliasesEntry
-	nil,                             // 172: dmt.v1.Mover.LabelsEntry
-	nil,                             // 173: dmt.v1.Mover.AliasesEntry
-	nil,                             // 174: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 175: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	nil,                             // 176: dmt.v1.Disruption.FailedLabelsEntry
-	(*timestamppb.Timestamp)(nil),   // 177: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 178: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 179: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 180: google.protobuf.Struct
+	(*ClockReport)(nil),             // 2: dmt.v1.ClockReport
+	(*PeerIngestRequest)(nil),       // 3: dmt.v1.PeerIngestRequest
+	(*PeerIngestResponse)(nil),      // 4: dmt.v1.PeerIngestResponse
+	(*PeerIngestAnswer)(nil),        // 5: dmt.v1.PeerIngestAnswer
+	(*Batch)(nil),                   // 6: dmt.v1.Batch
+	(*Acknowledged)(nil),            // 7: dmt.v1.Acknowledged
+	(*Salvaged)(nil),                // 8: dmt.v1.Salvaged
+	(*Entry)(nil),                   // 9: dmt.v1.Entry
+	(*IngestResponse)(nil),          // 10: dmt.v1.IngestResponse
+	(*BatchResult)(nil),             // 11: dmt.v1.BatchResult
+	(*Refusal)(nil),                 // 12: dmt.v1.Refusal
+	(*SettledRequest)(nil),          // 13: dmt.v1.SettledRequest
+	(*ProducerFilter)(nil),          // 14: dmt.v1.ProducerFilter
+	(*ProducerMatches)(nil),         // 15: dmt.v1.ProducerMatches
+	(*SettledResponse)(nil),         // 16: dmt.v1.SettledResponse
+	(*SettledProducer)(nil),         // 17: dmt.v1.SettledProducer
+	(*HandInStreamsRequest)(nil),    // 18: dmt.v1.HandInStreamsRequest
+	(*SalvagedStream)(nil),          // 19: dmt.v1.SalvagedStream
+	(*HandInStreamsResponse)(nil),   // 20: dmt.v1.HandInStreamsResponse
+	(*StreamMemory)(nil),            // 21: dmt.v1.StreamMemory
+	(*AddValuesRequest)(nil),        // 22: dmt.v1.AddValuesRequest
+	(*AddValuesResponse)(nil),       // 23: dmt.v1.AddValuesResponse
+	(*PlanImportRequest)(nil),       // 24: dmt.v1.PlanImportRequest
+	(*PlanImportResponse)(nil),      // 25: dmt.v1.PlanImportResponse
+	(*ImportRequest)(nil),           // 26: dmt.v1.ImportRequest
+	(*ImportResponse)(nil),          // 27: dmt.v1.ImportResponse
+	(*ImportOutcome)(nil),           // 28: dmt.v1.ImportOutcome
+	(*ImportLoadRequest)(nil),       // 29: dmt.v1.ImportLoadRequest
+	(*ImportLoadResponse)(nil),      // 30: dmt.v1.ImportLoadResponse
+	(*QueryRequest)(nil),            // 31: dmt.v1.QueryRequest
+	(*QueryResponse)(nil),           // 32: dmt.v1.QueryResponse
+	(*Calendar)(nil),                // 33: dmt.v1.Calendar
+	(*NodeMatches)(nil),             // 34: dmt.v1.NodeMatches
+	(*NodeMatch)(nil),               // 35: dmt.v1.NodeMatch
+	(*MatchNodesRequest)(nil),       // 36: dmt.v1.MatchNodesRequest
+	(*MatchNodesResponse)(nil),      // 37: dmt.v1.MatchNodesResponse
+	(*QueryStreamResponse)(nil),     // 38: dmt.v1.QueryStreamResponse
+	(*QueryStreamEnd)(nil),          // 39: dmt.v1.QueryStreamEnd
+	(*Completeness)(nil),            // 40: dmt.v1.Completeness
+	(*ReplacedNodes)(nil),           // 41: dmt.v1.ReplacedNodes
+	(*MissingNode)(nil),             // 42: dmt.v1.MissingNode
+	(*Result)(nil),                  // 43: dmt.v1.Result
+	(*Extremes)(nil),                // 44: dmt.v1.Extremes
+	(*Resolutions)(nil),             // 45: dmt.v1.Resolutions
+	(*Resolution)(nil),              // 46: dmt.v1.Resolution
+	(*Votes)(nil),                   // 47: dmt.v1.Votes
+	(*Shape)(nil),                   // 48: dmt.v1.Shape
+	(*RangeCount)(nil),              // 49: dmt.v1.RangeCount
+	(*StatEstimate)(nil),            // 50: dmt.v1.StatEstimate
+	(*Histogram)(nil),               // 51: dmt.v1.Histogram
+	(*BinCount)(nil),                // 52: dmt.v1.BinCount
+	(*QuantileEstimate)(nil),        // 53: dmt.v1.QuantileEstimate
+	(*WatchRequest)(nil),            // 54: dmt.v1.WatchRequest
+	(*WatchResponse)(nil),           // 55: dmt.v1.WatchResponse
+	(*MetricsRequest)(nil),          // 56: dmt.v1.MetricsRequest
+	(*MetricsResponse)(nil),         // 57: dmt.v1.MetricsResponse
+	(*LabelSetMatch)(nil),           // 58: dmt.v1.LabelSetMatch
+	(*LabelSetCount)(nil),           // 59: dmt.v1.LabelSetCount
+	(*MetricInfo)(nil),              // 60: dmt.v1.MetricInfo
+	(*NodesRequest)(nil),            // 61: dmt.v1.NodesRequest
+	(*NodesResponse)(nil),           // 62: dmt.v1.NodesResponse
+	(*NodeInfo)(nil),                // 63: dmt.v1.NodeInfo
+	(*SketchesRequest)(nil),         // 64: dmt.v1.SketchesRequest
+	(*SketchesResponse)(nil),        // 65: dmt.v1.SketchesResponse
+	(*BucketSketch)(nil),            // 66: dmt.v1.BucketSketch
+	(*DeleteRequest)(nil),           // 67: dmt.v1.DeleteRequest
+	(*DeleteResponse)(nil),          // 68: dmt.v1.DeleteResponse
+	(*LostResolution)(nil),          // 69: dmt.v1.LostResolution
+	(*QuarantineRequest)(nil),       // 70: dmt.v1.QuarantineRequest
+	(*QuarantineResponse)(nil),      // 71: dmt.v1.QuarantineResponse
+	(*QuarantinesRequest)(nil),      // 72: dmt.v1.QuarantinesRequest
+	(*QuarantinesResponse)(nil),     // 73: dmt.v1.QuarantinesResponse
+	(*QuarantineInfo)(nil),          // 74: dmt.v1.QuarantineInfo
+	(*OutliersRequest)(nil),         // 75: dmt.v1.OutliersRequest
+	(*OutliersResponse)(nil),        // 76: dmt.v1.OutliersResponse
+	(*Outlier)(nil),                 // 77: dmt.v1.Outlier
+	(*Interval)(nil),                // 78: dmt.v1.Interval
+	(*ExplainRequest)(nil),          // 79: dmt.v1.ExplainRequest
+	(*ExplainResponse)(nil),         // 80: dmt.v1.ExplainResponse
+	(*ComparedWindow)(nil),          // 81: dmt.v1.ComparedWindow
+	(*Cause)(nil),                   // 82: dmt.v1.Cause
+	(*Mover)(nil),                   // 83: dmt.v1.Mover
+	(*QuantileChange)(nil),          // 84: dmt.v1.QuantileChange
+	(*Comparison)(nil),              // 85: dmt.v1.Comparison
+	(*Portion)(nil),                 // 86: dmt.v1.Portion
+	(*StatusRequest)(nil),           // 87: dmt.v1.StatusRequest
+	(*StatusResponse)(nil),          // 88: dmt.v1.StatusResponse
+	(*GatewayStatus)(nil),           // 89: dmt.v1.GatewayStatus
+	(*ClusterStatus)(nil),           // 90: dmt.v1.ClusterStatus
+	(*SharedSeriesRequest)(nil),     // 91: dmt.v1.SharedSeriesRequest
+	(*SharedSeriesResponse)(nil),    // 92: dmt.v1.SharedSeriesResponse
+	(*SharedSeries)(nil),            // 93: dmt.v1.SharedSeries
+	(*LogHold)(nil),                 // 94: dmt.v1.LogHold
+	(*AlarmDetail)(nil),             // 95: dmt.v1.AlarmDetail
+	(*HeldBack)(nil),                // 96: dmt.v1.HeldBack
+	(*Limit)(nil),                   // 97: dmt.v1.Limit
+	(*Tier)(nil),                    // 98: dmt.v1.Tier
+	(*Member)(nil),                  // 99: dmt.v1.Member
+	(*JoinRequest)(nil),             // 100: dmt.v1.JoinRequest
+	(*JoinResponse)(nil),            // 101: dmt.v1.JoinResponse
+	(*RemoveRequest)(nil),           // 102: dmt.v1.RemoveRequest
+	(*RemoveResponse)(nil),          // 103: dmt.v1.RemoveResponse
+	(*TransferRequest)(nil),         // 104: dmt.v1.TransferRequest
+	(*TransferResponse)(nil),        // 105: dmt.v1.TransferResponse
+	(*TokensRequest)(nil),           // 106: dmt.v1.TokensRequest
+	(*TokensResponse)(nil),          // 107: dmt.v1.TokensResponse
+	(*Token)(nil),                   // 108: dmt.v1.Token
+	(*SetTokenRequest)(nil),         // 109: dmt.v1.SetTokenRequest
+	(*RevokeTokenRequest)(nil),      // 110: dmt.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),     // 111: dmt.v1.RevokeTokenResponse
+	(*PeerExportRequest)(nil),       // 112: dmt.v1.PeerExportRequest
+	(*PeerExportResponse)(nil),      // 113: dmt.v1.PeerExportResponse
+	(*PeerRefusal)(nil),             // 114: dmt.v1.PeerRefusal
+	(*PeerResetTokenRequest)(nil),   // 115: dmt.v1.PeerResetTokenRequest
+	(*PeerResetTokenResponse)(nil),  // 116: dmt.v1.PeerResetTokenResponse
+	(*RetentionRequest)(nil),        // 117: dmt.v1.RetentionRequest
+	(*SetRetentionRequest)(nil),     // 118: dmt.v1.SetRetentionRequest
+	(*RetentionResponse)(nil),       // 119: dmt.v1.RetentionResponse
+	(*RetentionRule)(nil),           // 120: dmt.v1.RetentionRule
+	(*RetentionRulesRequest)(nil),   // 121: dmt.v1.RetentionRulesRequest
+	(*SetRetentionRuleRequest)(nil), // 122: dmt.v1.SetRetentionRuleRequest
+	(*RetentionRulesResponse)(nil),  // 123: dmt.v1.RetentionRulesResponse
+	(*NameRetention)(nil),           // 124: dmt.v1.NameRetention
+	(*KeptTier)(nil),                // 125: dmt.v1.KeptTier
+	(*ClockRequest)(nil),            // 126: dmt.v1.ClockRequest
+	(*ClockResponse)(nil),           // 127: dmt.v1.ClockResponse
+	(*AcceptClockRequest)(nil),      // 128: dmt.v1.AcceptClockRequest
+	(*SetClockRequest)(nil),         // 129: dmt.v1.SetClockRequest
+	(*VerifyRequest)(nil),           // 130: dmt.v1.VerifyRequest
+	(*VerifyResponse)(nil),          // 131: dmt.v1.VerifyResponse
+	(*VerificationRequest)(nil),     // 132: dmt.v1.VerificationRequest
+	(*VerificationResponse)(nil),    // 133: dmt.v1.VerificationResponse
+	(*MemberVerification)(nil),      // 134: dmt.v1.MemberVerification
+	(*DamagedRecord)(nil),           // 135: dmt.v1.DamagedRecord
+	(*CompactRequest)(nil),          // 136: dmt.v1.CompactRequest
+	(*CompactResponse)(nil),         // 137: dmt.v1.CompactResponse
+	(*BackupRequest)(nil),           // 138: dmt.v1.BackupRequest
+	(*BackupResponse)(nil),          // 139: dmt.v1.BackupResponse
+	(*BackupHead)(nil),              // 140: dmt.v1.BackupHead
+	(*BackupEnd)(nil),               // 141: dmt.v1.BackupEnd
+	(*UsageRequest)(nil),            // 142: dmt.v1.UsageRequest
+	(*UsageResponse)(nil),           // 143: dmt.v1.UsageResponse
+	(*NameUsage)(nil),               // 144: dmt.v1.NameUsage
+	(*MemberUsage)(nil),             // 145: dmt.v1.MemberUsage
+	(*StoredFile)(nil),              // 146: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 147: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 148: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 149: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 150: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 151: dmt.v1.HelloResponse
+	(*LaterEpoch)(nil),              // 152: dmt.v1.LaterEpoch
+	(*EntryMark)(nil),               // 153: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 154: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 155: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 156: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 157: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 158: dmt.v1.ErrorDetail
+	(*Hint)(nil),                    // 159: dmt.v1.Hint
+	(*HintCondition)(nil),           // 160: dmt.v1.HintCondition
+	(*SendersRequest)(nil),          // 161: dmt.v1.SendersRequest
+	(*SendersResponse)(nil),         // 162: dmt.v1.SendersResponse
+	(*SenderOutcome)(nil),           // 163: dmt.v1.SenderOutcome
+	(*SendersMember)(nil),           // 164: dmt.v1.SendersMember
+	(*PeerSendersRequest)(nil),      // 165: dmt.v1.PeerSendersRequest
+	(*PeerSendersResponse)(nil),     // 166: dmt.v1.PeerSendersResponse
+	(*ChangesRequest)(nil),          // 167: dmt.v1.ChangesRequest
+	(*ChangesResponse)(nil),         // 168: dmt.v1.ChangesResponse
+	(*Disruption)(nil),              // 169: dmt.v1.Disruption
+	(*Requests)(nil),                // 170: dmt.v1.Requests
+	(*MetricChange)(nil),            // 171: dmt.v1.MetricChange
+	(*Period)(nil),                  // 172: dmt.v1.Period
+	nil,                             // 173: dmt.v1.Cause.LabelsEntry
+	nil,                             // 174: dmt.v1.Cause.AliasesEntry
+	nil,                             // 175: dmt.v1.Mover.LabelsEntry
+	nil,                             // 176: dmt.v1.Mover.AliasesEntry
+	nil,                             // 177: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 178: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	nil,                             // 179: dmt.v1.Disruption.FailedLabelsEntry
+	(*timestamppb.Timestamp)(nil),   // 180: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 181: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 182: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 183: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
-	5,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
-	1,   // 1: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
-	4,   // 2: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	155, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
-	9,   // 4: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
-	8,   // 5: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
-	7,   // 6: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
-	6,   // 7: dmt.v1.Batch.before:type_name -> dmt.v1.Acknowledged
-	10,  // 8: dmt.v1.IngestResponse.results:type_name -> dmt.v1.BatchResult
-	0,   // 9: dmt.v1.BatchResult.status:type_name -> dmt.v1.BatchResult.Status
-	11,  // 10: dmt.v1.BatchResult.refused:type_name -> dmt.v1.Refusal
-	14,  // 11: dmt.v1.SettledResponse.producers:type_name -> dmt.v1.SettledProducer
-	16,  // 12: dmt.v1.HandInStreamsRequest.streams:type_name -> dmt.v1.SalvagedStream
-	8,   // 13: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
-	18,  // 14: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
-	11,  // 15: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
-	25,  // 16: dmt.v1.PlanImportResponse.skipped:type_name -> dmt.v1.ImportOutcome
-	25,  // 17: dmt.v1.ImportResponse.outcomes:type_name -> dmt.v1.ImportOutcome
-	177, // 18: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	177, // 19: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	177, // 20: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	177, // 21: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
-	40,  // 22: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
-	37,  // 23: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
-	30,  // 24: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
-	177, // 25: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	178, // 26: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
-	31,  // 27: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	178, // 28: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	178, // 29: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	177, // 30: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
-	156, // 31: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
-	32,  // 32: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
-	31,  // 33: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
-	29,  // 34: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
-	40,  // 35: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
-	36,  // 36: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	177, // 37: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	177, // 38: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
-	39,  // 39: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	179, // 40: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	179, // 41: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	179, // 42: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	38,  // 43: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
-	39,  // 44: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
-	177, // 45: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	177, // 46: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	177, // 47: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	179, // 48: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	179, // 49: dmt.v1.Result.max:type_name -> google.protobuf.Value
-	50,  // 50: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	180, // 51: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
-	45,  // 52: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
-	44,  // 53: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
-	41,  // 54: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
-	42,  // 55: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	178, // 56: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
-	50,  // 57: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
-	50,  // 58: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
-	43,  // 59: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
-	50,  // 60: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
-	46,  // 61: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
-	47,  // 62: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
-	48,  // 63: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	179, // 64: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	179, // 65: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	179, // 66: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	179, // 67: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	179, // 68: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
-	49,  // 69: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
-	49,  // 70: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	179, // 71: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	179, // 72: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	179, // 73: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	179, // 74: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
-	28,  // 75: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
-	29,  // 76: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
-	57,  // 77: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	178, // 78: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	156, // 79: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
-	55,  // 80: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
-	56,  // 81: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
-	56,  // 82: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
-	177, // 83: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	177, // 84: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
-	60,  // 85: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	178, // 86: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
-	178, // 87: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	177, // 88: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	177, // 89: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
-	63,  // 90: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
-	31,  // 91: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	178, // 92: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	156, // 93: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
-	177, // 94: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
-	177, // 95: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	177, // 96: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	66,  // 97: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	31,  // 98: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	177, // 99: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	177, // 100: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	177, // 101: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	177, // 102: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	66,  // 103: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	31,  // 104: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
-	71,  // 105: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	178, // 106: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	177, // 107: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	177, // 108: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	177, // 109: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	177, // 110: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	177, // 111: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	177, // 112: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	177, // 113: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	177, // 114: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	50,  // 115: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	75,  // 116: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	75,  // 117: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	74,  // 118: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	42,  // 119: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	31,  // 120: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	178, // 121: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	178, // 122: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	178, // 123: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	177, // 124: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
-	178, // 125: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
-	156, // 126: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
-	50,  // 127: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	50,  // 128: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	75,  // 129: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	179, // 130: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	179, // 131: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	179, // 132: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	179, // 133: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	79,  // 134: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
-	78,  // 135: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
-	78,  // 136: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
-	82,  // 137: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
-	82,  // 138: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	178, // 139: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	178, // 140: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
-	178, // 141: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	80,  // 142: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
-	81,  // 143: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	178, // 144: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
-	156, // 145: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
-	177, // 146: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	177, // 147: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	177, // 148: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	177, // 149: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
-	31,  // 150: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	177, // 151: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
-	170, // 152: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	171, // 153: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
-	82,  // 154: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
-	82,  // 155: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	172, // 156: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	173, // 157: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
-	82,  // 158: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
-	82,  // 159: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
-	83,  // 160: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
-	83,  // 161: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
-	50,  // 162: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	177, // 163: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	95,  // 164: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	96,  // 165: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	93,  // 166: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	94,  // 167: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	92,  // 168: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	177, // 169: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	91,  // 170: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	86,  // 171: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	87,  // 172: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	85,  // 173: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	90,  // 174: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	177, // 175: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	174, // 176: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	96,  // 177: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	105, // 178: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	177, // 179: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	177, // 180: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	177, // 181: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	105, // 182: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	111, // 183: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	122, // 184: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	117, // 185: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	117, // 186: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	117, // 187: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	121, // 188: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	177, // 189: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	177, // 190: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	177, // 191: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	177, // 192: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	177, // 193: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	177, // 194: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	177, // 195: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	177, // 196: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	96,  // 197: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	131, // 198: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	132, // 199: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	137, // 200: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	138, // 201: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	177, // 202: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	141, // 203: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	142, // 204: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	177, // 205: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	95,  // 206: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	57,  // 207: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	177, // 208: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	177, // 209: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	179, // 210: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	179, // 211: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	145, // 212: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	41,  // 213: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	42,  // 214: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	179, // 215: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	179, // 216: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	150, // 217: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	149, // 218: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	150, // 219: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	149, // 220: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	175, // 221: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	150, // 222: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	92,  // 223: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	150, // 224: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	156, // 225: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
-	157, // 226: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
-	160, // 227: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	161, // 228: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	178, // 229: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	177, // 230: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	177, // 231: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	160, // 232: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	177, // 233: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	168, // 234: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	177, // 235: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	177, // 236: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	178, // 237: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	178, // 238: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	178, // 239: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
-	166, // 240: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
-	178, // 241: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
-	177, // 242: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
-	167, // 243: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
-	167, // 244: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
-	176, // 245: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
-	177, // 246: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
-	177, // 247: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
-	177, // 248: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	169, // 249: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	169, // 250: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	79,  // 251: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	80,  // 252: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	177, // 253: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	177, // 254: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	50,  // 255: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	50,  // 256: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 257: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 258: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	28,  // 259: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	28,  // 260: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	51,  // 261: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	53,  // 262: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	58,  // 263: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	58,  // 264: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	61,  // 265: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	64,  // 266: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	67,  // 267: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	33,  // 268: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	69,  // 269: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	158, // 270: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	12,  // 271: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 272: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	21,  // 273: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
-	23,  // 274: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
-	72,  // 275: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	76,  // 276: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	164, // 277: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	84,  // 278: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	97,  // 279: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	99,  // 280: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	101, // 281: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	114, // 282: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	115, // 283: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	118, // 284: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	119, // 285: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	123, // 286: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	125, // 287: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	126, // 288: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	103, // 289: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	106, // 290: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	107, // 291: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	127, // 292: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	129, // 293: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	88,  // 294: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	139, // 295: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	133, // 296: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	135, // 297: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	147, // 298: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	151, // 299: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	153, // 300: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 301: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	146, // 302: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	109, // 303: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	112, // 304: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	162, // 305: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	26,  // 306: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
-	9,   // 307: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 308: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	29,  // 309: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	35,  // 310: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	52,  // 311: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	54,  // 312: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	59,  // 313: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	59,  // 314: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	62,  // 315: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	65,  // 316: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	68,  // 317: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	34,  // 318: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	70,  // 319: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	159, // 320: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	13,  // 321: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 322: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	22,  // 323: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
-	24,  // 324: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
-	73,  // 325: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	77,  // 326: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	165, // 327: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	85,  // 328: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	98,  // 329: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	100, // 330: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	102, // 331: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	116, // 332: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	116, // 333: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	120, // 334: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	120, // 335: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	124, // 336: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	124, // 337: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	124, // 338: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	104, // 339: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	105, // 340: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	108, // 341: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	128, // 342: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	130, // 343: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	89,  // 344: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	140, // 345: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	134, // 346: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	136, // 347: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	148, // 348: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	152, // 349: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	154, // 350: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 351: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	131, // 352: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	110, // 353: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	113, // 354: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	163, // 355: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	27,  // 356: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
-	307, // [307:357] is the sub-list for method output_type
-	257, // [257:307] is the sub-list for method input_type
-	257, // [257:257] is the sub-list for extension type_name
-	257, // [257:257] is the sub-list for extension extendee
-	0,   // [0:257] is the sub-list for field type_name
+	6,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
+	2,   // 1: dmt.v1.IngestRequest.clock:type_name -> dmt.v1.ClockReport
+	1,   // 2: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
+	5,   // 3: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
+	158, // 4: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	10,  // 5: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
+	9,   // 6: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
+	8,   // 7: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
+	7,   // 8: dmt.v1.Batch.before:type_name -> dmt.v1.Acknowledged
+	11,  // 9: dmt.v1.IngestResponse.results:type_name -> dmt.v1.BatchResult
+	0,   // 10: dmt.v1.BatchResult.status:type_name -> dmt.v1.BatchResult.Status
+	12,  // 11: dmt.v1.BatchResult.refused:type_name -> dmt.v1.Refusal
+	14,  // 12: dmt.v1.SettledRequest.filter:type_name -> dmt.v1.ProducerFilter
+	17,  // 13: dmt.v1.SettledResponse.producers:type_name -> dmt.v1.SettledProducer
+	15,  // 14: dmt.v1.SettledResponse.matches:type_name -> dmt.v1.ProducerMatches
+	19,  // 15: dmt.v1.HandInStreamsRequest.streams:type_name -> dmt.v1.SalvagedStream
+	9,   // 16: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
+	21,  // 17: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
+	12,  // 18: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
+	2,   // 19: dmt.v1.AddValuesRequest.clock:type_name -> dmt.v1.ClockReport
+	28,  // 20: dmt.v1.PlanImportResponse.skipped:type_name -> dmt.v1.ImportOutcome
+	28,  // 21: dmt.v1.ImportResponse.outcomes:type_name -> dmt.v1.ImportOutcome
+	180, // 22: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	180, // 23: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	180, // 24: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	180, // 25: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	43,  // 26: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
+	40,  // 27: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
+	33,  // 28: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
+	180, // 29: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	181, // 30: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	34,  // 31: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	181, // 32: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	181, // 33: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	180, // 34: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
+	159, // 35: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
+	35,  // 36: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
+	34,  // 37: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
+	32,  // 38: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
+	43,  // 39: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
+	39,  // 40: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
+	180, // 41: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	180, // 42: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	42,  // 43: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
+	182, // 44: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	182, // 45: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	182, // 46: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	41,  // 47: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
+	42,  // 48: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
+	180, // 49: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	180, // 50: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	180, // 51: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	182, // 52: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	182, // 53: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	53,  // 54: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
+	183, // 55: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	48,  // 56: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
+	47,  // 57: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
+	44,  // 58: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
+	45,  // 59: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
+	181, // 60: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
+	53,  // 61: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
+	53,  // 62: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
+	46,  // 63: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
+	53,  // 64: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
+	49,  // 65: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
+	50,  // 66: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
+	51,  // 67: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
+	182, // 68: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	182, // 69: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	182, // 70: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	182, // 71: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	182, // 72: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	52,  // 73: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
+	52,  // 74: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
+	182, // 75: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	182, // 76: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	182, // 77: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	182, // 78: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	31,  // 79: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
+	32,  // 80: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
+	60,  // 81: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
+	181, // 82: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	159, // 83: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
+	58,  // 84: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
+	59,  // 85: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
+	59,  // 86: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
+	180, // 87: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	180, // 88: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	63,  // 89: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
+	181, // 90: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
+	181, // 91: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	180, // 92: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	180, // 93: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	66,  // 94: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
+	34,  // 95: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	181, // 96: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	159, // 97: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
+	180, // 98: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
+	180, // 99: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	180, // 100: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	69,  // 101: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	34,  // 102: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
+	180, // 103: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	180, // 104: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	180, // 105: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	180, // 106: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	69,  // 107: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	34,  // 108: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
+	74,  // 109: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	181, // 110: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	180, // 111: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	180, // 112: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	180, // 113: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	180, // 114: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	180, // 115: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	180, // 116: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	180, // 117: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	180, // 118: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	53,  // 119: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	78,  // 120: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	78,  // 121: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	77,  // 122: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	45,  // 123: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	34,  // 124: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	181, // 125: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	181, // 126: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	181, // 127: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	180, // 128: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	181, // 129: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	159, // 130: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
+	53,  // 131: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	53,  // 132: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	78,  // 133: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	182, // 134: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	182, // 135: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	182, // 136: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	182, // 137: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	82,  // 138: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
+	81,  // 139: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
+	81,  // 140: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
+	85,  // 141: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	85,  // 142: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	181, // 143: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	181, // 144: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
+	181, // 145: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	83,  // 146: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
+	84,  // 147: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
+	181, // 148: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	159, // 149: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
+	180, // 150: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	180, // 151: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	180, // 152: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	180, // 153: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	34,  // 154: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	180, // 155: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	173, // 156: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	174, // 157: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	85,  // 158: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	85,  // 159: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	175, // 160: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	176, // 161: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	85,  // 162: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
+	85,  // 163: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
+	86,  // 164: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	86,  // 165: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	53,  // 166: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	180, // 167: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	98,  // 168: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	99,  // 169: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	96,  // 170: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	97,  // 171: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	95,  // 172: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	180, // 173: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	94,  // 174: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	89,  // 175: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	90,  // 176: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	88,  // 177: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	93,  // 178: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	180, // 179: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	177, // 180: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	99,  // 181: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	108, // 182: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	180, // 183: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	180, // 184: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	180, // 185: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	108, // 186: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	114, // 187: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	125, // 188: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	120, // 189: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	120, // 190: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	120, // 191: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	124, // 192: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	180, // 193: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	180, // 194: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	180, // 195: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	180, // 196: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	180, // 197: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	180, // 198: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	180, // 199: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	180, // 200: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	99,  // 201: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	134, // 202: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	135, // 203: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	140, // 204: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	141, // 205: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	180, // 206: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	144, // 207: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	145, // 208: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	180, // 209: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	98,  // 210: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	60,  // 211: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	180, // 212: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	180, // 213: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	182, // 214: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	182, // 215: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	148, // 216: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	44,  // 217: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	45,  // 218: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	182, // 219: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	182, // 220: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	153, // 221: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	152, // 222: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	153, // 223: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	152, // 224: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	178, // 225: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	153, // 226: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	95,  // 227: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	153, // 228: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	159, // 229: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
+	160, // 230: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
+	163, // 231: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	164, // 232: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	181, // 233: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	180, // 234: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	180, // 235: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	163, // 236: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	180, // 237: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	171, // 238: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	180, // 239: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	180, // 240: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	181, // 241: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	181, // 242: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	181, // 243: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
+	169, // 244: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
+	181, // 245: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
+	180, // 246: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
+	170, // 247: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
+	170, // 248: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
+	179, // 249: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
+	180, // 250: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
+	180, // 251: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
+	180, // 252: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	172, // 253: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	172, // 254: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	82,  // 255: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	83,  // 256: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	180, // 257: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	180, // 258: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	53,  // 259: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	53,  // 260: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 261: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	22,  // 262: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	31,  // 263: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	31,  // 264: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	54,  // 265: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	56,  // 266: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	61,  // 267: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	61,  // 268: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	64,  // 269: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	67,  // 270: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	70,  // 271: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	36,  // 272: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	72,  // 273: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	161, // 274: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	13,  // 275: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	18,  // 276: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	24,  // 277: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
+	26,  // 278: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
+	75,  // 279: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	79,  // 280: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	167, // 281: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	87,  // 282: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	100, // 283: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	102, // 284: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	104, // 285: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	117, // 286: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	118, // 287: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	121, // 288: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	122, // 289: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	126, // 290: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	128, // 291: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	129, // 292: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	106, // 293: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	109, // 294: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	110, // 295: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	130, // 296: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	132, // 297: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	91,  // 298: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	142, // 299: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	136, // 300: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	138, // 301: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	150, // 302: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	154, // 303: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	156, // 304: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	3,   // 305: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	149, // 306: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	112, // 307: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	115, // 308: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	165, // 309: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	29,  // 310: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
+	10,  // 311: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	23,  // 312: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	32,  // 313: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	38,  // 314: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	55,  // 315: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	57,  // 316: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	62,  // 317: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	62,  // 318: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	65,  // 319: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	68,  // 320: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	71,  // 321: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	37,  // 322: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	73,  // 323: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	162, // 324: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	16,  // 325: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	20,  // 326: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	25,  // 327: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
+	27,  // 328: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
+	76,  // 329: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	80,  // 330: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	168, // 331: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	88,  // 332: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	101, // 333: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	103, // 334: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	105, // 335: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	119, // 336: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	119, // 337: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	123, // 338: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	123, // 339: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	127, // 340: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	127, // 341: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	127, // 342: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	107, // 343: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	108, // 344: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	111, // 345: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	131, // 346: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	133, // 347: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	92,  // 348: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	143, // 349: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	137, // 350: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	139, // 351: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	151, // 352: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	155, // 353: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	157, // 354: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	4,   // 355: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	134, // 356: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	113, // 357: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	116, // 358: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	166, // 359: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	30,  // 360: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
+	311, // [311:361] is the sub-list for method output_type
+	261, // [261:311] is the sub-list for method input_type
+	261, // [261:261] is the sub-list for extension type_name
+	261, // [261:261] is the sub-list for extension extendee
+	0,   // [0:261] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -16275,58 +16517,59 @@ func file_dmt_v1_tracker_proto_init() {
 	if File_dmt_v1_tracker_proto != nil {
 		return
 	}
-	file_dmt_v1_tracker_proto_msgTypes[27].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[28].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[29].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[9].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[30].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[31].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[32].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[36].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[34].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[35].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[39].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[42].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[46].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[47].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[45].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[49].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[50].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[52].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[53].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[55].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[56].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[57].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[59].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[60].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[63].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[64].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[66].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[68].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[70].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[67].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[69].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[71].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[73].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[74].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[75].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[76].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[77].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[78].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[79].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[83].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[84].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[130].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[81].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[82].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[86].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[87].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[133].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[140].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[141].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[136].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[143].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[144].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[150].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[151].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[146].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[147].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[153].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[154].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[155].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[157].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[159].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[163].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[164].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[158].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[160].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[162].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[166].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[167].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[169].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[170].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   176,
+			NumMessages:   179,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
