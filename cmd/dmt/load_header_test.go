@@ -81,10 +81,10 @@ func TestLoad_SeeksNoOtherReadingInAnEmptyRange(t *testing.T) {
 	addr, _, _ := strings.Cut(bulkCluster(t), ",")
 	member := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: addr})
 
-	// The search in a reading looks up the IDs of a whole block of rows.
+	// The search in a reading begins with an empty filter, which is smaller than any ID.
 	var searches atomic.Int64
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if strings.HasSuffix(r.URL.Path, "/Settled") && r.ContentLength > 16*blockRows {
+		if strings.HasSuffix(r.URL.Path, "/Settled") && r.ContentLength < 16 {
 			searches.Add(1)
 		}
 		member.ServeHTTP(w, r)

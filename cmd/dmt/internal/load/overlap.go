@@ -99,9 +99,6 @@ func (l *loader) clusterHasNoValuesInRange(ctx context.Context, f *loadFile) boo
 // countValuesInRange returns the number of values that the file's metrics have in its time range. It
 // returns false if that number is unknown, as with a token that may not read.
 func (l *loader) countValuesInRange(ctx context.Context, f *loadFile) (stored uint64, ok bool) {
-	ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
-	defer cancel()
-
 	names := f.metricNames
 	if !f.HasSketches() {
 		names = map[string]bool{window.Metric(l.metric).Name(): true}
@@ -114,7 +111,9 @@ func (l *loader) countValuesInRange(ctx context.Context, f *loadFile) (stored ui
 		}
 
 		l.missingClusters = nil
+		ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
 		answer, err := l.client.Query(ctx, window.Query{Metric: metric, Span: window.Span{From: f.earliestTime, To: f.latestTime + 1}})
+		cancel()
 		switch {
 		case slices.Contains(l.missingClusters, l.writeCluster):
 			return 0, false
@@ -124,6 +123,9 @@ func (l *loader) countValuesInRange(ctx context.Context, f *loadFile) (stored ui
 			return 0, false
 		}
 	}
+
+	ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
+	defer cancel()
 
 	// The queries do not see quarantined values.
 	quarantines, err := l.client.Quarantines(ctx, window.Linearizable)

@@ -3,7 +3,6 @@ package load
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	"github.com/distributed-median-tracker/dmt/client"
 )
@@ -60,14 +59,10 @@ func deriveCountBitID(bit int, id [16]byte) [16]byte {
 
 // fetchRecord reads the record of a producer ID or done marker.
 func (l *loader) fetchRecord(ctx context.Context, id [16]byte) (loadRecord, error) {
-	var bits [64][16]byte
-	for i := range bits {
-		bits[i] = deriveCountBitID(i, id)
-	}
 	tracked, rejected := deriveProducerID(trackedID, id), deriveProducerID(rejectedID, id)
 	counted, reloaded := deriveProducerID(countedID, id), deriveProducerID(reloadedID, id)
 
-	known, err := l.fetchKnownProducerIDs(ctx, slices.Concat(bits[:], [][16]byte{tracked, rejected, counted, reloaded}))
+	known, err := l.fetchKnownProducerIDs(ctx, [][16]byte{tracked, rejected, counted, reloaded})
 	if err != nil {
 		return loadRecord{}, err
 	}
@@ -76,8 +71,19 @@ func (l *loader) fetchRecord(ctx context.Context, id [16]byte) (loadRecord, erro
 	}
 
 	r := loadRecord{isTracked: known[tracked], hasRejections: known[rejected]}
+	if !known[counted] {
+		return r, nil
+	}
+
+	var bits [64][16]byte
+	for i := range bits {
+		bits[i] = deriveCountBitID(i, id)
+	}
+	if known, err = l.fetchKnownProducerIDs(ctx, bits[:]); err != nil {
+		return loadRecord{}, err
+	}
 	for i, bit := range bits {
-		if known[counted] && known[bit] {
+		if known[bit] {
 			r.rejectedValues |= 1 << i
 		}
 	}

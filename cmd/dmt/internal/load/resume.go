@@ -91,7 +91,7 @@ func loadIDForDuplicateFile(id [16]byte) [16]byte {
 //
 // Looking up the IDs of every row would be slow, so the rows are grouped into blocks. A load first
 // looks up the resume hint of each block. It then searches only the blocks with a hint, and the
-// first block.
+// first block, beginning with the last. A Bloom filter spares it from sending most of their IDs.
 //
 // Invariants:
 //   - The resume hint is written before the first batch of a load, so that an interrupted load
@@ -109,10 +109,14 @@ const (
 	blockID   = "block"
 
 	// blockRows is the number of rows that one request checks for the end of an earlier load. Each
-	// row needs five producer IDs, and a request holds at most maxSettledIDs.
-	blockRows     = 800
-	maxSettledIDs = 4096
+	// row needs five producer IDs, and a filter holds at most maxFilteredIDs.
+	blockRows      = 800
+	maxFilteredIDs = 4096
 )
+
+// maxSettledIDs bounds the IDs that one request lists in full. They take just over a second at 64 kbit/s. More
+// would come closer to --timeout, and fewer would need more round trips.
+const maxSettledIDs = 512
 
 func deriveProducerID(kind string, content [16]byte) [16]byte {
 	sum := sha256.Sum256(append([]byte("dmt load "+kind+"\x00"), content[:]...))
@@ -185,19 +189,9 @@ func (l *loader) planLoad(ctx context.Context, f *loadFile) (loadPlan, error) {
 			marked = append(marked, i+1)
 		}
 	}
-	rows, err := l.openRowStream(f, io.Discard)
+	s, err := l.searchBlocks(ctx, f, marked)
 	if err != nil {
 		return loadPlan{}, err
-	}
-	s := earlierLoadSearch{loader: l, file: f, rows: rows}
-	err = s.run(ctx, marked)
-	if err = errors.Join(err, rows.Close()); err != nil {
-		return loadPlan{}, err
-	}
-	if !slices.ContainsFunc(s.earlierLoads, func(e earlierLoad) bool { return e.coversFileFromFirstRow }) {
-		// The cluster remembers only loads of appended rows, and has forgotten the load of the
-		// file's start. Treat the whole file as new.
-		s.earlierLoads = nil
 	}
 
 	plan := planResumedLoad(f, s.earlierLoads)
@@ -221,6 +215,34 @@ func (l *loader) planLoad(ctx context.Context, f *loadFile) (loadPlan, error) {
 	return plan, nil
 }
 
+// searchBlocks finds the last load that covers the file from its first row, and all later ones.
+func (l *loader) searchBlocks(ctx context.Context, f *loadFile, blocks []int) (*earlierLoadSearch, error) {
+	// That load ends in the last of the blocks, unless a later one was interrupted. Each round reads
+	// the file again, so the rounds grow quickly.
+	for count := 1; ; count *= 8 {
+		rows, err := l.openRowStream(f, io.Discard)
+		if err != nil {
+			return nil, err
+		}
+
+		s := &earlierLoadSearch{loader: l, file: f, rows: rows}
+		err = s.run(ctx, blocks[max(0, len(blocks)-count):])
+		if err = errors.Join(err, rows.Close()); err != nil {
+			return nil, err
+		}
+
+		if slices.ContainsFunc(s.earlierLoads, func(e earlierLoad) bool { return e.coversFileFromFirstRow }) {
+			return s, nil
+		}
+		if count >= len(blocks) {
+			// The cluster remembers at most loads of appended rows, and has forgotten the load of the
+			// file's start. Treat the whole file as new.
+			s.earlierLoads = nil
+			return s, nil
+		}
+	}
+}
+
 // fetchRecordsOfPlan sets the record of each part of a plan.
 func (l *loader) fetchRecordsOfPlan(ctx context.Context, plan loadPlan) (err error) {
 	for i := range plan.parts {
@@ -234,8 +256,19 @@ func (l *loader) fetchRecordsOfPlan(ctx context.Context, plan loadPlan) (err err
 
 // fetchKnownProducerIDs returns the subset of ids that is in the cluster's deduplication table.
 func (l *loader) fetchKnownProducerIDs(ctx context.Context, ids [][16]byte) (map[[16]byte]bool, error) {
+	var candidates [][16]byte
+	for chunk := range slices.Chunk(ids, maxFilteredIDs) {
+		ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
+		passed, err := l.client.FilterProducers(ctx, chunk)
+		cancel()
+		if err != nil {
+			return nil, err
+		}
+		candidates = append(candidates, passed...)
+	}
+
 	known := map[[16]byte]bool{}
-	for chunk := range slices.Chunk(ids, maxSettledIDs) {
+	for chunk := range slices.Chunk(candidates, maxSettledIDs) {
 		ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
 		settled, err := l.client.Settled(ctx, chunk)
 		cancel()
