@@ -61,6 +61,7 @@
 // # Finding your way
 //
 //   - Recording: [Recorder], [Handle], [Local], and [Load] for repeatable imports.
+//   - Programs that send a few values and exit: [Client.AddValuesAt].
 //   - Querying: [Client.Query], [Client.QueryStream] for thousands of nodes,
 //     [Client.Watch], [Client.Changes], [Client.Explain], [Client.Outliers] and
 //     [Client.Sketches].
@@ -71,8 +72,8 @@
 //   - Several clusters behind a gateway: [Options.OnPartial], [ClusterStatus] and [Client.SharedSeries].
 //   - Testing against a real cluster: package client/clustertest.
 //
-// [Client.HandIn], [Client.HandInStreams] and [Client.Settled] serve "dmt salvage".
-// Applications rarely need them.
+// [Client.HandIn], [Client.HandInStreams] and [Client.Settled] serve "dmt salvage", and
+// [Client.FilterProducers] serves "dmt load". Applications rarely need them.
 //
 // # Labels
 //

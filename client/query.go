@@ -197,14 +197,10 @@ func (c *Client) AddValues(ctx context.Context, metric, node string, ints []int6
 	if requestID == "" {
 		requestID = fmt.Sprintf("%x", newRandomID())
 	}
-	name, err := window.ParseMetric(metric)
+	request, err := newAddValuesRequest(metric, node, ints, floats, requestID)
 	if err != nil {
-		return 0, newRefusedError(err, ReasonBadMetric)
+		return 0, err
 	}
-	if err := window.CheckNode(node); err != nil {
-		return 0, newRefusedError(err, ReasonBadNode)
-	}
-	request := &dmtv1.AddValuesRequest{Metric: string(name), Node: node, Values: ints, Floats: floats, RequestId: requestID}
 	res, err := callUnary(ctx, c, (*member).AddValues, request)
 	return res.GetCount(), err
 }

@@ -31,6 +31,7 @@ type sender struct {
 	now         func() time.Time // reads the clock that decides the current bucket
 	burst       burstDetector
 	clock       *waitClock // restarted by each completed batch
+	skew        clockSkew
 
 	ctx          context.Context // cancelled by Close to stop background work
 	cancel       context.CancelFunc
@@ -67,8 +68,7 @@ type sender struct {
 	// until a batch completes
 	backpressureTimedOut bool
 	batchDone            chan struct{} // closed and replaced whenever a batch completes
-	skewWarnedAt         time.Time
-	pendingDropReports   []Dropped // losses that have not been passed to OnDrop and the logger yet
+	pendingDropReports   []Dropped     // losses that have not been passed to OnDrop and the logger yet
 	// reports of values moved to wider buckets, waiting for OnCoarsen and the logger
 	pendingCoarsenReports []Coarsened
 	reporterRunning       bool // a goroutine is running deliverReports

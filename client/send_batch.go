@@ -40,12 +40,6 @@ const (
 	// client then fetches it again and starts a new producer, because the cluster forgets an idle
 	// producer after a week.
 	clusterInfoTTL = 24 * time.Hour
-
-	// The client logs a warning if its clock differs from the log clock by more than
-	// clockSkewWarningThreshold. It does so at most once per skewWarningInterval. A skew of 10 s
-	// would put all values into the wrong bucket.
-	clockSkewWarningThreshold = 5 * time.Second
-	skewWarningInterval       = time.Hour
 )
 
 // clusterInfo caches the settings and the log clock of the cluster.
@@ -183,16 +177,7 @@ func boolToInt(b bool) int {
 // then resumes sending.
 func (s *sender) fetchClusterInfo() {
 	policy := retryPolicy{retryPermanentRejections: true, clock: s.clock}
-	status, err := callWithRetries(s.ctx, s.conn, policy, func(ctx context.Context, m *member) (*dmtv1.StatusResponse, error) {
-		res, err := m.Status(ctx, &dmtv1.StatusRequest{Clusters: new(api.ContactWrites)})
-		if err == nil {
-			err = writeClusterError(res)
-		}
-		if err == nil && (res.GetClusterId() == "" || !validPrecision(res.GetPrecision())) {
-			return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader}, "the cluster has not formed yet")
-		}
-		return res, err
-	})
+	status, err := callWithRetries(s.ctx, s.conn, policy, s.requestWriteStatus)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.isFetchingClusterInfo = false
@@ -214,6 +199,24 @@ func (s *sender) fetchClusterInfo() {
 		confirmedAt: time.Now(),
 	}
 	s.startQueuedBatches()
+}
+
+// requestWriteStatus makes one attempt to get the status of the cluster that receives the writes.
+func (s *sender) requestWriteStatus(ctx context.Context, m *member) (*dmtv1.StatusResponse, error) {
+	sentAt := time.Now()
+	res, err := m.Status(ctx, &dmtv1.StatusRequest{Clusters: new(api.ContactWrites)})
+	if err == nil {
+		err = writeClusterError(res)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if res.GetClusterId() == "" || !validPrecision(res.GetPrecision()) {
+		return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader}, "the cluster has not formed yet")
+	}
+
+	s.skew.observeStatus(sentAt, res)
+	return res, nil
 }
 
 func validPrecision(p uint32) bool { return p >= sketch.MinPrecision && p <= sketch.MaxPrecision }
@@ -302,7 +305,7 @@ func (s *sender) deliverBatch(b *batch) {
 func (s *sender) sendWithRetries(b *batch, message *dmtv1.Batch) (*dmtv1.BatchResult, error) {
 	request := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{message}}
 	policy := retryPolicy{maybeApplied: &b.maybeIngested, batchBytes: int64(proto.Size(request)), clock: s.clock}
-	res, err := callWithRetries(s.ctx, s.conn, policy, newIngestAttempt(request))
+	res, err := callWithRetries(s.ctx, s.conn, policy, s.withClockCheck(request, newIngestAttempt(request)))
 	if err != nil {
 		return nil, err
 	}
@@ -330,7 +333,6 @@ func (s *sender) updateClusterInfo(res *dmtv1.IngestResponse) {
 	}
 	s.clusterInfo.confirmedAt = time.Now()
 	s.requestedSpread = min(time.Duration(res.GetSendSpreadMs())*time.Millisecond, api.MaxSendSpread)
-	s.warnOfClockSkew(s.clusterInfo.confirmedAt, res.GetClockMs())
 	// Ignore a slightly older log clock, since responses can arrive out of order. A clock that is
 	// over an hour older was set back by an operator, so adopt it. Otherwise new batches would
 	// carry a future time, and the cluster would have to remember this producer until then.
@@ -339,15 +341,5 @@ func (s *sender) updateClusterInfo(res *dmtv1.IngestResponse) {
 	}
 	if validPrecision(res.GetPrecision()) {
 		s.clusterInfo.precision = int(res.GetPrecision())
-	}
-}
-
-// warnOfClockSkew logs a warning if the local clock differs too much from the log clock, which is
-// current right after an ingest. The caller holds sender.mu.
-func (s *sender) warnOfClockSkew(now time.Time, clockMs int64) {
-	skew := now.Sub(time.UnixMilli(clockMs))
-	if skew.Abs() > clockSkewWarningThreshold && now.Sub(s.skewWarnedAt) > skewWarningInterval {
-		s.skewWarnedAt = now
-		s.log.Warn("local clock differs from the cluster's clock", "ahead", skew)
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -41,6 +42,9 @@ command line is invalid, nothing is ingested.
 
 If VALUE is -, values are read from stdin, one per line, and sent as they arrive.
 Invalid lines are reported and skipped, and the exit code is then 1.
+
+A run with up to 256 values that arrive at once does not count towards the cluster's
+--max-producers, unless --timeout exceeds 5m.
 
 If the token lacks write permission, add exits immediately with code 5. If a
 --token-file stops working after it has been accepted, add buffers the values and waits
@@ -121,15 +125,28 @@ func runAdd(ctx context.Context, s cli.Streams, a *addArgs) error {
 	rec := c.Recorder(a.node, client.RecorderOptions{})
 	h := rec.Metric(string(metric))
 	var inputErr, flushErr error
+	short := &shortRun{at: at, record: func(v sketch.Number, at time.Time) { addNumber(h, v, at) }, onLong: func() {}}
+	if a.Timeout <= api.MaxRequestIDRetryTime {
+		short.limit = maxShortRunValues
+	}
+
 	if stdin {
 		s.In = cli.ClockCheckingReader(cli.ReaderUntil(allowed, s.In), rec)
-		// Send the first value immediately, to detect a token without write permission early.
-		inputErr = addNumbersFromStdin(s, h, at, sync.OnceFunc(func() { flushErr = startFlush(ctx, c.Client) }))
-	} else {
-		for _, v := range values {
-			inputErr = errors.Join(inputErr, addNumber(h, v, at))
-		}
+		// Send the first values immediately, to detect a token without write permission early.
+		short.onLong = func() { flushErr = startFlush(allowed, c.Client) }
+		inputErr = addNumbersFromStdin(s, short.add)
 	}
+	for _, v := range values {
+		short.add(v)
+	}
+
+	sent, sendErr := short.finish(func(at time.Time, ints []int64, floats []float64) error {
+		ctx, cancel := context.WithTimeout(allowed, a.Timeout)
+		defer cancel()
+		return c.AddValuesAt(ctx, string(metric), a.node, at, ints, floats)
+	})
+	flushErr = errors.Join(flushErr, sendErr)
+
 	ctx, cancel := a.CloseContext(allowed)
 	defer cancel()
 	err = c.Close(ctx)
@@ -139,7 +156,7 @@ func runAdd(ctx context.Context, s cli.Streams, a *addArgs) error {
 	if err != nil || flushErr != nil {
 		return a.WithAddresses(errors.Join(err, flushErr, inputErr))
 	}
-	if err := a.printCount(s, c.Stats().AckedValues, metric); err != nil {
+	if err := a.printCount(s, sent+c.Stats().AckedValues, metric); err != nil {
 		return err
 	}
 	return inputErr
@@ -192,7 +209,7 @@ func parseValues(texts []string) ([]sketch.Number, error) {
 }
 
 // addNumber records v at time at, or at the current time if at is zero.
-func addNumber(h *client.Handle, v sketch.Number, at time.Time) error {
+func addNumber(h *client.Handle, v sketch.Number, at time.Time) {
 	i, isInt := v.Int64()
 	switch {
 	case isInt && at.IsZero():
@@ -200,16 +217,14 @@ func addNumber(h *client.Handle, v sketch.Number, at time.Time) error {
 	case isInt:
 		h.AddIntAt(at, i)
 	case at.IsZero():
-		return h.Add(v.Float64())
+		_ = h.Add(v.Float64()) // Close reports the loss
 	default:
-		return h.AddAt(at, v.Float64())
+		_ = h.AddAt(at, v.Float64()) // Close reports the loss
 	}
-	return nil
 }
 
-// addNumbersFromStdin reads one number from each line of stdin and records it. It calls onAdded
-// after each number.
-func addNumbersFromStdin(s cli.Streams, h *client.Handle, at time.Time, onAdded func()) error {
+// addNumbersFromStdin reads one number from each line of stdin and passes it to add.
+func addNumbersFromStdin(s cli.Streams, add func(sketch.Number)) error {
 	number, bad := 0, 0
 	err := cli.EachLine(s.In, maxLine, func(line string, whole bool) {
 		number++
@@ -218,8 +233,7 @@ func addNumbersFromStdin(s cli.Streams, h *client.Handle, at time.Time, onAdded 
 		}
 		v, err := sketch.ParseNumber(line)
 		if err == nil && whole {
-			err = addNumber(h, v, at)
-			onAdded()
+			add(v)
 		}
 		if err != nil || !whole {
 			bad++

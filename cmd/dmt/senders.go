@@ -43,7 +43,8 @@ Outcomes:
   rejected   the point is not counted, and its sender received an error
 
 The effect is expected, suspect (counts may be wrong) or loss (values are missing).
-The lag is the age of the example point when it was processed.`,
+The lag is the age of the example point when it was processed. The reasons clock_behind
+and clock_ahead name a node with a wrong clock, and their lag is that clock's error.`,
 		Example: "  dmt senders\n  dmt senders http_request_duration_seconds\n  dmt senders --json",
 		Args:    cli.AtMost("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -58,3 +58,9 @@ const (
 	// levels.
 	maxJSONDepth = 16
 )
+
+// Reasons for rejecting a new producer or request ID at the cluster's limit. Both are temporary.
+const (
+	ReasonMaxProducers = "max_producers"
+	ReasonMaxRequests  = "max_requests"
+)

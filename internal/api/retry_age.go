@@ -6,6 +6,10 @@ import (
 	"time"
 )
 
+// MaxRequestIDRetryTime is how long a client may retry a request ID. It is half of storage.RequestMemory. The
+// rest allows for an attempt that is delayed on its way.
+const MaxRequestIDRetryTime = 5 * time.Minute
+
 // retryAgeHeader marks a request that is retried because no response arrived. Its value is the
 // milliseconds since the first attempt. The header affects only the response, which may then also
 // report the changes that the first attempt made.

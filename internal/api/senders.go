@@ -2,12 +2,28 @@ package api
 
 import (
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
 )
+
+// MaxClockSkew is the largest error of a client's clock that is not reported. Twice as much would put all
+// values into the wrong bucket.
+const MaxClockSkew = 5 * time.Second
+
+// Reasons of the rows for values that a node with a wrong clock has sent.
+const (
+	ReasonClockAhead  = "clock_ahead"
+	ReasonClockBehind = "clock_behind"
+)
+
+// IsWrongClock reports whether a row describes a wrong clock. Each node has its own rows of that kind.
+func IsWrongClock(r *dmtv1.SenderOutcome) bool {
+	return r.GetReason() == ReasonClockAhead || r.GetReason() == ReasonClockBehind
+}
 
 // IsProblem reports whether a row's points make query results wrong or doubtful.
 func IsProblem(r *dmtv1.SenderOutcome) bool { return r.GetEffect() != outcome.Expected.String() }

@@ -11,6 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/admission"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
+	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
 	"github.com/distributed-median-tracker/dmt/internal/server/resend"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
@@ -37,6 +38,7 @@ func (in *Ingester) IngestBatches(ctx context.Context, req *dmtv1.IngestRequest)
 	if err := in.checkNotSplit(); err != nil {
 		return nil, err
 	}
+	skew := confirmClockSkew(req.GetClock(), in.raftNode.Now())
 	ctx = resend.NewContext(ctx, admission.ReceivedBody(ctx))
 	forwarded := api.IsForwarded(api.RequestHeader(ctx))
 	res, err := forward.Retry(ctx, in.forwarder, forwarded, func(ctx context.Context) (*dmtv1.IngestResponse, error) {
@@ -48,6 +50,9 @@ func (in *Ingester) IngestBatches(ctx context.Context, req *dmtv1.IngestRequest)
 	batches, results := req.GetBatches(), res.GetResults()
 	for i := range min(len(batches), len(results)) {
 		recordRejectedEntries(ctx, batches[i].GetEntries(), results[i].GetRefused())
+	}
+	if skew != 0 {
+		rejection.RecordWrongClock(ctx, skew, listMistimedSketches(batches, results))
 	}
 	return res, nil
 }
@@ -125,13 +130,17 @@ func (in *Ingester) buildIngestResponse(validator *validate.Validator, req *dmtv
 		}
 		results[i] = r
 	}
-	return &dmtv1.IngestResponse{
+	res := &dmtv1.IngestResponse{
 		Results:      results,
 		ClockMs:      in.raftNode.ClockMs(),
 		Precision:    uint32(validator.Precision),
 		ClusterId:    validator.ClusterID,
 		SendSpreadMs: uint32(in.SendSpread().Milliseconds()),
-	}, nil
+	}
+	if validator.ClockUnsynced {
+		res.ClockUnsettled = new(true)
+	}
+	return res, nil
 }
 
 // isBatchError reports whether an error from commit was caused by one batch, rather than by the

@@ -153,12 +153,8 @@ func (in *Ingester) addValuesWithRequestID(ctx context.Context, req *dmtv1.AddVa
 	}
 }
 
-// reasonMaxRequests is the error reason for too many request IDs. The limits are
-// storage.MaxRequests for the cluster and maxIDsPerNode for one node.
-const reasonMaxRequests = "max_requests"
-
 func errTooManyRequestIDs(source string, limit int) error {
-	d := api.Detail(reasonMaxRequests, "request_id", fmt.Sprint(limit))
+	d := api.Detail(api.ReasonMaxRequests, "request_id", fmt.Sprint(limit))
 	d.RetryAfterMs = 10_000
 	return api.FieldError(connect.CodeResourceExhausted, d,
 		"more than %d new IDs from %s within %v; use caller and number instead", limit, source, storage.RequestMemory)

@@ -45,15 +45,24 @@ func recordRejectedEntries(ctx context.Context, entries []*dmtv1.Entry, rejectio
 	for _, r := range rejections {
 		var point outcome.Point
 		if r.GetEntry() < uint32(len(entries)) {
-			e := entries[r.GetEntry()]
-			point = outcome.Point{Metric: window.Metric(e.GetMetric()), Node: e.GetNode()}
-			if start := e.GetStart(); start > 0 && start < math.MaxInt64/int64(time.Second) {
-				point.At = start * int64(time.Second)
-			}
-			if header, err := sketch.ReadHeader(e.GetSketch()); err == nil { // a corrupt sketch has no known count
-				point.Values = header.Count
-			}
+			point = describeEntry(entries[r.GetEntry()])
 		}
 		rejection.RecordSketch(ctx, r.GetReason(), r.GetMessage(), point)
 	}
+}
+
+func describeEntry(e *dmtv1.Entry) outcome.Point {
+	point := outcome.Point{Metric: window.Metric(e.GetMetric()), Node: e.GetNode(), At: toPointTime(e.GetStart())}
+	if header, err := sketch.ReadHeader(e.GetSketch()); err == nil { // a corrupt sketch has no known count
+		point.Values = header.Count
+	}
+	return point
+}
+
+// toPointTime converts a time for outcome.Point.At.
+func toPointTime(unixSeconds int64) int64 {
+	if unixSeconds <= 0 || unixSeconds >= math.MaxInt64/int64(time.Second) {
+		return 0
+	}
+	return unixSeconds * int64(time.Second)
 }

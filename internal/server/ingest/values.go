@@ -30,13 +30,18 @@ import (
 // a request is forwarded whole, because the leader compares its content with the content of the
 // first attempt. Without a key, a client that retries after an error may store the values twice.
 func (in *Ingester) AddValues(ctx context.Context, req *dmtv1.AddValuesRequest) (*dmtv1.AddValuesResponse, error) {
-	rejection.SetOnlyPoint(ctx, outcome.Point{
+	point := outcome.Point{
 		Metric: window.Metric(req.GetMetric()), Node: req.GetNode(),
 		Values: uint64(len(req.GetValues()) + len(req.GetFloats())),
-	})
+	}
+	rejection.SetOnlyPoint(ctx, point)
 	v, err := in.validateValues(req)
 	if err != nil {
 		return nil, in.errMapper.Map(err)
+	}
+	if req.GetAt() != "" {
+		point.At = toPointTime(v.unixSeconds)
+		rejection.SetOnlyPoint(ctx, point)
 	}
 	if err := auth.CallerOf(ctx).CheckWrite(req.GetMetric(), req.GetNode()); err != nil {
 		return nil, err
@@ -64,7 +69,37 @@ func (in *Ingester) AddValues(ctx context.Context, req *dmtv1.AddValuesRequest) 
 		return nil, api.FieldError(connect.CodeFailedPrecondition, api.Detail(api.ReasonMemberTooOld, "caller", ""),
 			"a member runs a release without support for this field, and would ingest a repeated call twice; send a request_id, or upgrade that member first")
 	}
-	return forward.AtLeader(resend.NewContext(ctx, received), in.forwarder, req, in.addWithIdempotencyKey, dmtv1connect.TrackerClient.AddValues)
+
+	skew := confirmClockSkew(req.GetClock(), in.raftNode.Now())
+	res, err := addAtLeader(resend.NewContext(ctx, received), in.forwarder, req, in.addWithIdempotencyKey)
+	if err == nil && skew != 0 && !res.GetDuplicate() {
+		rejection.RecordWrongClock(ctx, skew, []outcome.Point{point})
+	}
+	return res, err
+}
+
+// addAtLeader calls add on the leader, and forwards the request on a follower.
+func addAtLeader(
+	ctx context.Context, f *forward.Forwarder, req *dmtv1.AddValuesRequest,
+	add func(context.Context, *dmtv1.AddValuesRequest) (*dmtv1.AddValuesResponse, error),
+) (*dmtv1.AddValuesResponse, error) {
+	attempts := 0
+	local := func(ctx context.Context, req *dmtv1.AddValuesRequest) (*dmtv1.AddValuesResponse, error) {
+		attempts++
+		return add(ctx, req)
+	}
+	remote := func(c dmtv1connect.TrackerClient, ctx context.Context, req *dmtv1.AddValuesRequest) (*dmtv1.AddValuesResponse, error) {
+		attempts++
+		return c.AddValues(ctx, req)
+	}
+	res, err := forward.AtLeader(ctx, f, req, local, remote)
+
+	// This reason invites the client to send the values under another key, but an earlier attempt may yet be committed.
+	if d, _ := api.FromError(err); d.GetReason() == api.ReasonMaxRequests && attempts > 1 {
+		return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader, RetryAfterMs: api.ShortRetryMs},
+			"the leader was lost during the request; repeat it with the same request_id")
+	}
+	return res, err
 }
 
 // validatedValues is a validated AddValuesRequest.
@@ -165,7 +200,7 @@ func (in *Ingester) addWithoutIdempotencyKey(ctx context.Context, v *validatedVa
 		// attempt. An earlier attempt may have been committed without the limiter having seen it
 		// yet.
 		d, ok := api.FromError(err)
-		return ok && d.GetReason() == validate.ReasonMaxProducers && tries == 1, rewordErrorForAddValues(err)
+		return ok && d.GetReason() == api.ReasonMaxProducers && tries == 1, rewordErrorForAddValues(err)
 	}
 	resolved = true
 	switch r := res.GetResults()[0]; {
@@ -188,7 +223,7 @@ func rewordErrorForAddValues(err error) error {
 	}
 
 	detail := api.ErrorDetail{Reason: d.GetReason(), Field: "values", Limit: d.GetLimit(), Leader: d.GetLeader(), RetryAfterMs: d.GetRetryAfterMs()}
-	if d.GetReason() == validate.ReasonMaxProducers {
+	if d.GetReason() == api.ReasonMaxProducers {
 		return api.FieldError(connect.CodeOf(err), detail, "%s", validate.DescribeProducerLimit("clients", d.GetLimit()))
 	}
 	return api.FieldError(connect.CodeOf(err), detail, "%s", api.CauseOf(err))

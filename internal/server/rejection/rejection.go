@@ -56,6 +56,10 @@ type requestRejections struct {
 	sketches       outcome.Tally // rejected sketches
 	onlyPoint      outcome.Point // the content of a request that writes one series
 	write          failedWrite
+
+	// The arguments of RecordWrongClock.
+	clockAhead       time.Duration
+	mistimedSketches []outcome.Point
 }
 
 type rejectionsContextKey struct{}
@@ -159,6 +163,9 @@ func (p *Reporter) Wrap(next http.Handler) http.Handler {
 				bounded := *s
 				bounded.Reason.Code = p.reasonAsMetricLabel(key.Code)
 				p.Table.add(key.Name, &bounded, nil)
+			}
+			for _, s := range rec.mistimedSketches {
+				p.Table.addWrongClock(rec.clockAhead, s)
 			}
 		}
 	})

@@ -53,6 +53,7 @@ type Table struct {
 
 	mu                sync.Mutex // guards the fields below
 	rowsByName        map[string][]*row
+	clockRows         map[clockKey]*row
 	routine, problems rowClass
 	logLimiter        throttle.Limiter[string]
 }
@@ -94,7 +95,7 @@ func MayAffect(r *dmtv1.SenderOutcome, name string) bool {
 // NewTable returns an empty table.
 func NewTable(log *slog.Logger) *Table {
 	return &Table{
-		log: log, since: time.Now(), rowsByName: make(map[string][]*row),
+		log: log, since: time.Now(), rowsByName: make(map[string][]*row), clockRows: make(map[clockKey]*row),
 		routine: rowClass{freeRows: maxRoutineRows}, problems: rowClass{freeRows: maxProblemRows},
 	}
 }
@@ -327,10 +328,15 @@ func (t *Table) Rows(name string, notableOnly bool) (list []*dmtv1.SenderOutcome
 		list = slices.DeleteFunc(list, func(r *dmtv1.SenderOutcome) bool { return !MayAffect(r, name) })
 
 		collect(RowName(name), t.rowsByName[RowName(name)])
-		return list
+	} else {
+		for name, rows := range t.rowsByName {
+			collect(name, rows)
+		}
 	}
-	for name, rows := range t.rowsByName {
-		collect(name, rows)
+
+	// A large fleet always has a wrong clock somewhere, so queries do not warn of it.
+	if !notableOnly {
+		list = append(list, t.listWrongClocks(name)...)
 	}
 	return list
 }

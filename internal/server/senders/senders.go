@@ -157,7 +157,7 @@ func Merge(rows []*dmtv1.SenderOutcome) []*dmtv1.SenderOutcome {
 // not modify its input. Only metric limits matter, because a token that reads has no node limits.
 // A row without a name is taken to belong to name, for which the rows were selected.
 func mergeVisibleRows(caller *auth.Caller, name string, rows []*dmtv1.SenderOutcome) (merged []*dmtv1.SenderOutcome) {
-	indexByKey := make(map[[4]string]int)
+	indexByKey := make(map[[5]string]int)
 	for _, r := range rows {
 		if owner := cmp.Or(r.GetName(), name); caller.Scoped && (owner == "" || !caller.CanSee(window.Metric(owner))) {
 			continue
@@ -167,7 +167,10 @@ func mergeVisibleRows(caller *auth.Caller, name string, rows []*dmtv1.SenderOutc
 		if caller.Scoped {
 			redact(r)
 		}
-		key := [4]string{r.GetName(), r.GetOutcome(), r.GetReason(), r.GetEffect()}
+		key := [5]string{r.GetName(), r.GetOutcome(), r.GetReason(), r.GetEffect()}
+		if api.IsWrongClock(r) {
+			key[4] = r.GetNode()
+		}
 		if i, ok := indexByKey[key]; ok {
 			merged[i] = api.MergeOutcomes(merged[i], r)
 		} else {
@@ -183,7 +186,8 @@ func mergeVisibleRows(caller *auth.Caller, name string, rows []*dmtv1.SenderOutc
 	}
 	slices.SortFunc(merged, func(a, b *dmtv1.SenderOutcome) int {
 		return cmp.Or(ranks[a]-ranks[b], strings.Compare(a.GetName(), b.GetName()),
-			strings.Compare(a.GetOutcome(), b.GetOutcome()), strings.Compare(a.GetReason(), b.GetReason()))
+			strings.Compare(a.GetOutcome(), b.GetOutcome()), strings.Compare(a.GetReason(), b.GetReason()),
+			strings.Compare(a.GetNode(), b.GetNode()))
 	})
 	return merged
 }

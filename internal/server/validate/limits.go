@@ -314,12 +314,9 @@ func (l *Limiter) takeValueRateTokens(n uint64) error {
 	return api.Error(connect.CodeResourceExhausted, d, "rate limit of %d values a second exceeded: a higher rate would overflow the cluster's value count within a few years", maxValuesPerSecond)
 }
 
-// ReasonMaxProducers is the reason for rejecting a new producer at the limit.
-const ReasonMaxProducers = "max_producers"
-
-// DescribeProducerLimit returns the message for ReasonMaxProducers. noun is the caller's word for producers.
+// DescribeProducerLimit returns the message for api.ReasonMaxProducers. noun is the caller's word for producers.
 func DescribeProducerLimit(noun, limit string) string {
-	return fmt.Sprintf("the cluster has reached its limit on %s (%s: %s); existing ones are still accepted", noun, ReasonMaxProducers, limit)
+	return fmt.Sprintf("the cluster has reached its limit on %s (%s: %s); existing ones are still accepted", noun, api.ReasonMaxProducers, limit)
 }
 
 const reasonValueRate = "max_value_rate"
@@ -419,7 +416,7 @@ func (c *perEntryLimitCheck) checkProducer(b *Batch, field string) error {
 		} else {
 			field += ".producer"
 		}
-		d := api.Detail(ReasonMaxProducers, field, fmt.Sprint(c.limits[producerLimit]))
+		d := api.Detail(api.ReasonMaxProducers, field, fmt.Sprint(c.limits[producerLimit]))
 		d.RetryAfterMs = 10_000
 		return api.FieldError(connect.CodeResourceExhausted, d, "%s", DescribeProducerLimit(noun, d.Limit))
 	}

@@ -157,6 +157,7 @@ func ReportError(w io.Writer, cmd *cobra.Command, err error) {
 
 	var leaderless leaderlessError
 	empty, _ := errors.AsType[EmptyWindowError](err)
+	detail, _ := api.FromError(err) // nil if there is none
 	switch {
 	case errors.As(err, new(ExitError)), errors.As(err, new(HintedError)):
 	case unavailableClusters(err) != "":
@@ -165,6 +166,11 @@ func ReportError(w io.Writer, cmd *cobra.Command, err error) {
 		Notef(w, "no leader: %s", leaderless.reason)
 	case isDiskFullOrOverloadError(err):
 		Notef(w, `"dmt status" shows the alarms, and "dmt members" the free disk space of each member.`)
+	case detail.GetReason() == api.ReasonMaxProducers:
+		Notef(w, `The cluster remembers each client for a week, and has reached its limit of %s. Raise --max-producers of "dmt serve".`,
+			detail.GetLimit())
+	case detail.GetReason() == api.ReasonMaxRequests:
+		Notef(w, `The cluster has reached its limit of %s request IDs in ten minutes. Frequent callers should use "dmt agent".`, detail.GetLimit())
 	case isSplitClusterError(err):
 		Notef(w, `"dmt status" shows how to keep the restore, or undo it.`)
 	case denialAdvice[authFailureReason(err)] != "":

@@ -40,7 +40,17 @@ type Row struct {
 func New(res *dmtv1.SendersResponse, all bool, formatTime func(unix int64) string) Table {
 	var s Table
 	var routine []*dmtv1.SenderOutcome
+	isClockListed := make(map[[2]string]bool)
 	for _, r := range res.GetOutcomes() {
+		// A wrong clock affects all names of its node, so one of them stands for the rest.
+		if !all && api.IsWrongClock(r) {
+			clock := [2]string{r.GetNode(), r.GetReason()}
+			if isClockListed[clock] {
+				continue
+			}
+			isClockListed[clock] = true
+		}
+
 		if all || !api.IsRoutine(r) {
 			s.Rows = append(s.Rows, newRow(r, formatTime))
 		} else {

@@ -1,0 +1,65 @@
+package client
+
+import (
+	"context"
+	"log/slog"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+)
+
+func TestClockSkew_DelaysAreNoError(t *testing.T) {
+	f := func(ahead, upload, download time.Duration, unsettled bool, want time.Duration) {
+		synctest.Test(t, func(t *testing.T) {
+			var out strings.Builder
+			s := &sender{log: slog.New(slog.NewTextHandler(&out, nil))}
+			request := &dmtv1.IngestRequest{}
+			try := s.withClockCheck(request, func(context.Context, *member) (*dmtv1.IngestResponse, error) {
+				time.Sleep(upload)
+				defer time.Sleep(download)
+				return &dmtv1.IngestResponse{ClockMs: time.Now().Add(-ahead).UnixMilli(), ClockUnsettled: &unsettled}, nil
+			})
+
+			try(t.Context(), nil)
+			try(t.Context(), nil)
+			if request.Clock.GetAheadMs() != want.Milliseconds() || (out.Len() > 0) != (want != 0) {
+				t.Errorf("%v ahead, delays %v and %v: report %v and log %q, want %v", ahead, upload, download, request.Clock, &out, want)
+			}
+
+			ahead = 0
+			try(t.Context(), nil)
+			try(t.Context(), nil)
+			if request.Clock != nil {
+				t.Errorf("report of a correct clock = %v, want none", request.Clock)
+			}
+		})
+	}
+	f(0, 5*time.Minute, 0, false, 0)
+	f(0, 0, 5*time.Minute, false, 0)
+	f(4*time.Second, 0, 0, false, 0)
+	f(time.Hour, 0, 0, true, 0)
+	f(9*time.Minute, time.Minute, time.Minute, false, 8*time.Minute)
+	f(-time.Hour, time.Minute, time.Minute, false, -59*time.Minute)
+}
+
+func TestClockSkew_FirstWriteReportsIt(t *testing.T) {
+	f := func(lag time.Duration, leader string, want bool) {
+		synctest.Test(t, func(t *testing.T) {
+			m := &scriptedMember{editStatus: func(res *dmtv1.StatusResponse) {
+				res.Clock.Seconds -= int64(lag.Seconds())
+				res.LeaderId = leader
+			}}
+			err := m.connect(t).AddValuesAt(t.Context(), "m", "n", time.Unix(1000, 0), []int64{1}, nil)
+			if err != nil || (m.added[0].Clock != nil) != want {
+				t.Errorf("lag %v, leader %q: sent %v, %v, want a report: %v", lag, leader, m.added, err, want)
+			}
+		})
+	}
+	f(time.Minute, "m1", true)
+	f(-time.Minute, "m1", true)
+	f(10*time.Second, "m1", false)
+	f(time.Minute, "", false)
+}
