@@ -12,9 +12,12 @@ import (
 )
 
 const (
-	// minUploadWindowBytes takes 4 s on the narrowest supported link. It holds two full batches there.
-	// Smaller batches compress worse, and larger ones waste more bytes when their attempt fails.
+	// minUploadWindowBytes takes 4 s on the narrowest supported link.
 	minUploadWindowBytes = 4 * int64(progress.MinClientRate)
+
+	// minBatchLimitBytes is the size of a full batch on a narrow link. Smaller batches leave the link idle more often,
+	// because TCP is slow to notice the loss of a last packet. Larger ones waste more bytes when their attempt fails.
+	minBatchLimitBytes = 128 << 10
 
 	// maxUploadWindowGrowth limits the conclusions from one quick upload, because many links allow a short burst.
 	// A smaller factor needs more round trips to fill a fast link.
@@ -25,9 +28,9 @@ const (
 	spareRate = progress.MinClientRate * 3 / 2
 )
 
-// uploadWindow limits the batches in flight to the measured speed of the link and the cluster. Concurrent uploads
-// gain nothing on a narrow link: they starve each other, and one failure wastes them all. Sizes are those before
-// compression. It is safe for concurrent use.
+// uploadWindow limits the batches in flight to the measured speed of the link and the cluster. On a narrow link,
+// many uploads starve each other, and one failure wastes them all. Sizes are those before compression. It is safe for
+// concurrent use.
 type uploadWindow struct {
 	// targetTime is the time in which a full window is acknowledged. It is below the stall limit, so that no
 	// request stalls behind the others, and near it, so that a long round trip leaves the link busy.
@@ -43,14 +46,14 @@ type uploadWindow struct {
 
 // upload is an attempt that an uploadWindow has admitted.
 type upload struct {
-	window     *uploadWindow
-	began      time.Time
-	sizeBytes  int64
-	totalBytes int64 // of all uploads in flight, when this one began
+	window    *uploadWindow
+	began     time.Time
+	sizeBytes int64
 
 	// window.mu guards these fields.
-	rate         progress.Rate
-	queueMovedAt time.Time // when an earlier upload last used the link
+	rate            progress.Rate
+	ackedAheadBytes int64     // of the earlier uploads that were acknowledged during this one
+	queueMovedAt    time.Time // when an earlier upload last used the link
 }
 
 func newUploadWindow(stallLimit time.Duration) *uploadWindow {
@@ -66,7 +69,7 @@ func newUploadWindow(stallLimit time.Duration) *uploadWindow {
 func (w *uploadWindow) batchLimitBytes() int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return min(max(w.limitBytes/defaultMaxInFlight, minUploadWindowBytes/2), maxBatchBytes)
+	return min(max(w.limitBytes/defaultMaxInFlight, minBatchLimitBytes), maxBatchBytes)
 }
 
 // acquire waits until the window is empty, or has room for half of the batch. The caller must end the upload. ok is
@@ -100,9 +103,8 @@ func (w *uploadWindow) tryAdd(sizeBytes int64) *upload {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	var usedBytes, totalBytes int64
+	var usedBytes int64
 	for _, u := range w.inFlight {
-		totalBytes += u.sizeBytes
 		if u.rate < spareRate {
 			usedBytes += u.sizeBytes
 		}
@@ -111,7 +113,7 @@ func (w *uploadWindow) tryAdd(sizeBytes int64) *upload {
 		return nil
 	}
 
-	u := &upload{window: w, began: time.Now(), sizeBytes: sizeBytes, totalBytes: totalBytes + sizeBytes}
+	u := &upload{window: w, began: time.Now(), sizeBytes: sizeBytes}
 	w.inFlight = append(w.inFlight, u)
 	return u
 }
@@ -130,14 +132,15 @@ func (u *upload) setRate(rate progress.Rate) {
 	defer u.window.unlockAndWake()
 	u.rate = rate
 	if rate > 0 {
-		u.moveQueue()
+		u.moveQueue(0)
 	}
 }
 
 // moveQueue tells the later uploads that u has made progress. The caller holds window.mu.
-func (u *upload) moveQueue() {
+func (u *upload) moveQueue(ackedBytes int64) {
 	inFlight := u.window.inFlight
 	for _, later := range inFlight[slices.Index(inFlight, u)+1:] {
+		later.ackedAheadBytes += ackedBytes
 		later.queueMovedAt = time.Now()
 	}
 }
@@ -158,12 +161,12 @@ func (u *upload) end(err error) {
 	defer w.unlockAndWake()
 
 	if err == nil {
-		u.moveQueue()
+		u.moveQueue(u.sizeBytes)
 	}
 	w.inFlight = slices.DeleteFunc(w.inFlight, func(other *upload) bool { return other == u })
 
 	took := max(time.Since(u.began), w.targetTime/maxUploadWindowGrowth)
-	measured := int64(float64(u.totalBytes) * w.targetTime.Seconds() / took.Seconds())
+	measured := int64(float64(u.ackedAheadBytes+u.sizeBytes) * w.targetTime.Seconds() / took.Seconds())
 
 	switch {
 	case connect.IsWireError(err):

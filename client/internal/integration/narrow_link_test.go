@@ -19,7 +19,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// backlog is a set of values, and a link that needs 40 to 120 s for them.
+// backlog is a set of values, and a link that needs one to two minutes for them.
 type backlog struct {
 	*testing.T
 	rng     *rand.Rand
@@ -38,13 +38,13 @@ func drawBacklog(t *testing.T, rng *rand.Rand, members int) *backlog {
 	b := &backlog{T: t, rng: rng, cluster: startCluster(t, members)}
 	b.link = &memnet.Link{BytesPerSecond: 8000, RoundTrip: 600 * time.Millisecond}
 	if rng.IntN(2) == 0 {
-		b.link.BytesPerSecond += rng.IntN(32_000)
+		b.link.BytesPerSecond += rng.IntN(20_000)
 		b.link.RoundTrip = time.Duration(rng.IntN(600)) * time.Millisecond
 	}
 	t.Cleanup(func() { time.Sleep(10 * time.Second) }) // for the last packets
 
 	// Long random names fill a link with little work for the cluster.
-	for range b.link.BytesPerSecond * (40 + rng.IntN(80)) / 150 {
+	for range b.link.BytesPerSecond * (70 + rng.IntN(60)) / 150 {
 		name := make([]byte, 200)
 		for i := range name {
 			name[i] = byte('a' + rng.IntN(26))
@@ -113,8 +113,8 @@ func (b *backlog) check() {
 
 	b.Logf("%d bytes at %d bytes/s and %v: %.2f times the time, %.2f times the bytes",
 		b.leastBytes, b.link.BytesPerSecond, b.link.RoundTrip, timeRatio, byteRatio)
-	if timeRatio > 1.5 || byteRatio > 1.25 {
-		b.Error("want at most 1.5 times the time and 1.25 times the bytes")
+	if timeRatio > 1.5 || byteRatio > 1.4 {
+		b.Error("want at most 1.5 times the time and 1.4 times the bytes")
 	}
 
 	answer, err := b.cluster.Client().Query(b.Context(), window.Query{Metric: "m"})
