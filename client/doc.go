@@ -227,7 +227,7 @@
 // Options.FlushEvery trades freshness for traffic. At the default of ten seconds,
 // each bucket is sent once. At one second it is sent in ten parts: for 1,000 values
 // at precision 7, ten requests of 153 bytes instead of one of 378. At one minute,
-// six buckets share a request, which saves little more than the headers. The
+// six buckets share a request, which saves headers, and suits metered links. The
 // interval never changes a result, because the parts of a bucket always merge to
 // the same sketch.
 //

@@ -24,8 +24,8 @@ import (
 // An error ends the sequence and means that the result is incomplete. Before the first part, the
 // possible errors are the same as for Query. After the first part, the loss of the member yields
 // ErrUnavailable, because no other member has the same snapshot. If no values match, ErrNoData
-// follows the first part. The cluster has 30 s to produce each part, and it aborts the query if the
-// caller falls more than 30 s behind.
+// follows the first part. The stream ends if the cluster sends nothing for 30 s, or the caller stops
+// reading for as long.
 func (c *Client) QueryStream(ctx context.Context, q window.Query) iter.Seq2[window.Answer, error] {
 	return func(yield func(window.Answer, error) bool) {
 		if _, err := q.Check(time.Now(), 1); err != nil {
@@ -180,8 +180,7 @@ type StoredSketch struct {
 // All sketches come from one snapshot, and are never held in memory together.
 //
 // An error ends the sequence and means that sketches are missing. The errors are the same as for
-// QueryStream. The cluster aborts the export if the caller keeps consuming fewer than 1,000
-// sketches a second.
+// QueryStream.
 func (c *Client) Sketches(ctx context.Context, q window.Query) iter.Seq2[[]StoredSketch, error] {
 	return func(yield func([]StoredSketch, error) bool) {
 		request, err := api.SketchesToProto(q, time.Now())

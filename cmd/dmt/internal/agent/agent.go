@@ -54,7 +54,8 @@ sends one sketch per metric and ten seconds, which the cluster ingests exactly o
 Without a socket, it reads stdin and exits at its end. Otherwise it prints "ready" and
 its addresses, and runs until it is interrupted. On exit it sends the pending values and
 prints a summary. With --spool, unsent values are kept on disk for the next start, even
-after a crash.
+after a crash. The default --timeout does not end a last upload that makes progress,
+except after an interrupt with --spool.
 
 The agent learns the other members whenever it sends, and at its start if it listens on
 a socket. It uses them while no address of --addr responds. With a token, that requires
