@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -15,7 +16,7 @@ import (
 
 // Packages transport, raftshim and logstore see the member only through the types in this file.
 
-func (n *Node) newTransport() (raft.Transport, error) {
+func (n *Node) newTransport(heartbeatInterval time.Duration) (raft.Transport, error) {
 	if n.o.Transport != nil {
 		trans, err := n.o.Transport(n.Identity())
 		if err != nil {
@@ -23,7 +24,7 @@ func (n *Node) newTransport() (raft.Transport, error) {
 		}
 		return trans, nil
 	}
-	n.streamLayer = transport.NewLayer(n.o.Address, transportAdapter{n}, n.o.Dial)
+	n.streamLayer = transport.NewLayer(n.o.Address, transportAdapter{n}, n.o.Dial, heartbeatInterval)
 	n.router = transport.NewRaftTransport(n.streamLayer, n.log)
 	return n.router, nil
 }

@@ -127,6 +127,15 @@ func (t *stallTracker) alarms(member string) []Alarm {
 	return []Alarm{{alarmCommitStalled, member + " " + state + ": " + advice}}
 }
 
+// SlowReplicationAt returns when log entries or a snapshot last advanced over a link that takes long to carry
+// them. Writes that wait meanwhile are not stuck. It returns the zero time on a leader with nothing to commit.
+func (n *Node) SlowReplicationAt() time.Time {
+	if n.streamLayer == nil || n.raft.State() == raft.Leader && n.raft.CommitIndex() >= n.raft.LastIndex() {
+		return time.Time{}
+	}
+	return n.streamLayer.SlowTransferAt()
+}
+
 // checkLeaderProgress runs every progressCheckInterval, and makes a stalled leader yield.
 func (n *Node) checkLeaderProgress() {
 	applied := n.logStore.Committed() // unlike storage, the log responds while the state machine hangs

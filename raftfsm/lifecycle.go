@@ -229,7 +229,9 @@ func (n *Node) isDiskTooFullToArchive() bool {
 }
 
 func (n *Node) openRaft() error {
-	trans, err := n.newTransport()
+	config := n.raftConfig()
+	heartbeatInterval := config.HeartbeatTimeout / 4
+	trans, err := n.newTransport(heartbeatInterval)
 	if err != nil {
 		return err
 	}
@@ -241,11 +243,10 @@ func (n *Node) openRaft() error {
 	if n.o.wrapFSM != nil {
 		machine = n.o.wrapFSM(machine)
 	}
-	config := n.raftConfig()
 	stable := &raftshim.StableStore{StableStore: n.logStore}
 	n.shim = raftshim.NewTransport(network, raftshim.Config{
 		Member: transportAdapter{n}, Log: n.logStore, State: transportAdapter{n}, Stable: stable, Stopping: n.ctx.Done(),
-		LocalID: n.localID, HeartbeatInterval: config.HeartbeatTimeout / 4, MaxUnappliedBytes: n.o.maxUnappliedBytes,
+		LocalID: n.localID, HeartbeatInterval: heartbeatInterval, MaxUnappliedBytes: n.o.maxUnappliedBytes,
 		OnSnapshotStall: n.abortSnapshotFrom,
 	})
 	if err := n.replayCommittedLog(); err != nil {

@@ -205,7 +205,7 @@ func TestAddresses_DoNotIdentifyMembers(t *testing.T) {
 		a, b, voter := c.members[0].running(), c.members[1].running(), c.members[2]
 		c.moveAll(c.addrs()...)
 		id := voter.start().localID
-		trans := transport.NewRaftTransport(transport.NewLayer(a.Address(), transportAdapter{voter.running()}, c.network.Dial), slog.New(slog.DiscardHandler))
+		trans := transport.NewRaftTransport(transport.NewLayer(a.Address(), transportAdapter{voter.running()}, c.network.Dial, time.Second), slog.New(slog.DiscardHandler))
 		defer trans.Close()
 		vote := func(target, candidate raft.ServerID) (bool, error) {
 			var resp raft.RequestVoteResponse

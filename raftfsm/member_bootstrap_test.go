@@ -260,7 +260,7 @@ func TestJoin_OtherClusterIsRejected(t *testing.T) {
 		})
 		// A Raft connection from the other cluster is rejected before any message is decoded.
 		target := one.members[0].running()
-		dialed := transport.NewLayer("127.0.0.1:1", transportAdapter{two.members[0].running()}, one.network.Dial)
+		dialed := transport.NewLayer("127.0.0.1:1", transportAdapter{two.members[0].running()}, one.network.Dial, time.Second)
 		defer dialed.Close()
 		var refused *RefusedError
 		if _, err := dialed.Dial(transport.Endpoint(target.localID, target.Address()), time.Second); !errors.As(err, &refused) || refused.Status != 409 {

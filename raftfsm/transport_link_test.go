@@ -207,3 +207,29 @@ func TestLink_LongRoundTripIsAnAlarm(t *testing.T) {
 		})
 	})
 }
+
+func TestLink_SlowCommitShowsProgress(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		c.startAll()
+		leader, followers := c.leader().running(), c.followers()
+		c.links.mu.Lock()
+		c.links.rate = map[string]int{followers[0].addr: 16_000, followers[1].addr: 8_000}
+		c.links.mu.Unlock()
+
+		time.AfterFunc(commitStallLimit+3*time.Second, func() {
+			if age := time.Since(leader.SlowReplicationAt()); age > time.Second {
+				t.Errorf("SlowReplicationAt is %v ago during the transfer, want just now", age)
+			}
+		})
+		if _, err := leader.Ingest(t.Context(), []storage.Batch{wideBatch(t, 1, 350_000)}); err != nil {
+			t.Fatal(err)
+		}
+
+		// The transfer to the slower follower goes on, but no write waits for it.
+		time.Sleep(500 * time.Millisecond)
+		if at := leader.SlowReplicationAt(); !at.IsZero() {
+			t.Errorf("SlowReplicationAt = %v after the commit, want zero", at)
+		}
+	})
+}

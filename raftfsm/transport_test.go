@@ -283,7 +283,7 @@ func TestReplication_ContinuesAfterRejections(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			layer := transport.NewLayer(m.addr, anyMember{file.Identity().ServerID()}, m.dial)
+			layer := transport.NewLayer(m.addr, anyMember{file.Identity().ServerID()}, m.dial, time.Second)
 			r := &rejectingTransport{transport.NewRaftTransport(layer, slog.New(slog.DiscardHandler)), new(atomic.Int32), make(chan raft.RPC)}
 			refusals[m.addr], m.upgrade = r.remaining, layer
 			go r.run(stopped)

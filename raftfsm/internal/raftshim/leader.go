@@ -55,6 +55,13 @@ func (t *Transport) AppendEntries(
 		}
 		return err
 	}
+
+	// Raft guesses where a follower's log ends, and the follower rejects a wrong guess only after it has received
+	// all entries. So test the guess without them. Raft then sends them in its next request.
+	if req.PrevLogEntry > 0 && t.MatchIndex(id, req.Term) == 0 && sumEntryBytes(req.Entries) > maxGuessBytes {
+		req.Entries = nil
+	}
+
 	entries := req.Entries
 	err := t.send(id, to, req, resp)
 	if err != nil {
@@ -68,6 +75,17 @@ func (t *Transport) AppendEntries(
 	}
 	t.updateFollower(id, func(p *followerState) { p.lastAppendFailed = err != nil })
 	return err
+}
+
+// maxGuessBytes limits the entries for a follower whose log is not known to match. A larger value wastes more of
+// a narrow link, and a smaller one adds a round trip to more elections.
+const maxGuessBytes = 64 << 10
+
+func sumEntryBytes(entries []*raft.Log) (sizeBytes int) {
+	for _, e := range entries {
+		sizeBytes += len(e.Data)
+	}
+	return sizeBytes
 }
 
 var errEntriesFromLaterTerm = errors.New("raftfsm: AppendEntries request not sent: its entries have a later term than the request")

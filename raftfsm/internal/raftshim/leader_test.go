@@ -172,3 +172,19 @@ func TestTransport_SendsCommittedEntriesInParts(t *testing.T) {
 		}
 	})
 }
+
+func TestTransport_SendsLargeEntriesOnlyToAMatchingLog(t *testing.T) {
+	withFake(t, raft.Leader, func(t *testing.T, f *fake, shim *Transport) {
+		for _, tc := range []struct {
+			sizeBytes   int
+			isAccepted  bool
+			wantEntries int
+		}{{maxGuessBytes, false, 1}, {1 << 20, false, 0}, {1 << 20, true, 0}, {1 << 20, true, 1}} {
+			f.respond = func(raft.ServerID, *request) (bool, error) { return tc.isAccepted, nil }
+			req := &request{Term: term, PrevLogEntry: 4, Entries: []*raft.Log{{Index: 5, Data: make([]byte, tc.sizeBytes)}}}
+			if err := shim.AppendEntries("f", "", req, new(response)); err != nil || len(req.Entries) != tc.wantEntries {
+				t.Errorf("%+v: AppendEntries = %v with %d entries", tc, err, len(req.Entries))
+			}
+		}
+	})
+}

@@ -8,13 +8,14 @@ import (
 
 // Raft gives every request the same timeout, whatever its size, so a large one would
 // never get through a slow link. This file limits the size of requests and extends
-// their deadlines in proportion to the bytes sent.
+// their deadlines in proportion to the bytes sent. Receipts extend them further.
 const (
 	// maxRequestBytes limits the entry data in one AppendEntries request. A larger
 	// value saves round trips; a smaller one wastes less when a connection breaks.
 	maxRequestBytes = 2 << 20
 
-	// minBytesPerSecond is the lowest bandwidth at which no request times out.
+	// minBytesPerSecond is the lowest rate at which a peer must store a request, and receive it if
+	// it sends no receipts. With a lower one, a dead connection is noticed later.
 	minBytesPerSecond = 256 << 10
 
 	// sendBufferBytes is how much earlier data may still be in the kernel's send buffer when a
@@ -41,22 +42,27 @@ func (c *raftConn) SetDeadline(t time.Time) error {
 	return c.Conn.SetDeadline(t)
 }
 
-// Write sends part of a request, and extends the deadlines by the time that the bytes take on a
-// slow link. Responses are written without a deadline.
+// deadlineFor returns the time by which the peer must have handled sizeBytes, or zero if there is no timeout.
+func (c *raftConn) deadlineFor(sizeBytes int64) time.Time {
+	if c.timeout == 0 {
+		return time.Time{}
+	}
+	return time.Now().Add(c.timeout + time.Duration(sizeBytes/minBytesPerSecond)*time.Second)
+}
+
+// Write sends part of a request to a peer without receipts, and extends the deadlines by the time
+// that the bytes may take. Responses are written without a deadline.
 func (c *raftConn) Write(p []byte) (int, error) {
 	if c.timeout == 0 {
 		return c.Conn.Write(p)
 	}
 	c.requestBytesSent += int64(len(p))
-	within := func(bytes int64) time.Time {
-		return time.Now().Add(c.timeout + time.Duration(bytes/minBytesPerSecond)*time.Second)
-	}
-	if err := c.SetWriteDeadline(within(sendBufferBytes + int64(len(p)))); err != nil {
+	if err := c.SetWriteDeadline(c.deadlineFor(sendBufferBytes + int64(len(p)))); err != nil {
 		return 0, err
 	}
 	n, err := c.Conn.Write(p)
 	if err == nil {
-		err = c.SetReadDeadline(within(c.requestBytesSent)) // allow time for the request to arrive before the response is due
+		err = c.SetReadDeadline(c.deadlineFor(c.requestBytesSent)) // allow time for the request to arrive before the response is due
 	}
 	return n, err
 }

@@ -22,7 +22,7 @@ func TestLayer_SendsNothingWithoutAClusterID(t *testing.T) {
 			}()
 
 			dial := func(context.Context, string) (net.Conn, error) { return ours, nil }
-			l := NewLayer("127.0.0.1:1", fakeMember{cluster: cluster, id: serverID("a", uuidA)}, dial)
+			l := NewLayer("127.0.0.1:1", fakeMember{cluster: cluster, id: serverID("a", uuidA)}, dial, testQueueDelay)
 			defer l.Close()
 
 			_, err := l.Dial(Endpoint(serverID("b", uuidB), "127.0.0.1:2"), time.Second)

@@ -20,7 +20,7 @@ func connect(t *testing.T, ours, theirs Handshake) (server *Layer, out net.Conn,
 	t.Helper()
 	server, addr := serveLayer(t, fakeMember{cluster: "c1", id: "b@2", handshake: theirs})
 	member := fakeMember{cluster: "c1", id: "a@1", handshake: ours}
-	client := NewLayer("127.0.0.1:1", member, network.Dial)
+	client := NewLayer("127.0.0.1:1", member, network.Dial, testQueueDelay)
 	t.Cleanup(func() { client.Close() })
 	out, err = client.Dial(Endpoint("b@2", addr), 0)
 	return server, out, err

@@ -34,6 +34,7 @@ import (
 //	Dmt-History: <cluster epoch, empty for the first>
 //	Dmt-Committed: <index> <term> <checksum in hex: the last entry known to be committed>
 //	Dmt-Tail: <the same for the entries after it, separated by commas>
+//	Dmt-Receipts: 1 (absent up to version 0.7)
 //
 //	HTTP/1.1 101 Switching Protocols
 //	Connection: Upgrade
@@ -41,8 +42,9 @@ import (
 //	Dmt-History: <as above>
 //	Dmt-Committed: <the entry at that index, or the last committed one if that is earlier>
 //	Dmt-Tail: <as above>
+//	Dmt-Receipts: <as above>
 //
-// After that the connection carries raft.NetworkTransport's bytes. The dialer
+// After that the connection carries raft.NetworkTransport's bytes, and receipts. The dialer
 // writes none of them before it has read the 101.
 const (
 	upgradePath     = "/raft"
@@ -56,6 +58,8 @@ const (
 	headerEpoch     = "Dmt-History"
 	headerCommitted = "Dmt-Committed"
 	headerTail      = "Dmt-Tail"
+
+	headerReceipts = "Dmt-Receipts"
 
 	dialTimeout = 2 * time.Second
 )
@@ -86,24 +90,27 @@ type Layer struct {
 	address       string
 	member        Member
 	dial          func(ctx context.Context, addr string) (net.Conn, error)
+	queueDelay    time.Duration
 	acceptedConns chan net.Conn
 	done          chan struct{}
 
-	mu     sync.Mutex // guards the fields below
-	conns  map[*raftConn]struct{}
-	closed bool
+	mu             sync.Mutex // guards the fields below
+	conns          map[*raftConn]struct{}
+	closed         bool
+	slowTransferAt time.Time
 }
 
 var _ raft.StreamLayer = (*Layer)(nil)
 
 // NewLayer returns the layer of a member that peers reach at address. A nil dial uses TCP.
-func NewLayer(address string, member Member, dial func(context.Context, string) (net.Conn, error)) *Layer {
+// queueDelay is the delay that large requests may add to a link, and must be positive.
+func NewLayer(address string, member Member, dial func(context.Context, string) (net.Conn, error), queueDelay time.Duration) *Layer {
 	if dial == nil {
 		var d net.Dialer
 		dial = func(ctx context.Context, addr string) (net.Conn, error) { return d.DialContext(ctx, "tcp", addr) }
 	}
 	return &Layer{
-		address: address, member: member, dial: dial,
+		address: address, member: member, dial: dial, queueDelay: queueDelay,
 		acceptedConns: make(chan net.Conn), done: make(chan struct{}),
 		conns: make(map[*raftConn]struct{}),
 	}
@@ -213,8 +220,14 @@ func (l *Layer) Dial(endpoint raft.ServerAddress, timeout time.Duration) (net.Co
 	if err != nil {
 		return nil, err
 	}
-	if err := l.sendUpgradeRequest(c, address, timeout); err != nil {
+
+	began := time.Now()
+	hasReceipts, err := l.sendUpgradeRequest(c, address, timeout)
+	if err != nil {
 		return nil, errors.Join(err, ignoreErrClosed(c.Close()))
+	}
+	if hasReceipts {
+		return newSenderConn(c, time.Since(began)), nil
 	}
 	return c, nil
 }
@@ -226,28 +239,29 @@ func ignoreErrClosed(err error) error {
 	return err
 }
 
-func (l *Layer) sendUpgradeRequest(c *raftConn, address string, timeout time.Duration) error {
+func (l *Layer) sendUpgradeRequest(c *raftConn, address string, timeout time.Duration) (hasReceipts bool, _ error) {
 	cluster := l.member.ClusterID()
 	if cluster == "" {
-		return errors.New("raftfsm: dial: the cluster id is not known yet")
+		return false, errors.New("raftfsm: dial: the cluster id is not known yet")
 	}
 	if err := c.SetDeadline(time.Now().Add(timeout)); err != nil {
-		return err
+		return false, err
 	}
 	var b strings.Builder
 	fmt.Fprintf(&b, "GET %s HTTP/1.1\r\nHost: %s\r\nConnection: Upgrade\r\nUpgrade: %s\r\n", upgradePath, address, upgradeProtocol)
 	for _, h := range append([][2]string{
 		{headerCluster, cluster}, {headerGroup, "0"}, {headerMember, string(l.member.LocalID())}, {headerTarget, string(c.peer)},
+		{headerReceipts, "1"},
 	}, l.member.Handshake(math.MaxUint64).headers()...) {
 		fmt.Fprintf(&b, "%s: %s\r\n", h[0], h[1])
 	}
 	b.WriteString("\r\n")
 	if _, err := io.WriteString(c.Conn, b.String()); err != nil {
-		return fmt.Errorf("raftfsm: dial %s: %w", address, err)
+		return false, fmt.Errorf("raftfsm: dial %s: %w", address, err)
 	}
 	resp, err := http.ReadResponse(c.r, &http.Request{Method: http.MethodGet})
 	if err != nil {
-		return fmt.Errorf("raftfsm: dial %s: %w", address, err)
+		return false, fmt.Errorf("raftfsm: dial %s: %w", address, err)
 	}
 	// The body is empty after a 101 response. After any other response, the caller closes the
 	// connection.
@@ -259,14 +273,14 @@ func (l *Layer) sendUpgradeRequest(c *raftConn, address string, timeout time.Dur
 		err = l.member.CheckHandshake(c.peer, theirs)
 	}
 	if err != nil {
-		return fmt.Errorf("raftfsm: dial %s: %w", address, err)
+		return false, fmt.Errorf("raftfsm: dial %s: %w", address, err)
 	}
 	if resp.StatusCode != http.StatusSwitchingProtocols || resp.Header.Get("Upgrade") != upgradeProtocol {
 		reason, err := io.ReadAll(io.LimitReader(resp.Body, 512))
 		if err != nil {
 			reason = []byte("(" + err.Error() + ")")
 		}
-		return l.member.RejectionError(address, resp.StatusCode, strings.TrimSpace(string(reason)))
+		return false, l.member.RejectionError(address, resp.StatusCode, strings.TrimSpace(string(reason)))
 	}
-	return c.SetDeadline(time.Time{})
+	return resp.Header.Get(headerReceipts) == "1", c.SetDeadline(time.Time{})
 }

@@ -65,7 +65,7 @@ func serveLayer(t *testing.T, n fakeMember) (*Layer, string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	layer := NewLayer(ln.Addr().String(), n, network.Dial)
+	layer := NewLayer(ln.Addr().String(), n, network.Dial, testQueueDelay)
 	mux := http.NewServeMux()
 	mux.Handle("GET "+upgradePath, layer)
 	server := &http.Server{Handler: mux, ReadHeaderTimeout: time.Second, ReadTimeout: 2 * time.Second, WriteTimeout: 2 * time.Second}
@@ -84,7 +84,7 @@ func serveLayer(t *testing.T, n fakeMember) (*Layer, string) {
 
 func dialer(t *testing.T, cluster string) *Layer {
 	t.Helper()
-	l := NewLayer("127.0.0.1:1", fakeMember{cluster: cluster, id: serverID("a", uuidA)}, network.Dial)
+	l := NewLayer("127.0.0.1:1", fakeMember{cluster: cluster, id: serverID("a", uuidA)}, network.Dial, testQueueDelay)
 	t.Cleanup(func() { l.Close() })
 	return l
 }
@@ -117,7 +117,7 @@ func TestLayer_CarriesBytesBothWays(t *testing.T) {
 		time.Sleep(time.Hour)
 		f(out, in, "later request")
 		f(in, out, "later response")
-		if s, ok := in.(*raftConn); !ok || s.layer != server {
+		if s, ok := in.(*receiverConn); !ok || s.layer != server {
 			t.Errorf("accepted a %T", in)
 		}
 	})

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"strings"
 	"time"
@@ -50,8 +51,13 @@ func (l *Layer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		_ = c.Close() // the peer will dial again, so the error is not reported
 		return
 	}
+
+	accepted := net.Conn(c)
+	if r.Header.Get(headerReceipts) == "1" {
+		accepted = &receiverConn{raftConn: c}
+	}
 	select {
-	case l.acceptedConns <- c:
+	case l.acceptedConns <- accepted:
 	case <-l.done:
 		_ = c.Close() // the transport was closed during the handshake
 	}
@@ -65,7 +71,7 @@ func writeUpgradeResponse(c *raftConn, w *bufio.Writer, hs Handshake) error {
 	// Write errors can be ignored here, because the bufio.Writer returns its first error from
 	// Flush.
 	_, _ = io.WriteString(w, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: "+upgradeProtocol+"\r\n")
-	for _, h := range hs.headers() {
+	for _, h := range append(hs.headers(), [2]string{headerReceipts, "1"}) {
 		_, _ = fmt.Fprintf(w, "%s: %s\r\n", h[0], h[1])
 	}
 	_, _ = io.WriteString(w, "\r\n")
