@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
@@ -28,8 +29,8 @@ const (
 	// well below the 10 s after which OpenTelemetry SDKs drop an export.
 	RetryTimeout = 5 * time.Second
 
-	// AttemptTimeout bounds one attempt, so that an unresponsive leader does not use up
-	// the caller's deadline.
+	// AttemptTimeout bounds the time without progress in one attempt, so that an unresponsive leader
+	// does not use up the caller's deadline.
 	AttemptTimeout = 4 * time.Second
 
 	// ProbeTimeout bounds the duration of a call to Probe.
@@ -46,6 +47,7 @@ type Node interface {
 	IsLeader() bool
 	Leader() (id, address string)
 	Changed() <-chan struct{}
+	SlowReplicationAt() time.Time
 }
 
 // Forwarder tracks the leader and sends requests to it.
@@ -55,6 +57,7 @@ type Forwarder struct {
 	errMapper     rpcerr.Mapper
 	onForward     func()
 	leaderTracker *leaderTracker
+	workTime      time.Duration // see WithWorkTime
 }
 
 // New starts tracking the leader of node. onForward is called for each
@@ -129,6 +132,8 @@ func Attempt[Req, Res any](
 	remote func(context.Context, *peer.Clients, *Req) (*Res, error),
 ) (*Res, error) {
 	if f.raftNode.IsLeader() {
+		ctx, cancel := f.enforceStallLimit(ctx)
+		defer cancel()
 		return local(ctx, req)
 	}
 	v := f.Leader()
@@ -140,10 +145,20 @@ func Attempt[Req, Res any](
 		return nil, err
 	}
 	f.onForward()
-	// A deposed leader cannot commit, so stop waiting when the leader changes.
-	ctx, cancel := context.WithTimeout(ctx, AttemptTimeout)
+	ctx, cancel := f.LimitAttempt(ctx)
 	defer cancel()
-	defer context.AfterFunc(v.Changed, cancel)()
+
+	// A deposed leader cannot commit, so stop waiting when the leader changes. But a large request may
+	// itself have delayed the heartbeats, and so would its retry.
+	message, _ := any(req).(proto.Message)
+	mayCongest := proto.Size(message) >= minCongestingBytes
+	defer context.AfterFunc(v.Changed, func() {
+		if mayCongest {
+			f.waitUntilDeposed(ctx, v)
+		}
+		cancel()
+	})()
+
 	res, err := remote(api.WithHeader(ctx, f.forwardedHeader(ctx)), client, req)
 	if err != nil {
 		if d, _ := api.FromError(err); d.GetReason() == api.ReasonNotMember || d.GetReason() == api.ReasonNeedsTLS {
@@ -191,23 +206,35 @@ func (f *Forwarder) forwardedHeader(ctx context.Context) http.Header {
 
 // Retry calls try until it succeeds, fails permanently, or RetryTimeout has passed. A forwarded
 // request is tried once, because the forwarding member retries it.
+//
+// The context of try has the rest of the stall limit, which try must apply to its waits for other members.
 func Retry[Res any](ctx context.Context, f *Forwarder, forwarded bool, try func(context.Context) (Res, error)) (Res, error) {
-	until := time.Now().Add(RetryTimeout)
+	// End the attempts shortly before the client gives up, so that the client receives the
+	// cause of the failure.
+	shorten := func(d time.Duration) time.Duration { return d - min(d/10, time.Second) }
+
+	began := time.Now()
+	until := began.Add(RetryTimeout)
 	if limit, ok := progress.WaitLimit(ctx); ok {
-		// End the attempts shortly before the client gives up, so that the client receives the
-		// cause of the failure.
-		early := time.Now().Add(limit - min(limit/10, time.Second))
-		if early.Before(until) {
-			until = early
-		}
+		until = began.Add(min(RetryTimeout, shorten(limit)))
+	}
+	if deadline, ok := ctx.Deadline(); ok {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithDeadline(ctx, early)
+		ctx, cancel = context.WithTimeout(ctx, shorten(time.Until(deadline)))
 		defer cancel()
 	}
+	stallLimit, hasStallLimit := progress.StallLimit(ctx)
+	stallsAt := began.Add(shorten(stallLimit))
+
 	backoff := minBackoff
 	for {
+		tryCtx := ctx
+		if hasStallLimit {
+			tryCtx = progress.WithStallLimit(ctx, time.Until(stallsAt))
+		}
+
 		view := f.Leader()
-		res, err := try(ctx)
+		res, err := try(tryCtx)
 		if err == nil || forwarded || !rpcerr.Retryable(err) || !time.Now().Add(backoff).Before(until) {
 			return res, err
 		}
@@ -227,6 +254,9 @@ func Retry[Res any](ctx context.Context, f *Forwarder, forwarded bool, try func(
 		timer.Stop()
 		if ctx.Err() != nil {
 			return res, errors.Join(err, ctx.Err())
+		}
+		if hasStallLimit && !time.Now().Before(stallsAt) {
+			return res, errors.Join(err, context.DeadlineExceeded)
 		}
 		backoff = min(2*backoff, maxBackoff)
 	}

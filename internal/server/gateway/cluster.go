@@ -313,7 +313,7 @@ func (t writeTransport) RoundTrip(r *http.Request) (res *http.Response, err erro
 			}
 		}
 
-		res, err = t.client.Do(out)
+		res, err = sendWrite(t.client, out)
 		if err != nil || res.StatusCode == http.StatusServiceUnavailable {
 			c.avoid(m)
 		}

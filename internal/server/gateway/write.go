@@ -16,16 +16,18 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/attempt"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 	"github.com/distributed-median-tracker/dmt/internal/server/admission"
 	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
 	"github.com/distributed-median-tracker/dmt/internal/server/resend"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
-// writeTimeout ends a write to a member that hangs. A member responds within ten seconds even during an
-// election or an overload.
+// writeTimeout ends a write to a member that reports no progress. A member of version 0.7.0 sends no reports, but
+// responds within ten seconds even during an election or an overload.
 const writeTimeout = 15 * time.Second
 
 // reportTimeout bounds the report of a rejected write. A longer time delays the sender's error while
@@ -52,6 +54,15 @@ func (g *Clusters) writeError(err error) *connect.Error {
 		"cluster %s, which receives this gateway's writes, is unavailable: %v", name, err)
 }
 
+// sendWrite sends a write to one member, and waits for as long as that reports progress.
+func sendWrite(client attempt.HTTPClient, r *http.Request) (*http.Response, error) {
+	limit, ok := progress.StallLimit(r.Context())
+	if !ok || limit > writeTimeout {
+		limit = writeTimeout
+	}
+	return attempt.Do(client, r, attempt.Options{Kind: attempt.Upload, Limit: limit})
+}
+
 // forwardRPC repeats an RPC in the cluster that receives the writes.
 func forwardRPC[Q, R any](
 	ctx context.Context,
@@ -62,9 +73,6 @@ func forwardRPC[Q, R any](
 	if g.writeTo == nil {
 		return nil, api.NoWritesError(connect.CodeUnavailable)
 	}
-
-	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
-	defer cancel()
 
 	ctx = resend.NewContext(ctx, admission.ReceivedBody(ctx))
 	res, err := method(g.writer, ctx, req)
@@ -121,12 +129,9 @@ func (g *Clusters) WriteHandler(
 			return io.NopCloser(bytes.NewReader(body))
 		}
 
-		ctx, cancel := context.WithTimeout(r.Context(), writeTimeout)
-		defer cancel()
-
 		began := time.Now()
 		observeOutcome := func(err error) {
-			protocol := route.FromContext(ctx).Protocol
+			protocol := route.FromContext(r.Context()).Protocol
 			observe(r.Context(), protocol, false, time.Since(began), err)
 		}
 
@@ -139,7 +144,10 @@ func (g *Clusters) WriteHandler(
 					return newBody(), nil
 				}
 			},
-			Transport: writeTransport{g.writeTo, credentialTransport{g.transport}},
+			Transport: roundTripFunc(func(out *http.Request) (*http.Response, error) {
+				// The proxy's own context would pass the member's progress reports on to the sender.
+				return writeTransport{g.writeTo, credentialTransport{g.transport}}.RoundTrip(out.WithContext(r.Context()))
+			}),
 			ModifyResponse: func(res *http.Response) error {
 				var err error
 				if res.StatusCode >= http.StatusMultipleChoices {
@@ -155,9 +163,13 @@ func (g *Clusters) WriteHandler(
 			},
 			ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		}
-		proxy.ServeHTTP(w, r.WithContext(ctx))
+		proxy.ServeHTTP(w, r)
 	})
 }
+
+type roundTripFunc func(*http.Request) (*http.Response, error)
+
+func (f roundTripFunc) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
 // ReportRejectedBodies tells the cluster of each request of OTLP or remote write whose body next
 // rejects for good. Only the cluster can check the sender's token, and warn of the loss in queries.

@@ -66,6 +66,9 @@ func (in *Ingester) submitRequest(ctx context.Context, req *dmtv1.IngestRequest,
 	case forwarded:
 		return nil, rpcerr.ErrNotLeader
 	}
+
+	ctx, cancel := in.forwarder.LimitAttempt(ctx)
+	defer cancel()
 	return target.ingest(ctx, req)
 }
 

@@ -60,7 +60,6 @@ type sendGroupFunc func(context.Context, []*dmtv1.IngestRequest) []requestResult
 type queuedRequests struct {
 	reqs        []*dmtv1.IngestRequest
 	sizeBytes   int // estimated size of all requests in reqs
-	queuedAt    time.Time
 	isAnonymous bool
 	received    resend.Body
 	callerDone  <-chan struct{}      // closed when the caller stops waiting
@@ -93,18 +92,16 @@ func (c *coalescer) close() {
 	c.callGoroutines.Wait()
 }
 
-// ingest makes one attempt to ingest a request, within forward.AttemptTimeout. A small request is
+// ingest makes one attempt to ingest a request, until ctx ends. A small request is
 // sent in a group with concurrent requests. If another request may have made the group fail, this
 // request is sent again alone.
 func (c *coalescer) ingest(ctx context.Context, req *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
-	began, reqs := time.Now(), []*dmtv1.IngestRequest{req}
+	reqs := []*dmtv1.IngestRequest{req}
 	if size := estimateRequestBytes(req); size < maxCoalescedBytes {
-		if got := c.enqueueAndWait(ctx, &queuedRequests{reqs: reqs, sizeBytes: size, queuedAt: began})[0]; !got.retryWithoutCoalescing {
+		if got := c.enqueueAndWait(ctx, &queuedRequests{reqs: reqs, sizeBytes: size})[0]; !got.retryWithoutCoalescing {
 			return got.response, got.err
 		}
 	}
-	ctx, cancel := context.WithDeadline(ctx, began.Add(forward.AttemptTimeout))
-	defer cancel()
 	got := c.send(ctx, reqs)[0]
 	return got.response, got.err
 }
@@ -112,7 +109,7 @@ func (c *coalescer) ingest(ctx context.Context, req *dmtv1.IngestRequest) (*dmtv
 // ingestGroup queues several requests that a follower has forwarded together, and returns their
 // results. It does not retry them.
 func (c *coalescer) ingestGroup(ctx context.Context, reqs []*dmtv1.IngestRequest) []requestResult {
-	w := &queuedRequests{reqs: reqs, queuedAt: time.Now()}
+	w := &queuedRequests{reqs: reqs}
 	for _, r := range reqs {
 		w.sizeBytes += estimateRequestBytes(r)
 	}
@@ -219,8 +216,7 @@ func (c *coalescer) dequeueRequestsToSend() (group []*queuedRequests) {
 
 // sendGroup sends a group and distributes the results to its waiting callers.
 func (c *coalescer) sendGroup(group []*queuedRequests) {
-	// The timeout started when the group's oldest request was queued.
-	ctx, cancel := context.WithDeadline(c.ctx, group[0].queuedAt.Add(forward.AttemptTimeout))
+	ctx, cancel := context.WithCancel(c.ctx)
 	defer cancel()
 	ended := make(chan struct{})
 	var watch sync.WaitGroup

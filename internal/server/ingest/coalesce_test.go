@@ -188,7 +188,9 @@ func TestCoalescer_QueueTimeCountsAgainstTheTimeout(t *testing.T) {
 		c := newCoalescer(l.send, 0)
 		defer c.close()
 		began := time.Now()
-		for i, err := range sendBurst(t.Context(), t, c, 100) {
+		ctx, cancel := context.WithTimeout(t.Context(), forward.AttemptTimeout)
+		defer cancel()
+		for i, err := range sendBurst(ctx, t, c, 100) {
 			if !errors.Is(err, context.DeadlineExceeded) {
 				t.Errorf("request %d: %v", i+1, err)
 			}

@@ -63,6 +63,9 @@ func (in *Ingester) IngestForwardedBatches(ctx context.Context, req *dmtv1.PeerI
 	if !in.raftNode.IsLeader() {
 		return nil, in.errMapper.Map(rpcerr.ErrNotLeader)
 	}
+
+	ctx, cancel := in.forwarder.LimitAttempt(ctx)
+	defer cancel()
 	res := &dmtv1.PeerIngestResponse{}
 	for _, result := range in.commitCoalescer.ingestGroup(ctx, reqs) {
 		res.Answers = append(res.Answers, in.resultToProto(result))

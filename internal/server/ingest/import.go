@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"connectrpc.com/connect"
 
@@ -26,6 +27,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
+
+// importWorkTime is how long the leader may work on a slice. An abandoned attempt wastes its work and loses its
+// counts, but a longer time leaves a stuck leader later.
+const importWorkTime = 40 * time.Second
 
 // Importer serves "dmt import"; see internal/ingest/replay/DESIGN.md. It is safe for concurrent use.
 type Importer struct {
@@ -64,7 +69,7 @@ func (im *Importer) Import(ctx context.Context, req *dmtv1.ImportRequest) (*dmtv
 		req.Token = c.Name
 	}
 
-	res, err := forward.AtLeader(ctx, im.in.forwarder, req, im.importAtLeader, dmtv1connect.TrackerClient.Import)
+	res, err := forward.AtLeader(ctx, im.in.forwarder.WithWorkTime(importWorkTime), req, im.importAtLeader, dmtv1connect.TrackerClient.Import)
 	return res, refuseOldLeader(err)
 }
 

@@ -169,6 +169,8 @@ func (in *Ingester) IngestForwardedPoints(ctx context.Context, req *dmtv1.PeerEx
 	req.Encoding, req.Body = "", payload.Body
 	admission.ShrinkToDecoded(ctx, len(payload.Body), 0)
 
+	ctx, cancel := in.forwarder.LimitAttempt(ctx)
+	defer cancel()
 	res, err := in.commitPayload(ctx, req)
 	if err != nil {
 		return nil, in.errMapper.Map(err)

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/api/attempt"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/server/peer"
@@ -86,7 +87,7 @@ func Follow(t *testing.T, leader dmtv1connect.TrackerHandler) (*Follower, *forwa
 		t.Fatal(err)
 	}
 	_, handler := dmtv1connect.NewTrackerHandler(leader)
-	srv := &httptest.Server{Listener: l, Config: &http.Server{Handler: handler}}
+	srv := &httptest.Server{Listener: l, Config: &http.Server{Handler: attempt.Wrap(handler)}}
 	srv.Start()
 	t.Cleanup(srv.Close)
 	pool := peer.NewPool(discardLogger, network.Dial)
@@ -110,6 +111,9 @@ func (*Follower) ID() string { return "follower" }
 
 // Address implements forward.Node.
 func (*Follower) Address() string { return "127.0.0.1:1" }
+
+// SlowReplicationAt implements forward.Node.
+func (*Follower) SlowReplicationAt() time.Time { return time.Time{} }
 
 // IsLeader implements forward.Node.
 func (*Follower) IsLeader() bool { return false }

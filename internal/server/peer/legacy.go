@@ -32,7 +32,7 @@ func (c memberRouteHTTPClient) Do(r *http.Request) (*http.Response, error) {
 			r.URL.Path = strings.TrimPrefix(r.URL.Path, api.MemberPrefix)
 		}
 	}
-	return c.pool.httpClient.Do(r)
+	return reportingClient(c).Do(r)
 }
 
 // hasMemberRoutes reports whether the member that r is addressed to serves the paths under

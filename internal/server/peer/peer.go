@@ -36,8 +36,9 @@ type Pool struct {
 	localNodeAttached chan struct{} // closed by Attach
 	localNode         *raftfsm.Node
 
-	mu               sync.Mutex // guards clientsByAddress
+	mu               sync.Mutex // guards the fields below
 	clientsByAddress map[string]*Clients
+	slowCallAt       time.Time
 }
 
 // Clients holds the RPC clients of one member.
@@ -54,10 +55,9 @@ const maxCachedAddresses = 256
 // NewPool returns a pool that opens connections with dial.
 func NewPool(log *slog.Logger, dial func(ctx context.Context, address string) (net.Conn, error)) *Pool {
 	transport := &http.Transport{
-		DialContext:           func(ctx context.Context, _, address string) (net.Conn, error) { return dial(ctx, address) },
-		MaxIdleConnsPerHost:   128, // keeps connections open for concurrent forwarded requests
-		IdleConnTimeout:       time.Minute,
-		ResponseHeaderTimeout: 30 * time.Second,
+		DialContext:         func(ctx context.Context, _, address string) (net.Conn, error) { return dial(ctx, address) },
+		MaxIdleConnsPerHost: 128, // keeps connections open for concurrent forwarded requests
+		IdleConnTimeout:     time.Minute,
 		// This concerns only responses, which are small or hold sketches that hardly compress.
 		DisableCompression: true,
 	}
@@ -94,7 +94,7 @@ func (p *Pool) Clients(address string) (*Clients, error) {
 		readLimit := connect.WithReadMaxBytes(api.MaxRequestBytes)
 		c = &Clients{
 			Tracker: resend.NewTrackerClient(memberRouteHTTPClient{p}, "http://"+address+api.MemberPrefix, readLimit),
-			Peer:    dmtv1connect.NewPeerClient(resend.Client{Next: p.httpClient}, "http://"+address, connect.WithReadMaxBytes(api.MaxResponseBytes)),
+			Peer:    dmtv1connect.NewPeerClient(resend.Client{Next: reportingClient{p}}, "http://"+address, connect.WithReadMaxBytes(api.MaxResponseBytes)),
 		}
 		p.clientsByAddress[address] = c
 	}
