@@ -45,6 +45,13 @@ type transportAdapter struct{ *Node }
 
 func (m transportAdapter) LocalID() raft.ServerID { return m.localID }
 
+func (m transportAdapter) Term() uint64 {
+	if !m.raftStarted.Load() {
+		return 0
+	}
+	return m.raft.CurrentTerm()
+}
+
 func (m transportAdapter) PeerAddress(id raft.ServerID, configured raft.ServerAddress) raft.ServerAddress {
 	return m.addresses.resolve(id, configured)
 }

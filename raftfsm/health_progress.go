@@ -163,8 +163,11 @@ func (n *Node) checkLeaderProgress() {
 		}
 	}
 
+	// After a failed append, a follower looks cut off until the whole retry has arrived.
+	isTransferring := time.Since(n.SlowReplicationAt()) < progressCheckInterval
+
 	quorum := len(n.voters())/2 + 1
-	stalledFor := n.stall.record(progressSample{term, applied}, idle < quorum)
+	stalledFor := n.stall.record(progressSample{term, applied}, idle < quorum || isTransferring)
 	couldDoBetter := cutOff >= quorum || ahead >= quorum && stalledFor >= applyStallLimit
 	if couldDoBetter && n.stall.tryYield(yieldElectionTimeouts*n.raft.ReloadableConfig().ElectionTimeout) {
 		n.log.Warn("leader makes no progress, and yields", "for", stalledFor, "applied_index", applied, "followers_cut_off", cutOff)

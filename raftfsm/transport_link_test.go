@@ -210,13 +210,19 @@ func TestLink_LongRoundTripIsAnAlarm(t *testing.T) {
 
 func TestLink_SlowCommitShowsProgress(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		c := newCluster(t, 3, nil)
+		c := newCluster(t, 3, func(o *Options) { o.TimeoutScale = 1 })
 		c.startAll()
 		leader, followers := c.leader().running(), c.followers()
 		c.links.mu.Lock()
 		c.links.rate = map[string]int{followers[0].addr: 16_000, followers[1].addr: 8_000}
 		c.links.mu.Unlock()
 
+		// The first appends fail, which must not make the leader yield during their retry.
+		time.AfterFunc(time.Second, func() {
+			for _, s := range leader.otherVoters() {
+				leader.disconnect(s.ID)
+			}
+		})
 		time.AfterFunc(commitStallLimit+3*time.Second, func() {
 			if age := time.Since(leader.SlowReplicationAt()); age > time.Second {
 				t.Errorf("SlowReplicationAt is %v ago during the transfer, want just now", age)

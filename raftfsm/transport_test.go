@@ -327,3 +327,5 @@ func TestTransportMember_ValidID(t *testing.T) {
 		}
 	}
 }
+
+func (anyMember) Term() uint64 { return 0 }

@@ -15,6 +15,7 @@ import (
 const (
 	chunkBytes  = 2 << 10
 	receiptByte = 0xc1 // begins no MessagePack value, and thus no response
+	appendByte  = 0    // begins an AppendEntries request
 
 	// The send window stays between these numbers of chunks. A larger minimum delays heartbeats on the narrowest
 	// link, and a smaller maximum slows down a fast link with a long round trip.
@@ -110,6 +111,7 @@ type senderConn struct {
 	changed sync.Cond
 	window  sendWindow // readReceipts runs while it has chunks in flight
 	began   time.Time  // of the current request
+	term    uint64     // in which the current request began, or 0 unless it is an append
 	err     error      // of readReceipts
 }
 
@@ -122,7 +124,7 @@ func newSenderConn(conn *raftConn, roundTrip time.Duration) *senderConn {
 func (c *senderConn) Write(p []byte) (written int, err error) {
 	for written < len(p) && err == nil {
 		var n int
-		if n, err = c.reserveWindow(len(p) - written); err == nil {
+		if n, err = c.reserveWindow(p[written:]); err == nil {
 			n, err = c.Conn.Write(p[written : written+n])
 			written += n
 		}
@@ -130,8 +132,8 @@ func (c *senderConn) Write(p []byte) (written int, err error) {
 	return written, err
 }
 
-// reserveWindow waits for room in the window, and returns how many of the wanted bytes may be sent.
-func (c *senderConn) reserveWindow(wantedBytes int) (int, error) {
+// reserveWindow waits for room in the window, and returns how many bytes of p may be sent.
+func (c *senderConn) reserveWindow(p []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -146,8 +148,12 @@ func (c *senderConn) reserveWindow(wantedBytes int) (int, error) {
 	now := time.Now()
 	if c.requestBytesSent == 0 {
 		c.began = now
+		c.term = 0
+		if p[0] == appendByte {
+			c.term = c.layer.member.Term()
+		}
 	}
-	n := min(wantedBytes, (w.sizeChunks-len(w.inFlight))*chunkBytes)
+	n := min(len(p), (w.sizeChunks-len(w.inFlight))*chunkBytes)
 	chunks := (int(c.requestBytesSent%chunkBytes) + n) / chunkBytes
 	c.requestBytesSent += int64(n)
 
@@ -174,7 +180,10 @@ func (c *senderConn) extendDeadline() error {
 	return c.Conn.SetDeadline(c.deadlineFor(c.requestBytesSent))
 }
 
-var errEarlyResponse = errors.New("raftfsm: the peer responded before it had read the request")
+var (
+	errEarlyResponse = errors.New("raftfsm: the peer responded before it had read the request")
+	errTermEnded     = errors.New("raftfsm: AppendEntries request abandoned: its term has ended")
+)
 
 // readReceipts runs until no chunk is in flight, or the connection fails.
 func (c *senderConn) readReceipts() {
@@ -190,6 +199,10 @@ func (c *senderConn) readReceipts() {
 		}
 
 		c.mu.Lock()
+		if c.term != 0 && c.term != c.layer.member.Term() {
+			// The entries would be rejected, and compete with those of the next leader. A snapshot stays useful.
+			err = errTermEnded
+		}
 		if err == nil {
 			for range n {
 				c.window.confirmChunk(c.layer.queueDelay)

@@ -59,7 +59,8 @@ func (l *testLink) Write(p []byte) (int, error) {
 
 		l.lastQueued = max(0, time.Until(l.freeAt)) + l.rate.TimeFor(int64(len(packet))) + 1
 		l.freeAt = time.Now().Add(l.lastQueued)
-		if delay := l.lastQueued + testRoundTrip; l.cutAt.IsZero() || l.freeAt.Before(l.cutAt) {
+		delay := l.lastQueued + testRoundTrip
+		if l.cutAt.IsZero() || l.freeAt.Before(l.cutAt) {
 			l.packets.Go(func() {
 				time.Sleep(delay)
 				l.Conn.Write(packet)
@@ -124,6 +125,7 @@ func TestReceipts_AppendFillsANarrowLinkButNotItsQueue(t *testing.T) {
 
 func TestReceipts_SnapshotCrossesANarrowLink(t *testing.T) {
 	withLink(t, progress.MinMemberRate, func(t *testing.T, l *testLink) {
+		time.Sleep(time.Hour - time.Second) // the term ends during the transfer
 		req := &raft.InstallSnapshotRequest{Size: 1 << 20}
 		var resp raft.InstallSnapshotResponse
 		if err := l.router.InstallSnapshot("b@2", l.address, req, &resp, bytes.NewReader(make([]byte, req.Size))); err != nil || !resp.Success {
@@ -158,6 +160,15 @@ func TestReceipts_CutEndsTheRequest(t *testing.T) {
 		l.cutAt = time.Now().Add(3 * time.Second)
 		if took, err := l.appendEntry(2 << 20); err == nil || took.Round(time.Second) != 8*time.Second {
 			t.Errorf("append = %v after %v, want a timeout 5s after the cut at 3s", err, took)
+		}
+	})
+}
+
+func TestReceipts_AppendEndsWithItsTerm(t *testing.T) {
+	withLink(t, progress.MinMemberRate, func(t *testing.T, l *testLink) {
+		time.Sleep(time.Hour - time.Second)
+		if took, err := l.appendEntry(1 << 20); err == nil || took.Round(time.Second) != time.Second {
+			t.Errorf("append = %v after %v, want an error after 1s", err, took)
 		}
 	})
 }

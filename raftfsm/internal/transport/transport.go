@@ -71,6 +71,8 @@ type Member interface {
 	ClusterID() string
 	// LocalID returns the ID of this member.
 	LocalID() raft.ServerID
+	// Term returns the member's current Raft term.
+	Term() uint64
 	// PeerAddress returns the address of a peer: the configured one, unless it has moved.
 	PeerAddress(id raft.ServerID, configured raft.ServerAddress) raft.ServerAddress
 	// ValidID reports whether id is well-formed.

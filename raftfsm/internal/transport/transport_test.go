@@ -39,6 +39,9 @@ func (f fakeMember) LocalID() raft.ServerID                                     
 func (f fakeMember) PeerAddress(_ raft.ServerID, a raft.ServerAddress) raft.ServerAddress { return a }
 func (f fakeMember) ValidID(id raft.ServerID) bool                                        { return strings.Contains(string(id), "@") }
 
+// Term changes with each hour of fake time.
+func (f fakeMember) Term() uint64 { return uint64(time.Now().UTC().Hour() + 1) }
+
 func (f fakeMember) Handshake(uint64) Handshake { return f.handshake }
 func (f fakeMember) CheckHandshake(_ raft.ServerID, hs Handshake) error {
 	if !reflect.DeepEqual(hs, f.handshake) {
