@@ -137,6 +137,11 @@ func TestDo_StallsOnlyWithoutProgress(t *testing.T) {
 	f("slow read", Wrap(slow), Call, small, succeeds)
 	f("large upload", Wrap(slow), Upload, large, succeeds)
 	f("large response", Wrap(largeResponse), Call, small, succeeds)
+	f("handler hangs", Wrap(working(time.Hour)), Call, small, maxWork+maxEarnedPause)
+	f("long read with a deadline", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		r.Header.Set("Connect-Timeout-Ms", "3600000")
+		Wrap(working(2*maxWork)).ServeHTTP(w, r)
+	}), Call, small, succeeds)
 	f("frozen", http.HandlerFunc(frozen), Call, small, testLimit)
 	f("upload into buffers", http.HandlerFunc(frozen), Upload, large, testLimit)
 	f("body does not arrive", Wrap(http.HandlerFunc(frozen)), Call, small, testLimit)

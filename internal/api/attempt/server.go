@@ -16,6 +16,10 @@ import (
 // minReportInterval bounds the work that a client can cause with a tiny stall limit.
 const minReportInterval = 20 * time.Millisecond
 
+// maxWork is how long a request without a deadline counts as progressing after it has arrived. A handler that hangs,
+// for example on a disk, cannot be told from one that works. A shorter time restarts more slow queries.
+const maxWork = 5 * time.Minute
+
 // Wrap reports the progress of the requests that ask for it, and answers probes. It must precede all middleware
 // that inspects responses.
 //
@@ -45,12 +49,7 @@ func Wrap(next http.Handler) http.Handler {
 			return
 		}
 
-		response := &reportingWriter{
-			ResponseWriter: w,
-			header:         w.Header().Clone(),
-			body:           requestBody{ReadCloser: r.Body, began: time.Now(), limit: limit, isComplete: r.ContentLength == 0},
-			stopReports:    func() {},
-		}
+		response := &reportingWriter{ResponseWriter: w, header: w.Header().Clone(), body: newRequestBody(r, limit), stopReports: func() {}}
 		clear(w.Header()) // each report would repeat these headers
 		defer response.begin()
 
@@ -64,7 +63,7 @@ func Wrap(next http.Handler) http.Handler {
 		}
 
 		r = r.WithContext(progress.WithStallLimit(r.Context(), limit))
-		r.Body = &response.body
+		r.Body = response.body
 		next.ServeHTTP(response, r)
 	})
 }
@@ -72,13 +71,23 @@ func Wrap(next http.Handler) http.Handler {
 // requestBody records the arrival of a request's body.
 type requestBody struct {
 	io.ReadCloser
-	began time.Time
-	limit time.Duration
+	began       time.Time
+	limit       time.Duration
+	hasDeadline bool
 
 	mu         sync.Mutex // guards the fields below
 	sizeBytes  int64
 	lastReadAt time.Time
 	isComplete bool
+}
+
+func newRequestBody(r *http.Request, limit time.Duration) *requestBody {
+	b := &requestBody{ReadCloser: r.Body, began: time.Now(), limit: limit, hasDeadline: r.Header.Get("Connect-Timeout-Ms") != ""}
+	if r.ContentLength == 0 {
+		b.isComplete = true
+		b.lastReadAt = b.began
+	}
+	return b
 }
 
 func (b *requestBody) Read(p []byte) (int, error) {
@@ -96,12 +105,15 @@ func (b *requestBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// isProgressing reports whether the body is complete or still arriving. It allows for a pause, because one lost
-// packet holds back all later ones.
+// isProgressing reports whether the request is being served or still arriving. It allows for a pause, because one
+// lost packet holds back all later ones.
 func (b *requestBody) isProgressing() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.isComplete || time.Since(b.lastReadAt) < b.limit
+	if b.isComplete {
+		return b.hasDeadline || time.Since(b.lastReadAt) < maxWork
+	}
+	return time.Since(b.lastReadAt) < b.limit
 }
 
 // rate returns the average speed of the body, or 0 once it is complete.
@@ -119,7 +131,7 @@ func (b *requestBody) rate() progress.Rate {
 type reportingWriter struct {
 	http.ResponseWriter
 	header      http.Header // nil once the response has begun
-	body        requestBody
+	body        *requestBody
 	stopReports func()
 }
 
