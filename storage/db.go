@@ -57,10 +57,11 @@ type DB struct {
 	totalsPolicy         totalsPolicy
 	totalsBuilderTxCount atomic.Int64 // number of transactions that the totals builder has started
 
-	holdsLayout        bool  // see Options.HoldUpgrade
-	archiveMemoryBytes int64 // see Options.ArchiveMemoryBytes
-	archivePolicy      archivePolicy
-	lastArchiveSearch  archiveSchedule // belongs to the background goroutine
+	holdsLayout         bool  // see Options.HoldUpgrade
+	archiveMemoryBytes  int64 // see Options.ArchiveMemoryBytes
+	hasUntimedConsumers bool
+	archivePolicy       archivePolicy
+	lastArchiveSearch   archiveSchedule // belongs to the background goroutine
 
 	health             *healthMonitor // nil without Options.OnHealthChange
 	unlockUnloadedFile func() error   // releases the lock on the state file while file is nil

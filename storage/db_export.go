@@ -2,7 +2,6 @@ package storage
 
 import (
 	"context"
-	"errors"
 	"math"
 	"time"
 
@@ -15,7 +14,7 @@ import (
 // row per metric, node and bucket of the finest retained tier, sorted by metric, time and node. A row with
 // coarse values has their bucket width; see Coarse.
 //
-// It returns the same errors as Query. If onPart is too slow, or BoundExports aborts the export, it
+// It returns the same errors as Query. If onPart blocks for 30 s, or BoundExports aborts the export, it
 // returns ErrSlowReader once onPart returns. onPart owns the rows, and must not read from the DB.
 func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) error) (index uint64, err error) {
 	if err := checkExportWindow(q); err != nil {
@@ -26,25 +25,17 @@ func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) e
 	limits := db.queryLimits.withoutRowLimit()
 	limits.maxLabelSets = math.MaxInt // an export has one cursor at a time, and the resident metrics are in memory anyway
 
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-
-	err = streamParts(ctx, &db.stopSignal, onPart, func(ctx context.Context, send sendFunc[[]Row]) error {
+	err = streamParts(ctx, db, onPart, func(ctx context.Context, s *partStream[[]Row]) error {
 		return db.withPlanner(ctx, queryRequest{query: q}, limits, func(p *planner) error {
-			reader := &exportReader{pin: p.file.Pin(p.tx), cancel: cancel}
-			defer reader.pin.Release()
-			db.exportReaders.add(reader)
-			defer db.exportReaders.remove(reader)
+			release := s.pin(p.view, 0, pinnedExportError{})
+			defer release()
 
-			e := &sketchExporter{rowMerger: newRowMerger(p.scanner), send: send, lastSentAt: time.Now()}
+			e := &sketchExporter{rowMerger: newRowMerger(p.scanner), send: s.send, lastSentAt: time.Now()}
 			defer accpool.Put(e.acc)
 			index = p.index
 			return e.run(p)
 		})
 	})
-	if cause := context.Cause(ctx); err != nil && errors.Is(cause, ErrSlowReader) {
-		err = cause
-	}
 	return index, err
 }
 

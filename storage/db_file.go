@@ -131,7 +131,8 @@ func (db *DB) Stream(ctx context.Context, w io.Writer) (n int64, err error) {
 
 // OpenStream returns a reader for a snapshot of the state file, with its FlushedState and its size
 // in bytes. The caller must close the reader. Read returns ErrClosed after the DB is closed, ctx's
-// error after ctx is done, and ErrSlow after 30 s without progress or when BoundStreams aborts it.
+// error after ctx is done, and ErrSlow after 30 s without a Read or when BoundStreams aborts it.
+// An empty Read, which may come from another goroutine, thus keeps the snapshot open.
 func (db *DB) OpenStream(ctx context.Context) (io.ReadCloser, FlushedState, int64, error) {
 	file, err := db.acquireFile()
 	if err != nil {
@@ -157,8 +158,8 @@ func (db *DB) BoundStreams(most int64) {
 	}
 }
 
-// BoundExports is BoundStreams for calls of Sketches. It spares those that began during a snapshot reader
-// that is still open.
+// BoundExports is BoundStreams for calls of Sketches, and for streamed queries older than 30 s. It spares
+// those that began during a snapshot reader that is still open.
 func (db *DB) BoundExports(most int64) {
 	for _, e := range db.exportReaders.list() {
 		e.abortIfHolding(most, db.log)

@@ -57,6 +57,9 @@ type Options struct {
 	// ArchiveMemoryBytes limits the memory for past label sets in one list of metrics, and in one delete,
 	// quarantine or release; see CheckRemovalSize. Zero or less means no limit.
 	ArchiveMemoryBytes int64
+	// UntimedConsumers lets the callbacks of Sketches and of streamed queries block for longer than 30 s. It is for an
+	// owner that ends stalled consumers itself, and calls BoundExports.
+	UntimedConsumers bool
 }
 
 const (
@@ -147,7 +150,8 @@ func newDBWithoutFile(path string, o Options, open boltfile.OpenFunc) *DB {
 		onFlush: o.OnFlush, onFatal: o.OnFatal, isDiskLow: o.DiskLow, isDiskFull: o.DiskFull,
 		maintenanceRowsPerTx: defaultRowsPerTx, totalsPolicy: defaultTotalsPolicy,
 		archivePolicy: defaultArchivePolicy, holdsLayout: o.HoldUpgrade, archiveMemoryBytes: o.ArchiveMemoryBytes,
-		queryBatching: defaultQueryBatching, queryLimits: defaultQueryLimits, dayMergePolicy: defaultDayMergePolicy,
+		hasUntimedConsumers: o.UntimedConsumers,
+		queryBatching:       defaultQueryBatching, queryLimits: defaultQueryLimits, dayMergePolicy: defaultDayMergePolicy,
 		writeLock: make(chan struct{}, 1), flushRequests: make(chan struct{}, 1),
 		stopSignal: stopSignal{stopped: make(chan struct{})}, stopFlushLoop: make(chan struct{}),
 	}

@@ -155,15 +155,19 @@ func (db *DB) QueryNumbers(ctx context.Context, q WindowsQuery, n evaluate.Numbe
 // have the metadata. All parts come from one snapshot.
 //
 // Memory is bounded by one part, so a response by node may be larger than Query allows. If onPart
-// is too slow, the snapshot is released, and QueryStream returns ErrSlowReader once onPart returns.
-// A slow onPart blocks neither Close nor writers.
+// blocks for 30 s, or BoundExports aborts the query, the snapshot is released, and QueryStream returns
+// ErrSlowReader once onPart returns. A slow onPart blocks neither Close nor writers.
 //
 // For a query by node, onPart must not read from the DB. A flush that maps the file again waits for the
 // open snapshot, and makes new ones wait.
 func (db *DB) QueryStream(ctx context.Context, q window.Query, onPart func(window.Answer) error) error {
 	if q.ByNode {
-		return streamParts(ctx, &db.stopSignal, onPart, func(ctx context.Context, send sendFunc[window.Answer]) error {
-			_, err := db.runQuery(ctx, queryRequest{query: q}, func(r *queryRun) error { return r.streamByNode(db.queryBatching, send) })
+		return streamParts(ctx, db, onPart, func(ctx context.Context, s *partStream[window.Answer]) error {
+			_, err := db.runQuery(ctx, queryRequest{query: q}, func(r *queryRun) error {
+				release := s.pin(r.scanner.view, partTimeout, ErrSlowReader)
+				defer release()
+				return r.streamByNode(db.queryBatching, s.send)
+			})
 			return err
 		})
 	}
@@ -198,8 +202,12 @@ func (db *DB) QueryPartials(ctx context.Context, q WindowsQuery, o federation.Op
 		return onPart(federation.Part{Head: &federation.Head{ExpiredBefore: before}, End: &federation.End{}})
 	}
 
-	err = streamParts(ctx, &db.stopSignal, onPart, func(ctx context.Context, send sendFunc[federation.Part]) error {
-		_, err := db.runQuery(ctx, req, func(r *queryRun) error { return r.sendPartials(db.queryBatching, send) })
+	err = streamParts(ctx, db, onPart, func(ctx context.Context, s *partStream[federation.Part]) error {
+		_, err := db.runQuery(ctx, req, func(r *queryRun) error {
+			release := s.pin(r.scanner.view, partTimeout, ErrSlowReader)
+			defer release()
+			return r.sendPartials(db.queryBatching, s.send)
+		})
 		return err
 	})
 	if !errors.Is(err, window.ErrUnknownMetric) {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"math"
 	"slices"
-	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
@@ -48,7 +47,7 @@ func (r *queryRun) sendPartials(batching queryBatching, send sendFunc[federation
 			part.Partials, part.Gaps = nil, list
 		}
 		head = nil
-		return send(part, time.Duration(len(list))*waitPerSketch)
+		return send(part)
 	})
 	end := new(federation.End)
 	switch presence := newPresenceRun(r); {
@@ -60,7 +59,7 @@ func (r *queryRun) sendPartials(batching queryBatching, send sendFunc[federation
 	case r.plan.numbers != nil:
 		err = r.addUpPartials(batching)
 	case r.plan.query.ByNode:
-		err = r.streamByNode(batching, func(a window.Answer, _ time.Duration) error {
+		err = r.streamByNode(batching, func(a window.Answer) error {
 			if head != nil {
 				head.RowsMerged = a.BucketsMerged
 			}
@@ -80,7 +79,7 @@ func (r *queryRun) sendPartials(batching queryBatching, send sendFunc[federation
 		return err
 	}
 	end.Warnings, end.Absence = r.warnings, r.absence
-	return send(federation.Part{Head: head, End: end}, 0)
+	return send(federation.Part{Head: head, End: end})
 }
 
 // addUpPartials is the loop of QueryNumbers, with the nodes in the order of their IDs.

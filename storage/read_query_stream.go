@@ -1,27 +1,16 @@
 package storage
 
 import (
-	"context"
 	"slices"
-	"sync"
-	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-const (
-	// maxStreamedEstimates limits the number of results times the estimates per result in a
-	// streamed response. It allows 10,000 nodes with 838 estimates each, and bounds time rather
-	// than memory.
-	maxStreamedEstimates = 1 << 23
-
-	// A streamed query keeps its snapshot open, so it limits how long it waits for the consumer.
-	// The limit is initialWaitBudget in total, plus waitPerEstimate for each estimate delivered.
-	// The consumer must thus read about 2 MB/s.
-	initialWaitBudget = 30 * time.Second
-	waitPerEstimate   = 50 * time.Microsecond
-)
+// maxStreamedEstimates limits the number of results times the estimates per result in a
+// streamed response. It allows 10,000 nodes with 838 estimates each, and bounds time rather
+// than memory.
+const maxStreamedEstimates = 1 << 23
 
 // sendInParts passes a complete response to onPart: its metadata, its own results, and then the later ones.
 func sendInParts(a window.Answer, later *evaluate.LaterParts, onPart func(window.Answer) error) error {
@@ -66,7 +55,7 @@ func (r *queryRun) streamByNode(batching queryBatching, send sendFunc[window.Ans
 		return err
 	}
 	part := r.answer()
-	if err := send(part, 0); err != nil {
+	if err := send(part); err != nil {
 		return err
 	}
 	r.scanner.rowsRead = 0 // the same rows are read again
@@ -76,7 +65,7 @@ func (r *queryRun) streamByNode(batching queryBatching, send sendFunc[window.Ans
 			return nil
 		}
 		part.Results, r.evaluator.Results = r.evaluator.Results, nil // the consumer owns the slice now
-		return send(part, time.Duration(len(part.Results)*counter.perResult)*waitPerEstimate)
+		return send(part)
 	}
 	size := 0
 	for i, g := range r.plan.groups {
@@ -108,41 +97,5 @@ func (c *estimateCounter) End(b evaluate.Boundary) error {
 	return nil
 }
 
-// sendFunc blocks until the consumer has received a part of a response, and then adds extraWait to
-// the wait budget. It returns ErrSlowReader if the budget runs out.
-type sendFunc[T any] func(part T, extraWait time.Duration) error
-
-// streamParts runs produce on a new goroutine, and calls onPart for each part that it sends. The
-// goroutine that reads the file thus never runs the consumer's code.
-func streamParts[T any](ctx context.Context, stop *stopSignal, onPart func(T) error, produce func(context.Context, sendFunc[T]) error) error {
-	ctx, cancel := context.WithCancel(ctx)
-	parts, waitBudget := make(chan T), initialWaitBudget
-	send := func(part T, extraWait time.Duration) error {
-		began := time.Now()
-		select {
-		case parts <- part:
-		case <-time.After(waitBudget):
-			return ErrSlowReader
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-stop.stopped:
-			return stop.stoppedError()
-		}
-		waitBudget += extraWait - time.Since(began)
-		return nil
-	}
-	var produceErr error
-	var producing sync.WaitGroup
-	producing.Go(func() {
-		defer close(parts)
-		produceErr = produce(ctx, send)
-	})
-	defer producing.Wait()
-	defer cancel()
-	for part := range parts {
-		if err := onPart(part); err != nil {
-			return err
-		}
-	}
-	return produceErr
-}
+// sendFunc blocks until the consumer has received a part of a response.
+type sendFunc[T any] func(part T) error

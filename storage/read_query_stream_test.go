@@ -6,10 +6,14 @@ import (
 	"fmt"
 	"path/filepath"
 	"reflect"
+	"runtime"
+	"strconv"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/federation"
+	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -121,10 +125,10 @@ func TestQueryStream_SlowReaderReleasesTheView(t *testing.T) {
 			})
 			return results, err
 		}
-		if n, err := read(4 * time.Second); n != 1000 || err != nil { // 6 parts
+		if n, err := read(partTimeout - time.Second); n != 1000 || err != nil { // 6 parts
 			t.Errorf("a reader in time: %d results, %v", n, err)
 		}
-		if n, err := read(20 * time.Second); n >= 1000 || !errors.Is(err, ErrSlowReader) {
+		if n, err := read(partTimeout + time.Second); n >= 1000 || !errors.Is(err, ErrSlowReader) {
 			t.Errorf("a slow reader: %d results, %v, want ErrSlowReader", n, err)
 		}
 		// A consumer that hangs for ever does not block Close.
@@ -138,7 +142,7 @@ func TestQueryStream_SlowReaderReleasesTheView(t *testing.T) {
 		}
 		mustApply(t, db, batches(3, 0, batch(0, 2, 0, newDelta("m", "n", 0, 1))))
 		mustFlush(t, db)
-		time.Sleep(initialWaitBudget)
+		time.Sleep(partTimeout)
 		synctest.Wait()
 		if s := db.Stats(); s.Views != 0 {
 			t.Errorf("%d transactions are open for a reader that hangs", s.Views)
@@ -189,4 +193,75 @@ func TestQueryStream_IsBounded(t *testing.T) {
 	}
 	mustApply(t, db, batches(3, 0, batch(0, 2, 0, ds...)))
 	f(window.Query{Quantiles: quantiles, Nodes: []string{"n1"}, Step: 10 * time.Second}, "step")
+}
+
+func TestUntimedConsumers_AreBoundByTheDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := manualFlush(t)
+		o.UntimedConsumers = true
+		db := manyNodesDB(t, o, 1000)
+		q := checkedQuery(t, window.Query{Metric: "m", ByNode: true})
+
+		hang, ended := make(chan struct{}), make(chan error)
+		go func() { ended <- db.QueryStream(ctx, q, func(window.Answer) error { <-hang; return nil }) }()
+		go func() {
+			ended <- db.QueryPartials(ctx, WindowsQuery{Query: q}, federation.Options{Precision: 5}, func(federation.Part) error { <-hang; return nil })
+		}()
+		wantViews := func(when string, want int) {
+			t.Helper()
+			synctest.Wait()
+			if got := db.Stats().Views; got != want {
+				t.Errorf("%s, %d views are open, want %d", when, got, want)
+			}
+		}
+		wantViews("at first", 2)
+
+		db.BoundExports(-1)
+		wantViews("on a full disk, while the queries are young", 2)
+		time.Sleep(10 * partTimeout)
+		wantViews("after a long pause", 2)
+		db.BoundExports(-1)
+		db.BoundExports(-1) // the readers are equally old, so their order is random
+		wantViews("on a full disk", 0)
+
+		close(hang)
+		for range 2 {
+			if err := <-ended; !errors.Is(err, ErrSlowReader) {
+				t.Errorf("query = %v, want ErrSlowReader", err)
+			}
+		}
+	})
+}
+
+func TestPartStream_YieldsToAWriteThatMayMapTheFileAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := manualFlush(t)
+		o.UntimedConsumers = true
+		db := manyNodesDB(t, o, 1)
+
+		f := func(file *boltfile.File, want error) {
+			t.Helper()
+			ctx, cancel := context.WithTimeout(ctx, 2*partTimeout)
+			defer cancel()
+			tx, err := file.Begin(true)
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			// A real wait for bbolt's lock would stop the fake clock.
+			tx.OnCommit(func() {
+				s := &partStream[int]{db: db, ctx: ctx, file: file}
+				if err := s.send(0); !errors.Is(err, want) {
+					t.Errorf("send during a commit = %v, want %v", err, want)
+				}
+			})
+			if err := file.Commit(tx); err != nil || file.RemapWait() != 0 {
+				t.Errorf("Commit = %v, and then RemapWait = %v", err, file.RemapWait())
+			}
+		}
+		f(&boltfile.File{DB: db.file.DB}, ErrSlowReader) // without reserved addresses
+		if runtime.GOOS != "windows" && strconv.IntSize == 64 {
+			f(db.file, context.DeadlineExceeded)
+		}
+	})
 }

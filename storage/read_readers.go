@@ -106,15 +106,15 @@ type snapshotReader struct {
 	stopContextWatch func() bool
 	stallTimer       *time.Timer
 
-	mu                sync.Mutex // guards the fields below
-	tx                *bbolt.Tx
-	pin               *boltfile.Pin
-	released          bool // true once tx and file have been released
-	metaPages         []byte
-	sizeBytes         int64
-	offset            int64
-	lastCheckedOffset int64 // value of offset at the last call of checkProgress
-	err               error
+	mu        sync.Mutex // guards the fields below
+	tx        *bbolt.Tx
+	pin       *boltfile.Pin
+	released  bool // true once tx and file have been released
+	metaPages []byte
+	sizeBytes int64
+	offset    int64
+	wasRead   bool // since the last call of checkProgress
+	err       error
 }
 
 // begin registers the reader and opens its transaction. The caller must call Close even after an error.
@@ -146,6 +146,8 @@ func (s *snapshotReader) Read(p []byte) (int, error) {
 	if s.err != nil {
 		return 0, s.err
 	}
+	s.wasRead = true
+
 	n, err := 0, error(nil)
 	if s.offset < int64(len(s.metaPages)) {
 		n = copy(p, s.metaPages[s.offset:])
@@ -198,13 +200,14 @@ func (s *snapshotReader) release() {
 
 func (s *snapshotReader) checkProgress() {
 	s.mu.Lock()
-	stuck, ended := s.offset == s.lastCheckedOffset, s.released
-	s.lastCheckedOffset = s.offset
+	stuck, ended := !s.wasRead, s.released
+	offset := s.offset
+	s.wasRead = false
 	s.mu.Unlock()
 	switch {
 	case ended:
 	case stuck:
-		s.log.Warn("snapshot stream aborted: no progress", "at", s.lastCheckedOffset, "size", s.sizeBytes)
+		s.log.Warn("snapshot stream aborted: no progress", "at", offset, "size", s.sizeBytes)
 		s.abort(ErrSlow)
 	default:
 		s.stallTimer.Reset(snapshotStallTimeout)
@@ -223,18 +226,21 @@ func (s *snapshotReader) abortIfHolding(most int64) {
 	}
 }
 
-// exportReader is the read transaction of an export.
+// exportReader is the read transaction of an export or a streamed query.
 type exportReader struct {
-	pin    *boltfile.Pin
-	cancel context.CancelCauseFunc
+	pin   *boltfile.Pin
+	abort func()
+
+	// sparedUntil lets ordinary queries finish on a full disk, where no page may be pinned.
+	sparedUntil time.Time
 }
 
 // abortIfHolding aborts the export if it pins more than most bytes.
 func (e *exportReader) abortIfHolding(most int64, log *slog.Logger) {
-	if held, isOver := pinsMoreThan(e.pin, most); isOver {
+	if held, isOver := pinsMoreThan(e.pin, most); isOver && !time.Now().Before(e.sparedUntil) {
 		log.Warn("export aborted: it pins too much disk space", "held_bytes", held, "most", most)
 		e.pin.Release()
-		e.cancel(pinnedExportError{})
+		e.abort()
 	}
 }
 

@@ -95,7 +95,7 @@ func (tx *rowTx) update(file *boltfile.File, write func() error) error {
 		if err := tx.writer.Flush(); err != nil {
 			return err
 		}
-		return bolt.Commit()
+		return file.Commit(bolt)
 	})
 }
 

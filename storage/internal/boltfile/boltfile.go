@@ -56,8 +56,10 @@ type File struct {
 	// Merges belongs to the file, because transaction IDs mean nothing in a compacted or received one.
 	Merges mergecache.Cache
 
-	pageSize      int64        // bbolt's Info has it too, but faults while the file is being mapped again
-	committedTxID atomic.Int64 // lower bound on the ID of the last committed transaction
+	pageSize      int64                     // bbolt's Info has it too, but faults while the file is being mapped again
+	reservedBytes int64                     // size of the first mapping
+	commitBeganAt atomic.Pointer[time.Time] // of a running commit that may outgrow it
+	committedTxID atomic.Int64              // lower bound on the ID of the last committed transaction
 
 	mu                   sync.Mutex // guards the fields below
 	readerCount          int
@@ -108,6 +110,7 @@ func openMapped(path string, open OpenFunc) (*File, error) {
 
 // openBolt sets f.DB and f.Disk.
 func (f *File) openBolt(path string, open OpenFunc, o bbolt.Options) error {
+	f.reservedBytes = int64(o.InitialMmapSize)
 	o.Timeout = lockTimeout
 	o.OpenFile = func(name string, flag int, perm os.FileMode) (_ *os.File, err error) {
 		f.Disk, err = open(name, flag, perm)
@@ -184,6 +187,24 @@ func (f *File) Begin(writable bool) (*bbolt.Tx, error) {
 		return nil, errors.Join(fmt.Errorf("%w: the newest meta page is lost; %w", fileops.ErrPages, ErrAllocation), tx.Rollback())
 	}
 	return tx, nil
+}
+
+// Commit commits a transaction of a file that may have readers.
+func (f *File) Commit(tx *bbolt.Tx) error {
+	if tx.Size() > f.reservedBytes/2 {
+		f.commitBeganAt.Store(new(time.Now()))
+		defer f.commitBeganAt.Store(nil)
+	}
+	return tx.Commit()
+}
+
+// RemapWait returns an upper bound on how long a running Commit has waited for all readers to end, which bbolt
+// needs to enlarge its mapping. It is zero while the file is far smaller than the address space reserved for it.
+func (f *File) RemapWait() time.Duration {
+	if began := f.commitBeganAt.Load(); began != nil {
+		return time.Since(*began)
+	}
+	return 0
 }
 
 // Read calls fn with a read transaction, under fileops.Guard.
