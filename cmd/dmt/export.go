@@ -44,8 +44,8 @@ the --save file appears only once it is complete, and partial output on stdout e
 a line {"error":...}, which "dmt load" rejects. The exit code is 3 if the window has no
 data.
 
-The export is aborted if the reader stays below 1,000 lines per second, if the member is
-silent for 30 seconds, if no line is written for --stall-timeout, or if the snapshot's
+The export is aborted if the transfer stops for 30 seconds, as it does behind a very slow
+pipe, if no line is written for --stall-timeout, or if the snapshot's
 old pages take half of the member's free disk above its reserve.
 
 docs/load.md describes the line format.`,

@@ -5,11 +5,13 @@ import (
 	"crypto/sha256"
 	"errors"
 	"io"
+	"time"
 
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 )
 
 const (
@@ -19,6 +21,9 @@ const (
 
 	// backupChunkBytes is the amount of file data in one message of a backup.
 	backupChunkBytes = 256 << 10
+
+	// backupHoldInterval must be well below the 30 s after which storage aborts an unused snapshot reader.
+	backupHoldInterval = 10 * time.Second
 )
 
 // Backup streams the state file of this member. The request is never forwarded to the leader.
@@ -37,11 +42,17 @@ func (s *Server) Backup(ctx context.Context, req *dmtv1.BackupRequest, stream *c
 	if err != nil {
 		return s.errMapper.Map(err)
 	}
-	err = sendWithTimeout(ctx, stream, &dmtv1.BackupResponse{Head: &dmtv1.BackupHead{
+
+	// On a narrow link, one chunk takes longer than the file waits for a read. Package download times the client
+	// instead. The next real read reports any error.
+	stop := progress.Every(backupHoldInterval, func() { _, _ = file.Read(nil) })
+	defer stop()
+
+	err = sendMessage(ctx, stream, &dmtv1.BackupResponse{Head: &dmtv1.BackupHead{
 		Id: s.raftNode.ID(), ClusterId: state.Cluster.ID, AppliedIndex: state.Index, Clock: clockToProto(state.ClockMs), Size: size,
 	}})
 	if err == nil {
-		err = sendFileWithChecksum(file, func(m *dmtv1.BackupResponse) error { return sendWithTimeout(ctx, stream, m) })
+		err = sendFileWithChecksum(file, func(m *dmtv1.BackupResponse) error { return sendMessage(ctx, stream, m) })
 	}
 	return finalStreamError(ctx, s.errMapper, errors.Join(err, file.Close()))
 }

@@ -69,13 +69,13 @@ func (f *federationService) Read(
 	send := func(m *dmtv1.ReadResponse) error {
 		sending <- struct{}{}
 		defer func() { <-sending }()
-		return sendWithTimeout(ctx, stream, m)
+		return sendMessage(ctx, stream, m)
 	}
 	readCtx, stop := keepAlive(ctx, partKeepAliveInterval, func() error {
 		select {
 		case sending <- struct{}{}:
 			defer func() { <-sending }()
-			return sendWithTimeout(ctx, stream, new(dmtv1.ReadResponse))
+			return sendMessage(ctx, stream, new(dmtv1.ReadResponse))
 		default: // a message is waiting for the gateway to read it
 			return nil
 		}

@@ -20,6 +20,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/server/admission"
+	"github.com/distributed-median-tracker/dmt/internal/server/download"
 	"github.com/distributed-median-tracker/dmt/internal/server/httpjson"
 	"github.com/distributed-median-tracker/dmt/internal/server/listener"
 	"github.com/distributed-median-tracker/dmt/internal/server/longlist"
@@ -35,7 +36,6 @@ import (
 // deadlines of hijacked connections.
 const (
 	readHeaderTimeout = 5 * time.Second
-	writeTimeout      = 90 * time.Second // limit for writing the whole response; the slowest queries take seconds
 	idleTimeout       = 2 * time.Minute
 )
 
@@ -50,6 +50,9 @@ const (
 
 	// maxHTTP2Streams bounds the concurrent requests of one HTTP/2 connection.
 	maxHTTP2Streams = 250
+
+	// maxProlongedResponses keeps a quarter of the streamed results free of clients that read slowly for long.
+	maxProlongedResponses = maxStreamedResults * 3 / 4
 )
 
 // frontend holds the parts that serve HTTP, which are the same in a member and in a gateway.
@@ -58,6 +61,7 @@ type frontend struct {
 	listener          *listener.Listener
 	httpServer        *http.Server
 	admission         *admission.Controller
+	downloads         download.Supervisor
 	metrics           *metrics.Metrics
 	rejectionReporter *rejection.Reporter
 	queryMemory       *querymem.Budget
@@ -70,6 +74,7 @@ type frontend struct {
 // the settings of the port.
 func newFrontend(o Options, m *metrics.Metrics) (_ *frontend, port listener.Config, err error) {
 	f := &frontend{log: o.Logger, metrics: m, admission: admission.New(o.MemoryScale)}
+	f.downloads.MaxProlonged = maxProlongedResponses
 	f.rejectionReporter = rejection.NewReporter(o.Logger, f.metrics.ObserveRejectedRequest)
 	f.upstream, err = newUpstreamClient(o, f.metrics)
 	return f, listener.Config{
@@ -103,6 +108,9 @@ func (f *frontend) acceptedHosts(o Options) []string {
 func (f *frontend) drain(ctx context.Context) error {
 	defer time.AfterFunc(upstreamDrainTimeout, f.upstream.Close).Stop()
 	if err := f.httpServer.Shutdown(ctx); err != nil {
+		if f.downloads.AreAllSlow() { // they may need hours, which is no fault of this server
+			return f.httpServer.Close()
+		}
 		return errors.Join(fmt.Errorf("wait for requests in flight: %w", err), f.httpServer.Close())
 	}
 	return nil
@@ -133,7 +141,7 @@ func (f *frontend) handlerOptions(audit ...connect.Interceptor) connect.HandlerO
 func (f *frontend) newHTTPServer(o Options, routes []route.Route, authorize route.Middleware) *http.Server {
 	mux := route.NewMux(routes, httpjson.NotFound,
 		route.WithClientAddress(o.TrustedProxies.ClientAddress), withRejectionSource, authorize, ignoreMemberRejections, withWritableNames,
-		f.listener.Wrap, f.admission.Wrap, query.WithBudget(f.queryMemory, f.log), longlist.Wrap, withStreamDeadlines)
+		f.listener.Wrap, query.WithBudget(f.queryMemory, f.log), f.downloads.Wrap, f.admission.Wrap, longlist.Wrap, withStreamDeadlines)
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true)
@@ -145,10 +153,10 @@ func (f *frontend) newHTTPServer(o Options, routes []route.Route, authorize rout
 		Protocols:         protocols,
 		ReadHeaderTimeout: readHeaderTimeout,
 		ReadTimeout:       admission.ReadTimeout,
-		WriteTimeout:      writeTimeout,
+		WriteTimeout:      download.StallTimeout,
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
-		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxHTTP2Streams, WriteByteTimeout: writeTimeout},
+		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxHTTP2Streams, WriteByteTimeout: download.StallTimeout},
 		// The errors that net/http logs mostly come from port scanners, so they get the debug
 		// level.
 		ErrorLog: slog.NewLogLogger(f.log.Handler(), slog.LevelDebug),

@@ -36,6 +36,9 @@ const (
 	// nodesPerMessage is the number of nodes in one message of NodesStream. A full message has
 	// about 50 KiB.
 	nodesPerMessage = 1000
+
+	// relayKeepAliveInterval is half of the longest silence within a gateway's stream. Clients allow 30 s.
+	relayKeepAliveInterval = 5 * time.Second
 )
 
 // readService serves the RPCs that read data. It depends only on its sources, and not on Raft.
@@ -212,7 +215,7 @@ func (s *readService) QueryStream(ctx context.Context, req *dmtv1.QueryRequest, 
 	if err != nil {
 		return s.errors.Map(err)
 	}
-	return streamResult(ctx, s, senderOf(ctx, stream), func(ctx context.Context, send func(*dmtv1.QueryStreamResponse) error) error {
+	return streamToClient(ctx, s, stream, func(ctx context.Context, send func(*dmtv1.QueryStreamResponse) error) error {
 		return streamQuery(ctx, s.sources.Open(ctx, requestOf(req)), q, now, api.RequestWarnings(req, now), send)
 	})
 }
@@ -295,8 +298,33 @@ func streamQuery(
 	return send(api.EndToProto(results))
 }
 
-func senderOf[M any](ctx context.Context, stream *connect.ServerStream[M]) func(*M) error {
-	return func(m *M) error { return sendWithTimeout(ctx, stream, m) }
+// streamToClient is streamResult for the public API. On a gateway, the rows of one message may take minutes to arrive
+// over a narrow link, so it fills the pauses after the first message with empty ones.
+func streamToClient[M any](ctx context.Context, s *readService, stream *connect.ServerStream[M],
+	read func(ctx context.Context, send func(*M) error) error,
+) error {
+	// The channel is also the lock of the stream.
+	lastSentAt := make(chan time.Time, 1)
+	lastSentAt <- time.Time{}
+	send := func(m *M) error {
+		<-lastSentAt
+		defer func() { lastSentAt <- time.Now() }()
+		return sendMessage(ctx, stream, m)
+	}
+	if s.changedAt != nil {
+		return streamResult(ctx, s, send, read)
+	}
+
+	readCtx, stop := keepAlive(ctx, relayKeepAliveInterval, func() error {
+		at := <-lastSentAt
+		defer func() { lastSentAt <- at }()
+		if at.IsZero() || time.Since(at) < relayKeepAliveInterval {
+			return nil
+		}
+		return sendMessage(ctx, stream, new(M))
+	})
+	defer stop()
+	return streamResult(readCtx, s, send, read)
 }
 
 // streamResult runs a read that sends its result in several messages. Until it has sent the first, the
@@ -327,7 +355,7 @@ func (s *readService) Sketches(ctx context.Context, req *dmtv1.SketchesRequest, 
 	if err != nil {
 		return s.errors.Map(err)
 	}
-	return streamResult(ctx, s, senderOf(ctx, stream), func(ctx context.Context, send func(*dmtv1.SketchesResponse) error) error {
+	return streamToClient(ctx, s, stream, func(ctx context.Context, send func(*dmtv1.SketchesResponse) error) error {
 		source := s.sources.Open(ctx, query.Request{})
 		hints := hint.CatalogueOf(source)
 		hasData := false
@@ -500,7 +528,7 @@ func (s *readService) NodesStream(ctx context.Context, req *dmtv1.NodesRequest, 
 	if err != nil {
 		return s.errors.Map(err)
 	}
-	return streamResult(ctx, s, senderOf(ctx, stream), func(ctx context.Context, send func(*dmtv1.NodesResponse) error) error {
+	return streamToClient(ctx, s, stream, func(ctx context.Context, send func(*dmtv1.NodesResponse) error) error {
 		source := s.sources.Open(ctx, requestOf(req))
 		nodes, index, err := source.Nodes(ctx, fresh, metric)
 		if err != nil {

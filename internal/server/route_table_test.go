@@ -11,7 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
-// A streaming RPC that is listed as unary would be aborted by the write timeout. A write that is
+// A streaming RPC that is listed as unary would keep its read deadline. A write that is
 // listed as unary would bypass the write limiter.
 func TestRoutes_KindsMatchTheHandlers(t *testing.T) {
 	t.Parallel()

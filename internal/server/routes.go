@@ -78,7 +78,7 @@ func trackerRoutes(handler dmtv1connect.TrackerHandler, options connect.HandlerO
 		{Pattern: dmtv1connect.TrackerStatusProcedure, Permission: route.AnyRole, Handler: tracker, AtLeader: true, Diagnostic: true},
 		rpc(dmtv1connect.TrackerQueryProcedure, route.Read, route.Unary),
 		rpc(dmtv1connect.TrackerQueryStreamProcedure, route.Read, route.ServerStream),
-		rpc(dmtv1connect.TrackerWatchProcedure, route.Read, route.ServerStream),
+		{Pattern: dmtv1connect.TrackerWatchProcedure, Permission: route.Read, Kind: route.ServerStream, Handler: tracker, HasOwnSlots: true},
 		rpc(dmtv1connect.TrackerMetricsProcedure, route.Read, route.Unary),
 		rpc(dmtv1connect.TrackerNodesProcedure, route.Read, route.Unary),
 		rpc(dmtv1connect.TrackerNodesStreamProcedure, route.Read, route.ServerStream),
@@ -109,7 +109,7 @@ func trackerRoutes(handler dmtv1connect.TrackerHandler, options connect.HandlerO
 		rpc(dmtv1connect.TrackerMatchNodesProcedure, route.Admin, route.Unary),
 		rpc(dmtv1connect.TrackerVerificationProcedure, route.Admin, route.Unary),
 		rpc(dmtv1connect.TrackerCompactProcedure, route.Admin, route.Unary),
-		rpc(dmtv1connect.TrackerBackupProcedure, route.Admin, route.ServerStream),
+		{Pattern: dmtv1connect.TrackerBackupProcedure, Permission: route.Admin, Kind: route.ServerStream, Handler: tracker, HasOwnSlots: true},
 	}
 }
 
@@ -159,6 +159,7 @@ func (s *Server) memberRoutes(tracker []route.Route, options connect.HandlerOpti
 		if rt.AtLeader || rt.Pattern == dmtv1connect.TrackerBackupProcedure { // a repair fetches a backup
 			routes = append(routes, route.Route{
 				Pattern: api.MemberPrefix + rt.Pattern, Permission: route.Member, Kind: rt.Kind, Handler: http.StripPrefix(api.MemberPrefix, rt.Handler),
+				HasOwnSlots: rt.HasOwnSlots,
 			})
 		}
 	}

@@ -19,10 +19,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// sendTimeout limits the time to send one message of a streaming RPC. A client that reads more
-// slowly is disconnected.
-const sendTimeout = 30 * time.Second
-
 // streamingRPCLimiter counts the open streaming RPCs of one kind.
 type streamingRPCLimiter struct{ openCount atomic.Int64 }
 
@@ -78,8 +74,7 @@ func finalStreamError(ctx context.Context, mapper rpcerr.Mapper, err error) erro
 	return mapper.Map(err)
 }
 
-// withStreamDeadlines clears the request deadlines of streaming RPCs, which may run indefinitely.
-// sendWithTimeout sets a deadline per message instead.
+// withStreamDeadlines clears the read deadline of streaming RPCs, which may run indefinitely.
 func withStreamDeadlines(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if route.FromContext(r.Context()).Kind != route.ServerStream {
@@ -87,13 +82,7 @@ func withStreamDeadlines(next http.Handler) http.Handler {
 			return
 		}
 		w.Header().Set("X-Accel-Buffering", "no") // stops nginx from buffering the messages
-		controller := http.NewResponseController(w)
-		if err := controller.SetWriteDeadline(time.Time{}); err != nil {
-			http.Error(w, err.Error(), http.StatusInternalServerError)
-			return
-		}
-		r = r.WithContext(context.WithValue(r.Context(), responseControllerKey{}, controller))
-		r.Body = streamRequestBody{r.Body, controller}
+		r.Body = streamRequestBody{r.Body, http.NewResponseController(w)}
 		next.ServeHTTP(w, r)
 	})
 }
@@ -116,24 +105,13 @@ func (b streamRequestBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// responseControllerKey is the context key of a streaming RPC's *http.ResponseController.
-type responseControllerKey struct{}
-
-// sendWithTimeout sends one message of a streaming RPC. It fails if the client does not read the
-// message within sendTimeout.
-func sendWithTimeout[M any](ctx context.Context, stream *connect.ServerStream[M], m *M) error {
+// sendMessage sends one message of a streaming RPC, unless the caller has lost its permission.
+func sendMessage[M any](ctx context.Context, stream *connect.ServerStream[M], m *M) error {
 	if err := auth.CallerOf(ctx).Recheck(); err != nil {
 		return err
 	}
-	controller, ok := ctx.Value(responseControllerKey{}).(*http.ResponseController)
-	if !ok {
-		return stream.Send(m)
-	}
-	if err := controller.SetWriteDeadline(time.Now().Add(sendTimeout)); err != nil {
-		return err
-	}
 	if err := stream.Send(m); err != nil {
-		return connect.NewError(connect.CodeCanceled, err) // the client has disconnected
+		return connect.NewError(connect.CodeCanceled, err) // the client has disconnected, or stopped reading
 	}
-	return controller.SetWriteDeadline(time.Time{})
+	return nil
 }

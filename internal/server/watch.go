@@ -46,7 +46,7 @@ func (s *readService) Watch(ctx context.Context, req *dmtv1.WatchRequest, stream
 	defer s.watchLimiter.release()
 	ctx, cancel := withShutdownCancel(ctx, s.streamsCtx)
 	defer cancel()
-	w.send = func(m *dmtv1.WatchResponse) error { return sendWithTimeout(ctx, stream, m) }
+	w.send = func(m *dmtv1.WatchResponse) error { return sendMessage(ctx, stream, m) }
 	return finalStreamError(ctx, s.errors, w.run(ctx))
 }
 

@@ -43,6 +43,7 @@ type request struct {
 
 	class       *class
 	heldBytes   int64              // in class; it may be a reservation, and exceed neededBytes
+	slowBytes   int64              // heldBytes, if MarkSlow was called since it last changed
 	neededBytes int64              // the sum of the attempt's peaks
 	peakBytes   int64              // the largest neededBytes of any attempt
 	wantedBytes int64              // the need to wait for; 0 unless the attempt has found no room
@@ -178,9 +179,16 @@ func (a *Account) Commit() error {
 	return nil
 }
 
-// DelaysOthers reports whether queries are waiting for the memory that a holds.
-func (a *Account) DelaysOthers() bool {
+// MarkSlow records that a slow client keeps the memory of a. It reports whether the request must
+// give way to waiting queries.
+func (a *Account) MarkSlow() (delaysOthers bool) {
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
-	return a.heldBytes > 0 && len(a.class.queue) > 0
+	c := a.class
+	c.slowBytes += a.heldBytes - a.slowBytes
+	a.slowBytes = a.heldBytes
+
+	// A query that waits although the share has room needs the class to drain.
+	mustDrain := c.UsedBytes < c.ShareBytes
+	return a.heldBytes > 0 && len(c.queue) > 0 && (mustDrain || c.slowBytes > c.ShareBytes/slowShareDivisor)
 }

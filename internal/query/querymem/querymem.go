@@ -29,6 +29,10 @@ const (
 	// reserveFactor is the ratio of a reservation to the need that found no room. A larger value
 	// restarts queries less often, and runs fewer at once.
 	reserveFactor = 4
+
+	// slowShareDivisor gives the part of a class's share that slow clients may keep while queries wait. A larger
+	// part slows the queue, and with a smaller one a burst of queries aborts more downloads.
+	slowShareDivisor = 4
 )
 
 // Limits are the sizes of a Budget.
@@ -51,6 +55,7 @@ type Stats struct {
 type class struct {
 	Stats
 	maxQueryBytes int64
+	slowBytes     int64      // the sum over its requests
 	queue         []*request // oldest first
 }
 
@@ -142,6 +147,11 @@ func (b *Budget) usedBytes() (sum int64) {
 // hold replaces the memory that a request holds, and admits the queries that then have room. Budget.mu is held.
 func (b *Budget) hold(r *request, c *class, bytes int64) {
 	left := r.class
+	if c != left || bytes != r.heldBytes {
+		left.slowBytes -= r.slowBytes
+		r.slowBytes = 0
+	}
+
 	left.UsedBytes -= r.heldBytes
 	c.UsedBytes += bytes
 	r.class, r.heldBytes = c, bytes

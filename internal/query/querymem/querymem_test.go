@@ -52,7 +52,7 @@ func TestRun_LargeQueriesWaitInOrderAndCheapOnesPass(t *testing.T) {
 		}
 		mustRun(t, b, 1000).Shrink(0)
 		mustRun(t, b, 10*mib).Shrink(0)
-		if len(order) > 0 || !first.DelaysOthers() {
+		if len(order) > 0 || !first.MarkSlow() {
 			t.Errorf("queries %v ran beside the first, want all to wait", order)
 		}
 		first.Shrink(0)
@@ -137,5 +137,40 @@ func TestRun_GrowingQueriesFinishWithinTheBudget(t *testing.T) {
 			t.Errorf("peak = %d MiB, want at most the budget and one query of each class", peak/mib)
 		}
 		checkIdle(t, b)
+	})
+}
+
+func TestMarkSlow_SparesAPartOfTheShare(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := New(Limits{}, nil)
+		first, second := mustRun(t, b, 20*mib), mustRun(t, b, 20*mib)
+		busy := mustRun(t, b, DefaultBytes)
+		go func() { mustRun(t, b, 20*mib).Shrink(0) }()
+		synctest.Wait()
+
+		if first.MarkSlow() || !second.MarkSlow() {
+			t.Error("MarkSlow must spare the first 20 MiB of a share of 128, but not the second")
+		}
+		second.Shrink(0)
+		if first.MarkSlow() {
+			t.Error("MarkSlow = true after the other slow request has ended")
+		}
+		first.Shrink(0)
+		busy.Shrink(0)
+	})
+}
+
+func TestMarkSlow_YieldsToAQueryThatNeedsAllMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := New(Limits{}, nil)
+		b.process.maxQueryBytes = 110 * mib
+		slow := mustRun(t, b, 20*mib)
+		go func() { mustRun(t, b, 100*mib).Shrink(0) }()
+		synctest.Wait()
+
+		if !slow.MarkSlow() {
+			t.Error("MarkSlow = false, want true")
+		}
+		slow.Shrink(0)
 	})
 }

@@ -12,8 +12,7 @@ const (
 	// maxQueued limits the queue of a class. Longer queues would take all requests in flight from writes.
 	maxQueued = 1000
 
-	// maxWait limits the time until a request's last attempt. It leaves time for a response within
-	// the server's write timeout.
+	// maxWait limits the time until a request's last attempt. A longer wait outlasts most callers.
 	maxWait = time.Minute
 )
 

@@ -15,6 +15,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"connectrpc.com/connect"
+
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
@@ -38,8 +40,8 @@ type cluster struct {
 type member struct {
 	address    string
 	url        *url.URL
+	transport  connect.HTTPClient
 	federation dmtv1connect.FederationClient
-	tracker    dmtv1connect.TrackerClient
 }
 
 // parseAddress converts host:port or a URL to a base URL.
@@ -145,6 +147,20 @@ func hedge[Q, R any](
 	isGood func(*R) bool,
 	method func(*member) rpcFunc[Q, R],
 ) (*R, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return hedgeUntilDone(ctx, c, timeout, req, isGood, method)
+}
+
+// hedgeUntilDone is hedge for a caller that enforces the timeout itself.
+func hedgeUntilDone[Q, R any](
+	ctx context.Context,
+	c *cluster,
+	timeout time.Duration,
+	req *Q,
+	isGood func(*R) bool,
+	method func(*member) rpcFunc[Q, R],
+) (*R, error) {
 	type outcome struct {
 		member *member
 		res    *R
@@ -153,7 +169,7 @@ func hedge[Q, R any](
 
 	var calls sync.WaitGroup
 	defer calls.Wait()
-	callCtx, cancel := context.WithTimeout(ctx, timeout)
+	callCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
 	// Even a short timeout must leave time to call every member.
@@ -202,7 +218,7 @@ func hedge[Q, R any](
 	if fallback != nil {
 		return fallback, nil
 	}
-	if errors.Is(ctx.Err(), context.Canceled) {
+	if errors.Is(ctx.Err(), context.Canceled) && !errors.Is(context.Cause(ctx), errSilent) {
 		return nil, ctx.Err()
 	}
 	return nil, failure

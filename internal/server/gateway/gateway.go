@@ -114,6 +114,8 @@ type Clusters struct {
 	readiness readinessCache
 }
 
+var responseLimit = connect.WithReadMaxBytes(api.MaxResponseBytes)
+
 // New returns the clusters of a valid Config, without contacting any.
 func New(cfg Config) (*Clusters, error) {
 	if err := cfg.Check(); err != nil {
@@ -141,7 +143,6 @@ func New(cfg Config) (*Clusters, error) {
 	g := &Clusters{cfg: cfg, transport: transport}
 	client := credentialTransport{transport}
 	reader := readTransport{client}
-	limit := connect.WithReadMaxBytes(api.MaxResponseBytes)
 
 	for _, settings := range cfg.Clusters {
 		c := &cluster{name: settings.Name, addresses: settings.Addresses}
@@ -150,8 +151,8 @@ func New(cfg Config) (*Clusters, error) {
 			c.members = append(c.members, &member{
 				address:    address,
 				url:        u,
-				federation: dmtv1connect.NewFederationClient(reader, u.String(), limit),
-				tracker:    dmtv1connect.NewTrackerClient(reader, u.String(), limit),
+				federation: dmtv1connect.NewFederationClient(reader, u.String(), responseLimit),
+				transport:  reader,
 			})
 		}
 
@@ -161,7 +162,7 @@ func New(cfg Config) (*Clusters, error) {
 
 		if c.name == cfg.WriteTo {
 			g.writeTo = c
-			g.writer = resend.NewTrackerClient(writeTransport{c, client}, "http://"+c.name, limit)
+			g.writer = resend.NewTrackerClient(writeTransport{c, client}, "http://"+c.name, responseLimit)
 		}
 	}
 	return g, nil

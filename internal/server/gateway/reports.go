@@ -8,6 +8,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
@@ -23,7 +24,7 @@ func callEach[Q, R any](
 	s *session,
 	f query.Freshness,
 	req *Q,
-	method func(*member) rpcFunc[Q, R],
+	method func(dmtv1connect.TrackerClient) rpcFunc[Q, R],
 	visit func(name string, res *R),
 ) error {
 	if err := s.beginOnce(ctx, nil, f); err != nil {
@@ -33,7 +34,15 @@ func callEach[Q, R any](
 	responses := make([]*R, len(s.participants))
 	errs := inParallel(s.participants, func(p *participant) error {
 		timeout := timeoutWithin(ctx, s.gateway.cfg.Timeout)
-		res, err := hedge(ctx, p.cluster, timeout, req, nil, method)
+		ctx, cancel := context.WithCancelCause(ctx)
+		defer cancel(nil)
+		silence := &silenceTimer{cancel: cancel}
+		silence.start(timeout)
+		defer silence.stop()
+
+		res, err := hedgeUntilDone(ctx, p.cluster, timeout, req, nil, func(m *member) rpcFunc[Q, R] {
+			return method(dmtv1connect.NewTrackerClient(timedTransport{m.transport, silence}, m.url.String(), responseLimit))
+		})
 		responses[slices.Index(s.participants, p)] = res
 		return err
 	})
@@ -56,8 +65,8 @@ func (g *Clusters) Quarantines(ctx context.Context, req *dmtv1.QuarantinesReques
 	f := query.Freshness{Level: level, MaxStaleness: maxStaleness}
 
 	s := g.newSession(ctx, query.Request{Partial: req.GetPartial()})
-	method := func(m *member) rpcFunc[dmtv1.QuarantinesRequest, dmtv1.QuarantinesResponse] {
-		return m.tracker.Quarantines
+	method := func(c dmtv1connect.TrackerClient) rpcFunc[dmtv1.QuarantinesRequest, dmtv1.QuarantinesResponse] {
+		return c.Quarantines
 	}
 
 	all := new(dmtv1.QuarantinesResponse)
@@ -88,8 +97,8 @@ func (g *Clusters) Senders(ctx context.Context, req *dmtv1.SendersRequest) (*dmt
 // ListSenders implements Senders. The ID of each member begins with the name of its cluster.
 func (g *Clusters) ListSenders(ctx context.Context, req *dmtv1.SendersRequest) (*dmtv1.SendersResponse, error) {
 	s := g.newSession(ctx, query.Request{Partial: req.GetPartial()})
-	method := func(m *member) rpcFunc[dmtv1.SendersRequest, dmtv1.SendersResponse] {
-		return m.tracker.Senders
+	method := func(c dmtv1connect.TrackerClient) rpcFunc[dmtv1.SendersRequest, dmtv1.SendersResponse] {
+		return c.Senders
 	}
 
 	all := new(dmtv1.SendersResponse)

@@ -3,8 +3,10 @@ package gateway
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
+	"net/http"
 	"sync"
 	"time"
 
@@ -13,8 +15,10 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
+	"github.com/distributed-median-tracker/dmt/internal/server/download"
 	"github.com/distributed-median-tracker/dmt/internal/server/parts"
 )
 
@@ -35,6 +39,8 @@ type stream struct {
 	member        *member
 	ctx           context.Context
 	cancel        context.CancelCauseFunc
+	silence       *silenceTimer
+	holding       sync.WaitGroup
 	rpc           *connect.ServerStreamForClient[dmtv1.ReadResponse]
 	rows          []*dmtv1.Row // unread
 	began         time.Time
@@ -120,9 +126,14 @@ func (st *stream) open(ctx context.Context, req *dmtv1.ReadRequest) (err error) 
 		st.member = m
 		st.head = nil
 		st.ctx, st.cancel = context.WithCancelCause(ctx)
+		st.silence = &silenceTimer{cancel: st.cancel}
+
+		named := namingTransport{m.transport, rand.Text()}
+		st.holding.Go(func() { holdStream(st.ctx, named, m) })
+		client := dmtv1connect.NewFederationClient(timedTransport{named, st.silence}, m.url.String(), responseLimit)
 
 		err = st.await(func() (err error) {
-			st.rpc, err = m.federation.Read(st.ctx, req)
+			st.rpc, err = client.Read(st.ctx, req)
 			return err
 		})
 		for err == nil && st.head == nil { // keep-alives may precede the head
@@ -135,6 +146,39 @@ func (st *stream) open(ctx context.Context, req *dmtv1.ReadRequest) (err error) 
 		}
 	}
 	return err
+}
+
+// namingTransport puts the name of a stream on each request.
+type namingTransport struct {
+	base connect.HTTPClient
+	id   string
+}
+
+// Do implements connect.HTTPClient.
+func (t namingTransport) Do(r *http.Request) (*http.Response, error) {
+	r.Header.Set(download.IDHeader, t.id)
+	return t.base.Do(r)
+}
+
+// holdStream tells a member that its stream is still wanted, until ctx ends. The stream stays unread while the
+// gateway waits for its client or for another cluster, and the gateway times those itself.
+func holdStream(ctx context.Context, named namingTransport, m *member) {
+	const interval = download.StreamStallTimeout / 3
+	tick := time.NewTicker(interval)
+	defer tick.Stop()
+
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+
+		callCtx, cancel := context.WithTimeout(ctx, interval)
+		client := dmtv1connect.NewFederationClient(named, m.url.String(), responseLimit)
+		_, _ = client.Identify(callCtx, new(dmtv1.IdentifyRequest)) // if failures persist, the stream fails too
+		cancel()
+	}
 }
 
 // checkCalendarApplied returns an error if the member is too old for the calendar fields of a query. It then
@@ -160,6 +204,7 @@ func (st *stream) checkCalendarApplied(q *dmtv1.QueryRequest, openErr error) err
 func (st *stream) close() {
 	if st.cancel != nil {
 		st.cancel(nil)
+		st.holding.Wait()
 	}
 	if st.rpc != nil {
 		_ = st.rpc.Close() // the call is complete or cancelled
@@ -170,12 +215,9 @@ func (st *stream) close() {
 // await runs a call that blocks on the member, and ends it if the member is silent for too long.
 func (st *stream) await(call func() error) error {
 	timeout := timeoutWithin(st.ctx, st.fanOut.gateway.cfg.Timeout)
-	cancel := st.cancel // a late timer must not cancel the next attempt
-	timer := time.AfterFunc(timeout, func() {
-		cancel(errSilent)
-	})
+	st.silence.start(timeout)
 	err := call()
-	timer.Stop()
+	st.silence.stop()
 	if err == nil {
 		return nil
 	}

@@ -75,6 +75,14 @@ func (l *Listener) ConnContext(ctx context.Context, nc net.Conn) context.Context
 	return context.WithValue(ctx, connContextKey{}, c)
 }
 
+// SocketOf returns the connection of a request beneath any TLS, or nil if no Listener has accepted it.
+func SocketOf(ctx context.Context) net.Conn {
+	if c, _ := ctx.Value(connContextKey{}).(*trackedConn); c != nil {
+		return c.Conn
+	}
+	return nil
+}
+
 // Wrap exempts the connections of members from the limits, and rejects client requests on
 // connections that exceed the limits. It must run after authorisation.
 func (l *Listener) Wrap(next http.Handler) http.Handler { return l.connLimiter.wrapHandler(next) }

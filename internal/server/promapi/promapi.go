@@ -33,8 +33,7 @@ import (
 const (
 	pathPrefix = "/api/v1/"
 
-	// requestTimeout bounds one request. It leaves time to respond within the server's
-	// write timeout.
+	// requestTimeout bounds one request.
 	requestTimeout = 60 * time.Second
 
 	// apiVersion is the Prometheus version that dmt reports. Grafana uses it to decide which API

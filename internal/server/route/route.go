@@ -38,8 +38,7 @@ const (
 	// Ingest is a route that stores values. Its large requests must pass the write limiter, and its
 	// latency counts as write latency.
 	Ingest
-	// ServerStream is an RPC that streams its response. It has a deadline for each message, and its
-	// caller's token is checked again while it runs.
+	// ServerStream is an RPC that streams its response. Its caller's token is checked again while it runs.
 	ServerStream
 	// BidiStream may respond before its body ends, so the body is never buffered.
 	BidiStream
@@ -80,6 +79,9 @@ type Route struct {
 	SizeAdvice string
 	// WriteError formats the errors of middleware. Nil means WriteRPCError.
 	WriteError ErrorWriter
+
+	// HasOwnSlots means that the handler limits its concurrent requests, so that slow ones displace no queries.
+	HasOwnSlots bool
 }
 
 // ErrorWriter writes an error response in the format of one protocol.
