@@ -94,6 +94,7 @@ func (a *diffArgs) flags(cmd *cobra.Command) {
 	querycmd.VoteFlags(cmd, r)
 	querycmd.FreshFlags(cmd, &a.readLevel, &a.maxStaleness)
 	a.RequestFlags.Flags(cmd)
+	a.AllowLongResponses(cmd)
 	a.PartialFlag(cmd, &a.Output)
 }
 

@@ -37,6 +37,7 @@ func (a *histogramArgs) addFlags(cmd *cobra.Command) {
 	a.Picture.Flags(cmd)
 	f.Lookup("scale").Usage = "spacing of automatic bin edges"
 	a.RequestFlags.Flags(cmd)
+	a.AllowLongResponses(cmd)
 	a.PartialFlag(cmd, &a.Output)
 }
 

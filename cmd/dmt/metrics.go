@@ -50,6 +50,7 @@ matches any value of the resource labels that it does not mention.`,
 	}
 	querycmd.ReadFlag(cmd, &a.readLevel)
 	a.RequestFlags.Flags(cmd)
+	a.AllowLongResponses(cmd)
 	a.PartialFlag(cmd, &a.Output)
 	return cmd
 }

@@ -42,6 +42,7 @@ The list is streamed. If the exit code is not 0, it may be incomplete.`,
 	}
 	querycmd.ReadFlag(cmd, &a.readLevel)
 	a.RequestFlags.Flags(cmd)
+	a.AllowLongResponses(cmd)
 	a.PartialFlag(cmd, &a.Output)
 	return cmd
 }

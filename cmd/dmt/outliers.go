@@ -60,6 +60,7 @@ the window has no data.`,
 	f.Int32Var(&a.top, "top", window.DefaultOutliers, "`number` of nodes to list, at least 1")
 	f.Uint64Var(&r.MinCount, "min-count", 0, "minimum `number` of values for a node to be ranked")
 	a.RequestFlags.Flags(cmd)
+	a.AllowLongResponses(cmd)
 	a.PartialFlag(cmd, &a.Output)
 	return cmd
 }

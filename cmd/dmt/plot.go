@@ -52,6 +52,7 @@ magnitude; --scale overrides this. The exit code is 3 if the window has no data.
 	querycmd.VoteFlags(cmd, &a.request)
 	a.Picture.Flags(cmd)
 	a.Connection.Flags(cmd)
+	a.AllowLongResponses(cmd)
 	a.PartialFlag(cmd, &a.output)
 	return cmd
 }

@@ -86,6 +86,7 @@ func (a *queryArgs) addFlags(cmd *cobra.Command) {
 	querycmd.ShapeFlags(cmd, &a.request)
 	querycmd.VoteFlags(cmd, &a.request)
 	a.RequestFlags.Flags(cmd)
+	a.AllowLongResponses(cmd)
 }
 
 func runQuery(ctx context.Context, s cli.Streams, a *queryArgs) error {

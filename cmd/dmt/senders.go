@@ -58,6 +58,7 @@ and clock_ahead name a node with a wrong clock, and their lag is that clock's er
 	}
 	cmd.Flags().BoolVar(&a.all, "all", false, "list and explain every routine row, instead of adding them up if there are many")
 	a.Flags(cmd)
+	a.AllowLongResponses(cmd)
 	a.PartialFlag(cmd, &a.Output)
 	return cmd
 }

@@ -95,7 +95,7 @@ func (a *watchArgs) withGivenPeriod(q window.Query) window.Query {
 // checkQuery runs the query once, so that errors are reported immediately instead of leaving an
 // empty screen.
 func (a *watchArgs) checkQuery(ctx context.Context, s cli.Streams, c *client.Client, q window.Query) error {
-	ctx, cancel := context.WithTimeout(ctx, a.Timeout)
+	ctx, cancel := a.WithTimeout(ctx)
 	defer cancel()
 	if err := a.WaitForMember(ctx, c); err != nil {
 		return err

@@ -36,6 +36,8 @@ type Connection struct {
 	output          *Output // receives the missing clusters of a partial result
 	memberResponded bool    // a member responded to the last WaitForMember
 	isGateway       bool    // it was a gateway that responded
+
+	allowsLongResponses bool
 }
 
 // Flags declares --addr, --timeout, and the certificate and token flags.
@@ -112,7 +114,7 @@ func (c *Connection) withClient(ctx context.Context, f func(context.Context, *cl
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
+	ctx, cancel := c.WithTimeout(ctx)
 	defer cancel()
 	if err = c.WaitForMember(ctx, cl); err == nil {
 		ctx := api.WithHints(ctx)
@@ -120,7 +122,9 @@ func (c *Connection) withClient(ctx context.Context, f func(context.Context, *cl
 	}
 
 	err = errors.Join(err, cl.Close(ctx))
-	if c.memberResponded && c.Timeout != NoTimeout && api.IsPlainTimeout(err) && !IsStall(err) {
+	_, hasDeadline := ctx.Deadline()
+	wasSpared := !hasDeadline && ctx.Err() == nil
+	if c.memberResponded && c.Timeout != NoTimeout && !wasSpared && api.IsPlainTimeout(err) && !IsStall(err) {
 		err = timeoutError{err, c.Timeout}
 	}
 	return c.WithAddresses(err)
