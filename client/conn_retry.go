@@ -211,10 +211,13 @@ func (r *retrier) handleFailure(ctx, turn context.Context, m *member, err error,
 		err = connect.NewError(connect.CodeDeadlineExceeded, cause)
 	}
 
-	// A gateway takes seconds to give up on a cluster, so the last attempt is often cut short. Its
-	// error would hide the name of that cluster.
+	// The error of an attempt that is cut short must not hide the cause. A gateway takes seconds to name its
+	// unavailable cluster, and a member states its cause in time only if it knows the deadline.
+	_, hasDeadline := ctx.Deadline()
 	cutShort := ctx.Err() != nil || connect.CodeOf(err) == connect.CodeDeadlineExceeded
-	if !cutShort || classifyError(r.lastErr).reason != api.ReasonClusterUnavailable {
+	hidesCluster := cutShort && classifyError(r.lastErr).reason == api.ReasonClusterUnavailable
+	hidesCause := errors.Is(context.Cause(ctx), context.DeadlineExceeded) && !hasDeadline && connect.IsWireError(r.lastErr)
+	if !hidesCluster && !hidesCause {
 		r.lastErr = err
 	}
 

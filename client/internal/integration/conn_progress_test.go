@@ -52,8 +52,8 @@ func TestAttempt_EndsEarlyWithoutALeader(t *testing.T) {
 		if _, err := c.Query(ctx, window.Query{Metric: "m"}); !errors.Is(err, client.ErrUnavailable) {
 			t.Errorf("Query = %v, want ErrUnavailable", err)
 		}
-		if _, err := c.AddValues(t.Context(), "m", "n", []int64{1}, nil, ""); !errors.Is(err, client.ErrUnavailable) {
-			t.Errorf("AddValues = %v, want ErrUnavailable", err)
+		if _, err := c.AddValues(t.Context(), "m", "n", []int64{1}, nil, ""); !errors.As(err, new(*client.NotLeaderError)) {
+			t.Errorf("AddValues = %v, want a NotLeaderError", err)
 		}
 	})
 }
