@@ -28,6 +28,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/internal/server/resend"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -197,7 +198,15 @@ func (g *Clusters) newSession(ctx context.Context, r query.Request) *session {
 
 // timeoutWithin returns the given timeout, or less if the caller would give up before it learns the cause.
 func timeoutWithin(ctx context.Context, timeout time.Duration) time.Duration {
-	if limit, ok := progress.WaitLimit(ctx); ok {
+	limit, ok := progress.WaitLimit(ctx)
+
+	// A stream may pause for longer than the stall limit of its start.
+	if route.FromContext(ctx).Kind == route.ServerStream {
+		deadline, hasDeadline := ctx.Deadline()
+		limit, ok = time.Until(deadline), hasDeadline
+	}
+
+	if ok {
 		return min(timeout, limit*4/5)
 	}
 	return timeout
