@@ -274,6 +274,27 @@ func TestWrap_SendsNoReportsThroughAProxy(t *testing.T) {
 	})
 }
 
+func TestAckPoller_CountsOnlyAMovingQueue(t *testing.T) {
+	hasProgressed, queued := false, 0
+	a := &attempt{timer: time.NewTimer(time.Hour), Options: Options{OnProgress: func() { hasProgressed = true }}}
+	poll := a.newAckPoller(func(net.Conn) int { return queued })
+
+	f := func(step string, queueBytes int, want bool) {
+		t.Helper()
+		queued = queueBytes
+		hasProgressed = false
+		poll()
+		if hasProgressed != want {
+			t.Errorf("%s: progress is %v, want %v", step, hasProgressed, want)
+		}
+	}
+	f("first poll", 9000, false)
+	f("queue drains", 5000, true)
+	f("queue stands still", 5000, false)
+	a.hasReports = true
+	f("server that reports", 1000, false)
+}
+
 func FuzzParseHeader(f *testing.F) {
 	f.Add("5000 abc")
 	f.Add("0")

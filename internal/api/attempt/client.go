@@ -82,7 +82,7 @@ func Do(client HTTPClient, r *http.Request, o Options) (*http.Response, error) {
 	}
 
 	if progress.MinClientRate.TimeFor(r.ContentLength) > o.Limit {
-		defer progress.Every(max(o.Limit/reportsPerLimit, minReportInterval), a.newAckPoller())()
+		defer progress.Every(max(o.Limit/reportsPerLimit, minReportInterval), a.newAckPoller(SendQueueBytes))()
 	}
 
 	res, err := client.Do(r.WithContext(httptrace.WithClientTrace(a.ctx, a.newTrace())))
@@ -152,19 +152,20 @@ func (a *attempt) newTrace() *httptrace.ClientTrace {
 // newAckPoller returns a function that records progress if TCP has delivered more of a large request since the
 // previous call. That stands in for the reports of a proxy or an older release, because on a narrow link a probe
 // waits behind the upload.
-func (a *attempt) newAckPoller() (poll func()) {
-	var previous uint64
+func (a *attempt) newAckPoller(queueBytes func(net.Conn) int) (poll func()) {
+	var previous int
 	return func() {
 		a.mu.Lock()
 		conn, hasReports := a.conn, a.hasReports
 		a.mu.Unlock()
 
 		// The first bytes do not count: on a fast link they fill the buffer of a frozen server.
-		acked := ackedBytes(conn)
-		if !hasReports && previous > 0 && acked > previous {
+		// From then on, the queue changes only when the peer acknowledges bytes.
+		queued := queueBytes(conn)
+		if !hasReports && previous > 0 && queued != previous {
 			a.advance()
 		}
-		previous = acked
+		previous = queued
 	}
 }
 

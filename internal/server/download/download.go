@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/api/attempt"
 	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/server/listener"
@@ -199,7 +200,7 @@ func (r *response) check() {
 func (r *response) checkStall() bool {
 	// Linux wakes a writer only when a third of the socket's buffer is free, which may take minutes. Only a new
 	// minimum counts, because other streams of an HTTP/2 connection may refill the queue for ever.
-	switch queued := sendQueueBytes(r.conn); {
+	switch queued := attempt.SendQueueBytes(r.conn); {
 	case r.queuedBytes == 0:
 		r.queuedBytes = queued
 	case queued > 0 && queued <= r.queuedBytes-minDrainBytes:
@@ -247,7 +248,7 @@ func (r *response) finish() {
 
 	// net/http has yet to write the end of the response, and may find the socket full.
 	if r.writtenBytes > pieceBytes && !r.isAborted {
-		r.setLease(StallTimeout + progress.MinClientRate.TimeFor(int64(sendQueueBytes(r.conn))))
+		r.setLease(StallTimeout + progress.MinClientRate.TimeFor(int64(attempt.SendQueueBytes(r.conn))))
 	}
 }
 

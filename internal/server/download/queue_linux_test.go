@@ -6,6 +6,8 @@ import (
 	"net/http"
 	"testing"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/api/attempt"
 )
 
 // fullSocket returns a socket whose send buffer is full, and its peer.
@@ -41,7 +43,7 @@ func TestResponse_DrainingSocketIsProgress(t *testing.T) {
 
 	peer.SetReadDeadline(time.Now().Add(time.Minute))
 	for r.checkStall() {
-		if _, err := io.CopyN(io.Discard, peer, minDrainBytes); err != nil || sendQueueBytes(conn) == 0 {
+		if _, err := io.CopyN(io.Discard, peer, minDrainBytes); err != nil || attempt.SendQueueBytes(conn) == 0 {
 			t.Fatalf("checkStall = true although the peer has read all: %v", err)
 		}
 	}
