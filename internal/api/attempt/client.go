@@ -251,7 +251,7 @@ func (b responseBody) Read(p []byte) (int, error) {
 	if n > 0 {
 		a.advance()
 	}
-	if err != nil && err != io.EOF {
+	if err != nil && !errors.Is(err, io.EOF) {
 		err = cmp.Or(a.stallError(), err)
 	}
 	return n, err
