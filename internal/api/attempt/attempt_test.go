@@ -306,3 +306,24 @@ func FuzzParseHeader(f *testing.F) {
 		}
 	})
 }
+
+// silentClient never responds, and calls no hook of the request's trace.
+type silentClient struct{}
+
+func (silentClient) Do(r *http.Request) (*http.Response, error) {
+	<-r.Context().Done()
+	return nil, r.Context().Err()
+}
+
+// Nothing but the timer touches this attempt, so the race detector sees whether Do has published it safely.
+func TestDo_WaitsBehindEarlierRequestsWithoutAConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		movedAt := time.Now().Add(4 * time.Second)
+		r, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://a/Service/Method", nil)
+
+		_, err := Do(silentClient{}, r, Options{Kind: Upload, Limit: testLimit, QueueMovedAt: func() time.Time { return movedAt }})
+		if waited := time.Since(movedAt); !errors.As(err, new(*progress.StallError)) || waited != testLimit {
+			t.Errorf("Do = %v, %v after the queue has moved, want a stall after %v", err, waited, testLimit)
+		}
+	})
+}

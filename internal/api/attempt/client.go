@@ -31,7 +31,7 @@ type HTTPClient interface {
 	Do(*http.Request) (*http.Response, error)
 }
 
-// Kind tells Do what to expect of the server.
+// Kind determines which signs of progress Do accepts for a request.
 type Kind uint8
 
 // The kinds of requests.
@@ -71,7 +71,10 @@ func Do(client HTTPClient, r *http.Request, o Options) (*http.Response, error) {
 	a := &attempt{Options: o, began: time.Now()}
 	a.lastProgressAt = a.began
 	a.ctx, a.cancel = context.WithCancelCause(r.Context())
+
+	a.mu.Lock() // abandon uses the timer, and may run before it is assigned
 	a.timer = time.AfterFunc(o.Limit, a.abandon)
+	a.mu.Unlock()
 
 	stopProbes := func() {}
 	if o.Kind != Watch {
