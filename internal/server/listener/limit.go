@@ -3,10 +3,13 @@ package listener
 import (
 	"cmp"
 	"container/list"
+	"errors"
 	"net"
 	"net/http"
 	"net/netip"
+	"os"
 	"sync"
+	"sync/atomic"
 
 	"connectrpc.com/connect"
 
@@ -99,6 +102,8 @@ type trackedConn struct {
 	net.Conn
 	limiter *connLimiter
 	host    string
+
+	hasRequest atomic.Bool // the headers have arrived, and the response is not complete
 
 	// limiter.mu guards the fields below.
 	idleListElement     *list.Element // non-nil while the connection waits for a request
@@ -238,6 +243,16 @@ func (l *connLimiter) untrack(c *trackedConn) {
 	l.evictableHosts.update(h)
 }
 
+// Read closes the connection if the headers of a request do not arrive in time. Otherwise net/http would take a
+// partial line for a malformed request, and its status 400 would make the sender drop its values.
+func (c *trackedConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if errors.Is(err, os.ErrDeadlineExceeded) && !c.hasRequest.Load() {
+		_ = c.Close() // the timeout is the error to report
+	}
+	return n, err
+}
+
 // Close removes the connection from the limiter's counts and closes it.
 func (c *trackedConn) Close() error {
 	c.limiter.mu.Lock()
@@ -252,6 +267,8 @@ func (l *connLimiter) setState(nc net.Conn, state http.ConnState) {
 	if !ok {
 		return
 	}
+	c.hasRequest.Store(state == http.StateActive || state == http.StateHijacked)
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch state {

@@ -2,11 +2,17 @@ package listener
 
 import (
 	"fmt"
+	"io"
 	"net"
 	"net/http"
+	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 )
 
 // fakeConn is a connection with a chosen remote address.
@@ -190,4 +196,39 @@ func TestDefaultMaxConns_FollowsMemoryAndFiles(t *testing.T) {
 	f(300<<20, 1<<20, 8192)
 	f(3<<30, 1<<20, 65536)
 	f(3<<30, 1024, 512)
+}
+
+// Senders retry after a closed connection, but drop their values after status 400.
+func TestListener_LateHeadersGetNoResponse(t *testing.T) {
+	const request = "POST /write HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\nx"
+
+	synctest.Test(t, func(t *testing.T) {
+		bound, err := memnet.Shared.Listen("localhost:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		l, err := Listen(t.Context(), Config{Listener: bound})
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		server := &http.Server{ConnState: l.ConnState, ReadTimeout: time.Second, Handler: http.NotFoundHandler()}
+		go server.Serve(l)
+		defer server.Close()
+
+		for size := range 2 * len(request) {
+			conn, err := memnet.Shared.DialContext(t.Context(), "tcp", l.Addr().String())
+			if err != nil {
+				t.Fatal(err)
+			}
+			sent := (request + request)[:size]
+			io.WriteString(conn, sent)
+			received, _ := io.ReadAll(conn)
+			conn.Close()
+
+			if want := strings.Count(sent, "\r\n\r\n"); strings.Count(string(received), "HTTP/1.1 ") != want {
+				t.Errorf("%q gets %q, want %d responses", sent, received, want)
+			}
+		}
+	})
 }
