@@ -14,7 +14,7 @@ import (
 // row per metric, node and bucket of the finest retained tier, sorted by metric, time and node. A row with
 // coarse values has their bucket width; see Coarse.
 //
-// It returns the same errors as Query. If onPart blocks for 30 s, or BoundExports aborts the export, it
+// It returns the same errors as Query. If onPart is too slow, or BoundExports aborts the export, it
 // returns ErrSlowReader once onPart returns. onPart owns the rows, and must not read from the DB.
 func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) error) (index uint64, err error) {
 	if err := checkExportWindow(q); err != nil {

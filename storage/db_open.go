@@ -57,7 +57,7 @@ type Options struct {
 	// ArchiveMemoryBytes limits the memory for past label sets in one list of metrics, and in one delete,
 	// quarantine or release; see CheckRemovalSize. Zero or less means no limit.
 	ArchiveMemoryBytes int64
-	// UntimedConsumers lets the callbacks of Sketches and of streamed queries block for longer than 30 s. It is for an
+	// UntimedConsumers lets the callbacks of Sketches and of streamed queries block for any time. It is for an
 	// owner that ends stalled consumers itself, and calls BoundExports.
 	UntimedConsumers bool
 }

@@ -155,7 +155,7 @@ func (db *DB) QueryNumbers(ctx context.Context, q WindowsQuery, n evaluate.Numbe
 // have the metadata. All parts come from one snapshot.
 //
 // Memory is bounded by one part, so a response by node may be larger than Query allows. If onPart
-// blocks for 30 s, or BoundExports aborts the query, the snapshot is released, and QueryStream returns
+// is too slow, or BoundExports aborts the query, the snapshot is released, and QueryStream returns
 // ErrSlowReader once onPart returns. A slow onPart blocks neither Close nor writers.
 //
 // For a query by node, onPart must not read from the DB. A flush that maps the file again waits for the
@@ -164,7 +164,7 @@ func (db *DB) QueryStream(ctx context.Context, q window.Query, onPart func(windo
 	if q.ByNode {
 		return streamParts(ctx, db, onPart, func(ctx context.Context, s *partStream[window.Answer]) error {
 			_, err := db.runQuery(ctx, queryRequest{query: q}, func(r *queryRun) error {
-				release := s.pin(r.scanner.view, partTimeout, ErrSlowReader)
+				release := s.pin(r.scanner.view, slowStreamGrace, ErrSlowReader)
 				defer release()
 				return r.streamByNode(db.queryBatching, s.send)
 			})
@@ -204,7 +204,7 @@ func (db *DB) QueryPartials(ctx context.Context, q WindowsQuery, o federation.Op
 
 	err = streamParts(ctx, db, onPart, func(ctx context.Context, s *partStream[federation.Part]) error {
 		_, err := db.runQuery(ctx, req, func(r *queryRun) error {
-			release := s.pin(r.scanner.view, partTimeout, ErrSlowReader)
+			release := s.pin(r.scanner.view, slowStreamGrace, ErrSlowReader)
 			defer release()
 			return r.sendPartials(db.queryBatching, s.send)
 		})

@@ -9,9 +9,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 )
 
-// partTimeout is how long a streamed read, which keeps its snapshot open, waits for the consumer of one part.
-// It is also how long a slow consumer may hold up a write.
-const partTimeout = 30 * time.Second
+// slowStreamGrace is how long a streamed query may pin pages on a full disk, and how long a slow consumer may hold up a
+// write. A shorter time aborts ordinary queries, and a longer one delays writes.
+const slowStreamGrace = 30 * time.Second
 
 // partStream connects a read of the file to its consumer.
 type partStream[T any] struct {
@@ -20,13 +20,15 @@ type partStream[T any] struct {
 	cancel context.CancelCauseFunc
 	parts  chan T
 	file   *boltfile.File // set by pin
+
+	waitBudget time.Duration // ignored with Options.UntimedConsumers
 }
 
 // streamParts runs produce on a new goroutine, and calls onPart for each part that it sends. The
 // goroutine that reads the file thus never runs the consumer's code.
 func streamParts[T any](ctx context.Context, db *DB, onPart func(T) error, produce func(context.Context, *partStream[T]) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
-	s := &partStream[T]{db: db, ctx: ctx, cancel: cancel, parts: make(chan T)}
+	s := &partStream[T]{db: db, ctx: ctx, cancel: cancel, parts: make(chan T), waitBudget: initialWaitBudget}
 
 	var produceErr error
 	var producing sync.WaitGroup
@@ -60,12 +62,13 @@ func (s *partStream[T]) pin(v *view, grace time.Duration, cause error) (release 
 	}
 }
 
-// send is a sendFunc. It returns ErrSlowReader after partTimeout.
-func (s *partStream[T]) send(part T) error {
+// send is a sendFunc.
+func (s *partStream[T]) send(part T, extraWait time.Duration) error {
 	began := time.Now()
 	for {
 		select {
 		case s.parts <- part:
+			s.waitBudget += extraWait - time.Since(began)
 			return nil
 		case <-s.ctx.Done():
 			return s.ctx.Err()
@@ -74,8 +77,8 @@ func (s *partStream[T]) send(part T) error {
 		case <-time.After(time.Second):
 		}
 
-		hasStopped := !s.db.hasUntimedConsumers && time.Since(began) >= partTimeout
-		if hasStopped || s.file.RemapWait() >= partTimeout {
+		isOverBudget := !s.db.hasUntimedConsumers && time.Since(began) >= s.waitBudget
+		if isOverBudget || s.file.RemapWait() >= slowStreamGrace {
 			return ErrSlowReader
 		}
 	}

@@ -42,6 +42,10 @@ const (
 	// the node sets less often.
 	exportBatchNodes = 512
 
+	// waitPerSketch is the extra time that a consumer may block for each sketch delivered.
+	// Formatting and compressing a sketch takes about 0.1 ms.
+	waitPerSketch = time.Millisecond
+
 	// exportKeepAlive is the longest time between two messages of an export. After that time an
 	// empty message is sent, so that the consumer sees progress.
 	exportKeepAlive = 5 * time.Second
@@ -238,7 +242,7 @@ func (e *sketchExporter) keepAlive() error {
 func (e *sketchExporter) sendPendingRows() error {
 	part := e.pendingRows
 	e.pendingRows, e.pendingBytes = nil, 0
-	err := e.send(part)
+	err := e.send(part, time.Duration(len(part))*waitPerSketch)
 	e.lastSentAt = time.Now()
 	return err
 }

@@ -73,7 +73,7 @@ func TestSketches_SendsKeepAliveWhileMetricsHaveNoRows(t *testing.T) {
 	req, parts := queryRequest{query: checkedQuery(t, window.Query{Metric: "lat", Span: spanOf(100, 200)})}, 0
 	err := db.withPlanner(ctx, req, db.queryLimits, func(p *planner) error {
 		e := &sketchExporter{rowMerger: newRowMerger(p.scanner), lastSentAt: time.Now().Add(-exportKeepAlive)}
-		e.send = func([]Row) error { parts++; return nil }
+		e.send = func([]Row, time.Duration) error { parts++; return nil }
 		return e.run(p)
 	})
 	if err != nil || parts != 2 {

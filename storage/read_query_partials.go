@@ -4,6 +4,7 @@ import (
 	"context"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
@@ -47,7 +48,7 @@ func (r *queryRun) sendPartials(batching queryBatching, send sendFunc[federation
 			part.Partials, part.Gaps = nil, list
 		}
 		head = nil
-		return send(part)
+		return send(part, time.Duration(len(list))*waitPerSketch)
 	})
 	end := new(federation.End)
 	switch presence := newPresenceRun(r); {
@@ -59,7 +60,7 @@ func (r *queryRun) sendPartials(batching queryBatching, send sendFunc[federation
 	case r.plan.numbers != nil:
 		err = r.addUpPartials(batching)
 	case r.plan.query.ByNode:
-		err = r.streamByNode(batching, func(a window.Answer) error {
+		err = r.streamByNode(batching, func(a window.Answer, _ time.Duration) error {
 			if head != nil {
 				head.RowsMerged = a.BucketsMerged
 			}
@@ -79,7 +80,7 @@ func (r *queryRun) sendPartials(batching queryBatching, send sendFunc[federation
 		return err
 	}
 	end.Warnings, end.Absence = r.warnings, r.absence
-	return send(federation.Part{Head: head, End: end})
+	return send(federation.Part{Head: head, End: end}, 0)
 }
 
 // addUpPartials is the loop of QueryNumbers, with the nodes in the order of their IDs.

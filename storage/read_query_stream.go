@@ -2,15 +2,24 @@ package storage
 
 import (
 	"slices"
+	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// maxStreamedEstimates limits the number of results times the estimates per result in a
-// streamed response. It allows 10,000 nodes with 838 estimates each, and bounds time rather
-// than memory.
-const maxStreamedEstimates = 1 << 23
+const (
+	// maxStreamedEstimates limits the number of results times the estimates per result in a
+	// streamed response. It allows 10,000 nodes with 838 estimates each, and bounds time rather
+	// than memory.
+	maxStreamedEstimates = 1 << 23
+
+	// A streamed query keeps its snapshot open, so it limits how long it waits for the consumer.
+	// The limit is initialWaitBudget in total, plus waitPerEstimate for each estimate delivered.
+	// The consumer must thus read about 2 MB/s.
+	initialWaitBudget = 30 * time.Second
+	waitPerEstimate   = 50 * time.Microsecond
+)
 
 // sendInParts passes a complete response to onPart: its metadata, its own results, and then the later ones.
 func sendInParts(a window.Answer, later *evaluate.LaterParts, onPart func(window.Answer) error) error {
@@ -55,7 +64,7 @@ func (r *queryRun) streamByNode(batching queryBatching, send sendFunc[window.Ans
 		return err
 	}
 	part := r.answer()
-	if err := send(part); err != nil {
+	if err := send(part, 0); err != nil {
 		return err
 	}
 	r.scanner.rowsRead = 0 // the same rows are read again
@@ -65,7 +74,7 @@ func (r *queryRun) streamByNode(batching queryBatching, send sendFunc[window.Ans
 			return nil
 		}
 		part.Results, r.evaluator.Results = r.evaluator.Results, nil // the consumer owns the slice now
-		return send(part)
+		return send(part, time.Duration(len(part.Results)*counter.perResult)*waitPerEstimate)
 	}
 	size := 0
 	for i, g := range r.plan.groups {
@@ -97,5 +106,6 @@ func (c *estimateCounter) End(b evaluate.Boundary) error {
 	return nil
 }
 
-// sendFunc blocks until the consumer has received a part of a response.
-type sendFunc[T any] func(part T) error
+// sendFunc blocks until the consumer has received a part of a response, and then adds extraWait to
+// the wait budget. It returns ErrSlowReader if the budget runs out.
+type sendFunc[T any] func(part T, extraWait time.Duration) error

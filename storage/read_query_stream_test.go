@@ -125,10 +125,10 @@ func TestQueryStream_SlowReaderReleasesTheView(t *testing.T) {
 			})
 			return results, err
 		}
-		if n, err := read(partTimeout - time.Second); n != 1000 || err != nil { // 6 parts
+		if n, err := read(4 * time.Second); n != 1000 || err != nil { // 6 parts
 			t.Errorf("a reader in time: %d results, %v", n, err)
 		}
-		if n, err := read(partTimeout + time.Second); n >= 1000 || !errors.Is(err, ErrSlowReader) {
+		if n, err := read(20 * time.Second); n >= 1000 || !errors.Is(err, ErrSlowReader) {
 			t.Errorf("a slow reader: %d results, %v, want ErrSlowReader", n, err)
 		}
 		// A consumer that hangs for ever does not block Close.
@@ -142,7 +142,7 @@ func TestQueryStream_SlowReaderReleasesTheView(t *testing.T) {
 		}
 		mustApply(t, db, batches(3, 0, batch(0, 2, 0, newDelta("m", "n", 0, 1))))
 		mustFlush(t, db)
-		time.Sleep(partTimeout)
+		time.Sleep(initialWaitBudget)
 		synctest.Wait()
 		if s := db.Stats(); s.Views != 0 {
 			t.Errorf("%d transactions are open for a reader that hangs", s.Views)
@@ -195,6 +195,27 @@ func TestQueryStream_IsBounded(t *testing.T) {
 	f(window.Query{Quantiles: quantiles, Nodes: []string{"n1"}, Step: 10 * time.Second}, "step")
 }
 
+func TestSketches_FastConsumerEarnsALongerPause(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const nodes, rowsBeforePause = 60_000, 3000
+		db := manyNodesDB(t, manualFlush(t), nodes)
+
+		rows, partsAfterPause := 0, 0
+		_, err := db.Sketches(ctx, checkedQuery(t, window.Query{Metric: "m"}), func(part []Row) error {
+			if rows >= rowsBeforePause {
+				partsAfterPause++
+			} else if rows+len(part) >= rowsBeforePause {
+				time.Sleep(initialWaitBudget + 2*time.Second)
+			}
+			rows += len(part)
+			return nil
+		})
+		if err != nil || partsAfterPause == 0 {
+			t.Errorf("Sketches = %v, with %d parts after the pause, want success and some parts", err, partsAfterPause)
+		}
+	})
+}
+
 func TestUntimedConsumers_AreBoundByTheDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := manualFlush(t)
@@ -218,7 +239,7 @@ func TestUntimedConsumers_AreBoundByTheDisk(t *testing.T) {
 
 		db.BoundExports(-1)
 		wantViews("on a full disk, while the queries are young", 2)
-		time.Sleep(10 * partTimeout)
+		time.Sleep(10 * slowStreamGrace)
 		wantViews("after a long pause", 2)
 		db.BoundExports(-1)
 		db.BoundExports(-1) // the readers are equally old, so their order is random
@@ -241,7 +262,7 @@ func TestPartStream_YieldsToAWriteThatMayMapTheFileAgain(t *testing.T) {
 
 		f := func(file *boltfile.File, want error) {
 			t.Helper()
-			ctx, cancel := context.WithTimeout(ctx, 2*partTimeout)
+			ctx, cancel := context.WithTimeout(ctx, 2*slowStreamGrace)
 			defer cancel()
 			tx, err := file.Begin(true)
 			if err != nil {
@@ -251,7 +272,7 @@ func TestPartStream_YieldsToAWriteThatMayMapTheFileAgain(t *testing.T) {
 			// A real wait for bbolt's lock would stop the fake clock.
 			tx.OnCommit(func() {
 				s := &partStream[int]{db: db, ctx: ctx, file: file}
-				if err := s.send(0); !errors.Is(err, want) {
+				if err := s.send(0, 0); !errors.Is(err, want) {
 					t.Errorf("send during a commit = %v, want %v", err, want)
 				}
 			})
