@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"net/http/httptrace"
+	"net/textproto"
 	"sync/atomic"
 	"time"
 
@@ -29,6 +30,12 @@ func (c *Connection) WithTimeout(ctx context.Context) (context.Context, context.
 	ctx, cancel := context.WithCancelCause(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
 		GetConn:              func(string) { respondedAt.Store(nil) },
 		GotFirstResponseByte: func() { respondedAt.Store(new(time.Now())) },
+
+		// A progress report is not yet the response, and a member whose handler hangs sends them too.
+		Got1xxResponse: func(int, textproto.MIMEHeader) error {
+			respondedAt.Store(new(time.Now()))
+			return nil
+		},
 	}))
 
 	// If the context survives this check, the client's own limits on the time without progress remain.

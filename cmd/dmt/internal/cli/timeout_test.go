@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"errors"
+	"net/http"
 	"net/http/httptrace"
 	"testing"
 	"testing/synctest"
@@ -13,7 +14,8 @@ import (
 
 func TestWithTimeout_OnlyTheDefaultSparesALongResponse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		// Each event lasts four seconds: q is a request, r a request with a response, and a dot is neither.
+		// Each event lasts four seconds: q is a request, r a request with a response, p a progress report,
+		// and a dot is none of them.
 		f := func(events string, want error, args ...string) {
 			t.Helper()
 			c, cmd := new(Connection), new(cobra.Command)
@@ -25,11 +27,14 @@ func TestWithTimeout_OnlyTheDefaultSparesALongResponse(t *testing.T) {
 
 			trace := httptrace.ContextClientTrace(ctx)
 			for _, event := range events {
-				if trace != nil && event != '.' {
+				if trace != nil && (event == 'q' || event == 'r') {
 					trace.GetConn("")
 				}
 				if trace != nil && event == 'r' {
 					trace.GotFirstResponseByte()
+				}
+				if event == 'p' && trace.Got1xxResponse != nil {
+					trace.Got1xxResponse(http.StatusProcessing, nil)
 				}
 				time.Sleep(4 * time.Second)
 			}
@@ -40,6 +45,8 @@ func TestWithTimeout_OnlyTheDefaultSparesALongResponse(t *testing.T) {
 		f("rqr.........", nil)
 		f("r...", context.DeadlineExceeded, "--timeout", "15s")
 		f("rq..", context.DeadlineExceeded)
+		f("rp..........", nil)
+		f("rppp", context.DeadlineExceeded)
 		f("rrrr", context.DeadlineExceeded)
 	})
 }
