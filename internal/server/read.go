@@ -311,7 +311,7 @@ func streamToClient[M any](ctx context.Context, s *readService, stream *connect.
 		defer func() { lastSentAt <- time.Now() }()
 		return sendMessage(ctx, stream, m)
 	}
-	if s.changedAt != nil {
+	if isGateway := s.changedAt == nil; !isGateway {
 		return streamResult(ctx, s, send, read)
 	}
 
