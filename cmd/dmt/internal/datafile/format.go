@@ -49,8 +49,6 @@ type fileFormat struct {
 	// rejected
 	rejectsUnknownUnits bool
 
-	hasCountries bool // in lines with key=value, a code such as US or HR after a number is no unit
-
 	warnings []string
 }
 

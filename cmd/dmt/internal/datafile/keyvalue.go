@@ -63,7 +63,6 @@ type keyValueCellReader struct {
 	columnByKey      map[string]int
 	columnByPosition map[int]int // by index in fields
 	messageColumns   []int       // read only for a warning, so they never make a line invalid
-	hasCountries     bool        // see fileFormat
 
 	cutKey string // a key whose text in single quotes has ended at a space
 
@@ -139,7 +138,7 @@ func (r *keyValueCellReader) cellAt(i int) string {
 		parts = append(parts, r.fields[next].value)
 	}
 
-	if len(parts) > 1 && r.isUnitField(parts[1]) && classifyCell(parts[0]).isNumber() {
+	if len(parts) > 1 && isUnit(parts[1]) && classifyCell(parts[0]).isNumber() {
 		return parts[0] + " " + parts[1]
 	}
 	if r.fields[i].key != "" && len(parts) == 1 {
@@ -149,16 +148,6 @@ func (r *keyValueCellReader) cellAt(i int) string {
 		return text
 	}
 	return parts[0]
-}
-
-// isUnitField reports whether the field after a number is its unit.
-func (r *keyValueCellReader) isUnitField(word string) bool {
-	return isUnit(word) && (!r.hasCountries || !mayBeCountry(word))
-}
-
-// mayBeCountry reports whether a word is two capital letters.
-func mayBeCountry(word string) bool {
-	return len(word) == 2 && !strings.ContainsFunc(word, func(c rune) bool { return c < 'A' || c > 'Z' })
 }
 
 // joinLeadingTime returns the longest time with which some fields begin.

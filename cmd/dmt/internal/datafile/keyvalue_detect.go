@@ -267,8 +267,8 @@ func (d formatDetector) detectKeyValueLines(keys sampleKeys) (f fileFormat, err 
 	if err != nil {
 		return f, err
 	}
-	f.detectCountries(keys.lines, f.columnNames[value])
-	rows := f.readKeyValueRows(keys.lines, value)
+	rows := readKeyValueRows(keys.lines, f.columnNames, value)
+	f.warnOfCountries(rows, value)
 	if len(rows) == 0 {
 		return f, fmt.Errorf("no line has the field %.80q: %s", d.ValueColumn, keys.adviseValue())
 	}
@@ -296,36 +296,25 @@ func (d formatDetector) detectKeyValueLines(keys sampleKeys) (f fileFormat, err 
 	return f, f.inferCellFormats(rows)
 }
 
-// detectCountries sets hasCountries if a value is followed by a code that is no unit, such as DE.
-func (f *fileFormat) detectCountries(lines []sampleRow, valueKey string) {
-	hasUS := false
-	for _, line := range lines {
-		fields, _ := appendLogFields(nil, line.text)
-		next := slices.IndexFunc(fields, func(field logField) bool { return field.key == valueKey }) + 1
-		if next == 0 || next == len(fields) || fields[next].key != "" {
-			continue
+// warnOfCountries warns if the unit of a value is spelled like the code of a country.
+func (f *fileFormat) warnOfCountries(rows []sampleRow, valueColumn int) {
+	for _, r := range rows {
+		if _, unit, _ := strings.Cut(r.cells[valueColumn], " "); unit == "US" || unit == "HR" {
+			f.warnf("%s after %.80q is read as a unit of time; if it is a country, give its field number to --label-column",
+				unit, f.columnNames[valueColumn])
+			return
 		}
-
-		word := fields[next].value
-		f.hasCountries = f.hasCountries || mayBeCountry(word) && !isUnit(word)
-		hasUS = hasUS || word == "US"
-	}
-
-	if hasUS && !f.hasCountries {
-		f.warnf("US after %.80q is read as microseconds; if it is a country, give its field number to --label-column", valueKey)
 	}
 }
 
 // readKeyValueRows returns all cells of the lines that have the value.
-func (f *fileFormat) readKeyValueRows(lines []sampleRow, valueColumn int) (rows []sampleRow) {
-	names := f.columnNames
+func readKeyValueRows(lines []sampleRow, names []string, valueColumn int) (rows []sampleRow) {
 	all := make([]int, len(names))
 	for i := range all {
 		all[i] = i
 	}
 
 	reader := newKeyValueCellReader(names, all, valueColumn)
-	reader.hasCountries = f.hasCountries
 	for _, line := range lines {
 		if len(rows) == max(kindSampleRows, maxSampleCells/len(names)) {
 			break

@@ -163,10 +163,10 @@ func TestRead_WordAfterTheValue(t *testing.T) {
 	for _, countries := range []string{"US DE US", "US US US", "HR DE HR"} {
 		wantRows(t, accessLog(countries), o, rowsAtFixedTime("a 2", "a 2", "a 2")...)
 	}
-	wantRows(t, "ts=1795428000 rt=2 US\nts=1795428000 rt=2 DE\n", o, rowsAtFixedTime("a 2", "a 2")...)
-	wantRows(t, "ts=1795428000 rt=2 HR\nts=1795428000 rt=2 DE\n", o, rowsAtFixedTime("a 2", "a 2")...)
+	wantRows(t, "ts=1795428000 rt=2000 MS\nts=1795428000 rt=2s OK\n", o, rowsAtFixedTime("a 2", "a 2")...)
 	wantRows(t, "ts=1795428000 rt=2000 US\nts=1795428000 rt=2 MS\n", o, rowsAtFixedTime("a 0.002", "a 0.002")...)
-	wantWarning(t, "ts=1795428000 rt=2 US\n", o, "is read as microseconds")
+	wantWarning(t, "ts=1795428000 rt=2 US\n", o, "if it is a country")
+	wantWarning(t, "ts=1795428000 rt=2 DE\nts=1795428000 rt=2 HR\n", o, "if it is a country")
 
 	for _, units := range []string{"us us", "s ms", "ms - ms", "us us u"} {
 		wantError(t, accessLog(units), o, "state it with --unit")

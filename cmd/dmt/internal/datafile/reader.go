@@ -56,7 +56,6 @@ func (f *File) Rows(progress io.Writer) (_ *Reader, err error) {
 	r.countCandidates = r.findCountCandidates()
 	if r.format.hasKeys {
 		r.keyValueReader = newKeyValueCellReader(r.format.columnNames, r.usedColumns(), r.format.valueColumn)
-		r.keyValueReader.hasCountries = r.format.hasCountries
 		for _, c := range r.filter.quantityNameColumns {
 			if isMessageKey(c.name) {
 				r.keyValueReader.messageColumns = append(r.keyValueReader.messageColumns, c.columnIndex)
