@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -51,6 +52,10 @@ const (
 	// checkedIntervals is how far back a stream's interval must fit the live spans. With a smaller value,
 	// more silences fit by chance. With a larger one, more unpunctual slow streams do not fit.
 	checkedIntervals = 4
+
+	// maxJitterSeconds is how far a slow stream may move among the others from one point to the next. With a smaller
+	// value, more unpunctual streams get gaps. With a larger one, a long crash loop needs longer runs to be noticed.
+	maxJitterSeconds = 40
 )
 
 // measureGaps confirms the gaps of a write, given the stored live spans of its series.
@@ -188,7 +193,18 @@ func followsOwnRun(d *Delta, from int64, spans []rows.LiveSpan, base window.Widt
 
 	// A slow stream keeps its place in the runs. This one must have moved from a later place to an earlier one.
 	previous := spans[last-1]
-	if from > previous.Last+width || from-previous.First <= d.Start+width-spans[last].First {
+	moved := (from - previous.First) - (d.Start + width - spans[last].First)
+	if from > previous.Last+width || moved <= 0 {
+		return false
+	}
+
+	// A short move may be jitter, unless the series was recently scraped without a pause. Older spans are no evidence
+	// once the list is full, because they may have been joined.
+	exact := spans
+	if len(spans) >= rows.MaxLiveSpans {
+		exact = spans[len(spans)-arrival.ExactLiveSpans:]
+	}
+	if moved <= maxJitterSeconds && !slices.ContainsFunc(exact, isLongSpan) {
 		return false
 	}
 
@@ -208,6 +224,8 @@ func followsOwnRun(d *Delta, from int64, spans []rows.LiveSpan, base window.Widt
 	return false
 }
 
+func isLongSpan(s rows.LiveSpan) bool { return s.Last-s.First > maxLiveGapSeconds }
+
 // usualInterval returns the interval in seconds of a sender so slow that each of its points begins
 // a live span. It returns 0 for other senders, and for a series without earlier points.
 func usualInterval(spans []rows.LiveSpan) int64 {
@@ -215,14 +233,13 @@ func usualInterval(spans []rows.LiveSpan) int64 {
 		return 0
 	}
 
-	isLong := func(s rows.LiveSpan) bool { return s.Last-s.First > maxLiveGapSeconds }
 	interval := int64(assumedIntervalSeconds)
 	// Examine two intervals, so that a single point between two gaps does not hide the second.
 	for i := len(spans) - 1; i >= max(0, len(spans)-2); i-- {
 		switch s := spans[i]; {
-		case isLong(s), s.Signal == rows.SignalEnd:
+		case isLongSpan(s), s.Signal == rows.SignalEnd:
 			return 0
-		case s.Last > s.First && (i == 0 || isLong(spans[i-1])):
+		case s.Last > s.First && (i == 0 || isLongSpan(spans[i-1])):
 			// Several slow streams also make a short run of points, but then the span before it is short too.
 			return 0
 		case i == 0:

@@ -145,6 +145,10 @@ func TestConfirmGaps_KeepsOnlyUnusualSilences(t *testing.T) {
 		{"crashing scraper", "v100 v190 v700 v790 v1300 v1390", 1395, 1900, 1395},
 		{"crashing scraper, second stream", "v100 v190 v700 v790 v1300 v1390 v1900", 1395, 1910, 1395},
 		{"crashing scraper, idle at last", "v100 v190 v700 v790 v1300 v1340 r1390", 1345, 1900, 1390},
+		{"crashing scraper with brief runs", "v100 v200 v300 v700 v720 v1300 v1320 v1900 v1920", 1925, 2500, 1925},
+		{"unpunctual slow streams", "v100 v120 v700 v720 v1300 v1320 v1900 v1920", 1925, 2500, 0},
+		{"unpunctual slow streams with joined spans", "v100 v300 v500 v700 v900 v1100 v1300 v1500 v1700 v1900 v2100 v2300 v2500 " +
+			"v2700 v2900 v3100 v3300 v3320 v3500 v3520 v3700 v3720", 3725, 3900, 0},
 		{"slow sender at the edge of a bucket", "v100 v400 v700", 710, 1000, 0},
 		{"slow sender restarts", "v100 v400 v700 v750", 755, 1050, 0},
 		{"the first of two slow streams ends", "v100 v140 v700 v740 v1300 v1340", 1345, 1940, 0},
