@@ -139,7 +139,7 @@ func (t *Traffic) isRegular(d Disruption, isMet func(t *Traffic, step int) bool)
 	if len(similar) < 2 || min(similar[0].from, d.from) >= len(t.requests)/2 {
 		return false
 	}
-	if t.ReadDay == nil || !d.After.Span.Overlaps(t.search.Span) {
+	if t.ReadDay == nil || !d.After.Span.Overlaps(t.search.Span) || t.keepsSchedule(append(similar, run{d.from, d.to})) {
 		return true
 	}
 
@@ -161,4 +161,27 @@ func (t *Traffic) isRegular(d Disruption, isMet func(t *Traffic, step int) bool)
 		needed = 2
 	}
 	return len(runs) >= needed && runs[needed-1].from < len(day.requests)/2
+}
+
+// keepsSchedule reports whether some runs begin or end at even intervals, as those of a job do. It sorts them.
+func (t *Traffic) keepsSchedule(runs []run) bool {
+	slices.SortFunc(runs, func(a, b run) int { return a.from - b.from })
+
+	var intervals []int
+	for i, r := range runs[1:] {
+		intervals = append(intervals, r.from-runs[i].from)
+		if r.to < len(t.requests) {
+			intervals = append(intervals, r.to-runs[i].to)
+		}
+	}
+
+	// Two intervals are often equal by chance. Rounding to steps can make equal ones differ by one.
+	slices.Sort(intervals)
+	needed := max(3, len(runs)-2)
+	for i := needed - 1; i < len(intervals); i++ {
+		if intervals[i]-intervals[i-needed+1] <= 1 {
+			return true
+		}
+	}
+	return false
 }

@@ -71,9 +71,10 @@ func TestTraffic_NeedsEnoughRequests(t *testing.T) {
 
 func TestTraffic_TellsABadAfternoonFromAJobByTheDay(t *testing.T) {
 	hour := slices.Concat(minutesOf(60, 50), minutesOf(0, 10))
+	hours := slices.Concat(hour, hour[20:], minutesOf(60, 20), hour, hour)
 	f := func(name string, earlier []window.Requests, want int) {
 		t.Helper()
-		day := trafficOf(slices.Repeat(hour, 24), nil)
+		day := trafficOf(slices.Repeat(hours, 6), nil)
 		afternoon := day.search.NewTraffic(day.counts[1200:], 1200*60, window.Minute)
 		afternoon.ReadDay = func() []window.Requests { return slices.Concat(earlier, afternoon.counts) }
 		if got := afternoon.FindStops(); len(got) != want {
@@ -86,6 +87,9 @@ func TestTraffic_TellsABadAfternoonFromAJobByTheDay(t *testing.T) {
 	f("a wide bucket", []window.Requests{{Span: window.Span{From: 0, To: 1200 * 60}, Count: 60000}}, 0)
 	f("a Sunday", trafficOf(minutesOf(5, 1200), nil).counts, 0)
 	f("nothing", nil, 0)
+
+	hours = slices.Repeat(hour, 4)
+	f("a healthy day, at even intervals", trafficOf(minutesOf(60, 1200), nil).counts, 0)
 }
 
 func TestTraffic_DatesAHalvingOnce(t *testing.T) {

@@ -277,80 +277,97 @@ func (f disruptionFinder) judge(
 	}
 	since := slices.MinFunc(suspects, func(a, b window.Span) int { return cmp.Compare(a.From, b.From) }).From
 
+	history, err := f.readTraffic(ctx, search, s, selector, since)
+	if err != nil {
+		return err
+	}
+
+	for _, d := range slices.Concat(history.FindStops(), history.FindFailures()) {
+		row.Disruption = newDisruption(selector, d)
+		if !f.isInScope(d) || !row.addsTo(result.rows) {
+			continue
+		}
+		if err := f.addUnlessDaily(ctx, history, d, row, result); err != nil {
+			return err
+		}
+	}
+	if mayLoseNodes {
+		if err := f.addLostNodes(ctx, history, row, result); err != nil {
+			return err
+		}
+	}
+	return history.dayErr
+}
+
+// isInScope reports whether a disruption is recent enough, and reaches into the window.
+func (f disruptionFinder) isInScope(d changes.Disruption) bool {
+	return d.After.Span.From >= f.earliest && d.After.Span.Overlaps(f.searched)
+}
+
+// groupTraffic is the history of a group or a whole name, in single steps.
+type groupTraffic struct {
+	*changes.Traffic
+	selector window.Selector
+	born     int64 // the time of its first request
+
+	// dayErr is the error of Traffic.ReadDay. The disruptions that do not need the day are still listed.
+	dayErr error
+}
+
+// readTraffic reads the history that is needed to judge the disruptions since some time.
+func (f disruptionFinder) readTraffic(
+	ctx context.Context, search changes.Search, s scale, selector window.Selector, since int64,
+) (*groupTraffic, error) {
 	// The time before the first value is no pause. That between two runs of a job is one.
 	born, err := f.findFirstRequest(ctx, selector)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	startOf := func(history int64) int64 { return s.step.Floor(max(since-history, min(born, f.end))) }
 	readFrom := func(from int64) ([]window.Requests, error) {
 		return f.readHistory(ctx, selector, splitSpan(window.Span{From: from, To: f.end}, s.step))
 	}
-	if counts, err = readFrom(startOf(s.history)); err != nil {
-		return err
-	}
-	traffic := search.NewTraffic(counts, startOf(s.history), s.step)
 
-	// If the day cannot be read, the disruptions that do not need it are still listed.
-	var dayErr error
-	if from := startOf(int64(window.Day)); from < startOf(s.history) {
-		traffic.ReadDay = sync.OnceValue(func() (day []window.Requests) {
-			day, dayErr = readFrom(from)
+	start := startOf(s.history)
+	counts, err := readFrom(start)
+	if err != nil {
+		return nil, err
+	}
+	t := &groupTraffic{Traffic: search.NewTraffic(counts, start, s.step), selector: selector, born: born}
+
+	if from := startOf(int64(window.Day)); from < start {
+		t.ReadDay = sync.OnceValue(func() (day []window.Requests) {
+			day, t.dayErr = readFrom(from)
 			return day
 		})
 	}
+	return t, nil
+}
 
-	found := slices.Concat(traffic.FindStops(), traffic.FindFailures())
-	firstHalving := len(found)
-	if mayLoseNodes {
-		found = append(found, traffic.FindHalvings()...)
-	}
-
-	for i, d := range found {
-		// A pause of the remaining nodes does not account for those that are still lost.
-		earlier := result.rows
-		if i >= firstHalving {
-			earlier = slices.DeleteFunc(slices.Clone(earlier), func(r disruptionRow) bool { return r.HasEnded })
-		}
-
-		row.Disruption = newDisruption(selector, d)
-		if d.After.Span.From < f.earliest || !d.After.Span.Overlaps(f.searched) || !row.addsTo(earlier) {
-			continue
-		}
-
-		if i >= firstHalving {
-			if row.missingNodes, err = f.describeLostNodes(ctx, selector, d, row.step); err != nil {
-				return err
+// addUnlessDaily completes the row of a disruption and adds it to a result, unless earlier days explain it.
+func (f disruptionFinder) addUnlessDaily(
+	ctx context.Context, history *groupTraffic, d changes.Disruption, row disruptionRow, result *nameDisruptions,
+) (err error) {
+	if d.Kind == window.DisruptionStopped {
+		isDaily, err := history.IsDaily(d, func(span window.Span) ([]window.Requests, error) {
+			if span.To <= history.born {
+				return nil, nil
 			}
-			if row.missingNodes == "" {
-				continue
-			}
-		}
-
-		if d.Kind == window.DisruptionStopped {
-			isDaily, err := traffic.IsDaily(d, func(span window.Span) ([]window.Requests, error) {
-				if span.To <= born {
-					return nil, nil
-				}
-				return f.readTotal(ctx, selector, splitSpan(span, s.step)...)
-			})
-			if err != nil {
-				return err
-			}
-			if isDaily {
-				continue
-			}
-			row.Before.Failed, row.After.Failed = 0, 0
-		} else if row.FailedLabels, err = f.findFailedLabels(ctx, selector, d.After.Span); err != nil {
+			return f.readTotal(ctx, history.selector, splitSpan(span, window.Width(row.step))...)
+		})
+		if err != nil || isDaily {
 			return err
 		}
-
-		if row.group == "" {
-			row.Kind = window.DisruptionSilent
-		}
-		result.rows = append(result.rows, row)
+		row.Before.Failed, row.After.Failed = 0, 0
+	} else if row.FailedLabels, err = f.findFailedLabels(ctx, history.selector, d.After.Span); err != nil {
+		return err
 	}
-	return dayErr
+
+	if row.group == "" {
+		row.Kind = window.DisruptionSilent
+	}
+	result.rows = append(result.rows, row)
+	return nil
 }
 
 func newDisruption(selector window.Selector, d changes.Disruption) window.Disruption {

@@ -89,6 +89,27 @@ func (f disruptionFinder) addOldFailure(
 	return nil
 }
 
+// addLostNodes adds the falls of some traffic to a result, if lost nodes account for them.
+func (f disruptionFinder) addLostNodes(ctx context.Context, history *groupTraffic, row disruptionRow, result *nameDisruptions) (err error) {
+	for _, d := range history.FindHalvings() {
+		// A pause of the remaining nodes does not account for those that are still lost.
+		lasting := slices.DeleteFunc(slices.Clone(result.rows), func(r disruptionRow) bool { return r.HasEnded })
+		row.Disruption = newDisruption(history.selector, d)
+		if !f.isInScope(d) || !row.addsTo(lasting) {
+			continue
+		}
+
+		row.missingNodes, err = f.describeLostNodes(ctx, history.selector, d, row.step)
+		if row.missingNodes != "" {
+			err = f.addUnlessDaily(ctx, history, d, row, result)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // describeLostNodes names the missing nodes, if most nodes fell silent with a fall of the traffic and account for it.
 // Otherwise it returns "".
 func (f disruptionFinder) describeLostNodes(ctx context.Context, selector window.Selector, fall changes.Disruption, step int64) (string, error) {

@@ -345,6 +345,20 @@ var healthyKinds = []sceneKind{
 		s.keepOfficeHours()
 		s.failing = func(t int64) float64 { return 0.3 * float64(1-min(1, t%hour/(6*minute))) }
 	}},
+	{"a pause in every hour, since 4 to 12 hours ago", func(s *scene) {
+		s.makeOld()
+		began, length := s.now-s.between(4*hour, 12*hour), s.between(5*minute, 20*minute)
+		for at := began; at < s.now; at += hour {
+			s.rate = s.rate.during(at, at+length+s.r.Int64N(length/4), 0)
+		}
+	}},
+	{"errors in every hour, since 4 to 12 hours ago", func(s *scene) {
+		s.makeOld()
+		began, length := s.now-s.between(4*hour, 12*hour), s.between(3*minute, 10*minute)
+		for at := began; at < s.now; at += hour {
+			s.failing = s.failing.setTo(at, at+length+s.r.Int64N(length/4), 0.3)
+		}
+	}},
 	{"scales down, and keeps its traffic", func(s *scene) {
 		s.runOnNodes()
 		s.nodes = s.nodes.setTo(s.now-s.r.Int64N(hour), window.MaxTime, 2)
