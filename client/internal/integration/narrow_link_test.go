@@ -172,6 +172,19 @@ func TestNarrowLink_BacklogDrains(t *testing.T) {
 		b.must(<-closed)
 	})
 
+	f("killed leader after an outage", 3, func(b *backlog) {
+		c := b.newClient(b.link, "")
+		b.recordDuringOutage(c, b.link, func() {})
+		b.beginDrain()
+
+		closed := make(chan error)
+		go func() { closed <- c.Close(context.Background()) }()
+
+		time.Sleep(time.Duration(5+b.rng.IntN(55)) * time.Second)
+		b.cluster.Kill(b.cluster.Leader())
+		b.must(<-closed)
+	})
+
 	// A fast link leaves batches of the full size in the spool, as earlier releases do.
 	f("spool", 1, func(b *backlog) {
 		dir, fast := b.TempDir(), &memnet.Link{BytesPerSecond: 1 << 30}
