@@ -4,6 +4,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 )
 
 func TestWaitClock_StopsOnlyForLongAttemptsThatProgress(t *testing.T) {
@@ -40,7 +42,7 @@ func TestWaitClock_StopsOnlyForLongAttemptsThatProgress(t *testing.T) {
 func TestClose_GivesUpOnValuesThatCannotBeSent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newSpoolFixture(t).start(t, Options{})
-		defer kill(c)
+		defer clienthook.Of(c).Kill()
 		held, other := c.Recorder("held", RecorderOptions{FlushEvery: time.Hour}), c.Recorder("other", RecorderOptions{})
 		held.AddInt("m", 1)
 		if err := c.Sync(t.Context()); err != nil {

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -98,7 +99,7 @@ func TestStatus_QueriesTheFirstAddress(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, _, w := newTestClient(t, Options{})
-		beginWith(c, "c:1", "b:1", "a:1")
+		clienthook.Of(c).BeginWith("c:1", "b:1", "a:1")
 		for range 2 {
 			if _, err := c.Status(t.Context()); err != nil {
 				t.Fatal(err)

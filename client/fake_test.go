@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -257,7 +258,7 @@ func newTestClient(t testing.TB, o Options) (*Client, *fakeCluster, *fakeNetwork
 	if err != nil {
 		t.Fatal(err)
 	}
-	beginWith(c, "a:1", "b:1", "c:1")
+	clienthook.Of(c).BeginWith("a:1", "b:1", "c:1")
 	rng := rand.New(rand.NewPCG(1, 2))
 	var mu sync.Mutex
 	c.conn.randomFloat = func() float64 {

@@ -2,9 +2,12 @@ package client
 
 import (
 	"cmp"
+	"context"
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 func init() {
@@ -12,11 +15,31 @@ func init() {
 		s := recorder.(*Recorder).sender
 		s.rotateBucketIfOverdue(s.now())
 	}
-	clienthook.Kill = func(c any) error { return kill(c.(*Client)) }
-	clienthook.BeginWith = func(c any, addrs ...string) { beginWith(c.(*Client), addrs...) }
+	clienthook.Of = func(c any) clienthook.Client { return internalClient{c.(*Client)} }
 }
 
-func kill(c *Client) error {
+// internalClient implements clienthook.Client.
+type internalClient struct{ *Client }
+
+func (c internalClient) Query(ctx context.Context, q window.Query, o clienthook.QueryOptions) (window.Answer, error) {
+	return c.query(ctx, q, o)
+}
+
+func (c internalClient) AvailableNames(ctx context.Context) ([]string, error) {
+	return c.listNames(ctx, &dmtv1.MetricsRequest{OmitRemoving: new(true)})
+}
+
+func (c internalClient) PlanImport(ctx context.Context, r *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error) {
+	res, err := callUnary(ctx, c.Client, (*member).PlanImport, r)
+	return res, reportOldMember(err)
+}
+
+func (c internalClient) Import(ctx context.Context, r *dmtv1.ImportRequest) (*dmtv1.ImportResponse, error) {
+	res, err := callUnary(ctx, c.Client, (*member).Import, r)
+	return res, reportOldMember(err)
+}
+
+func (c internalClient) Kill() error {
 	c.sender.mu.Lock()
 	c.sender.closed = true
 	c.sender.cancel()
@@ -31,7 +54,7 @@ func kill(c *Client) error {
 	return c.sender.spool.store.Close()
 }
 
-func beginWith(c *Client, addrs ...string) {
+func (c internalClient) BeginWith(addrs ...string) {
 	// As an unsigned number, the -1 of an unlisted member sorts last.
 	place := func(m *member) uint {
 		return uint(slices.IndexFunc(addrs, func(a string) bool { return m.baseURL == "http://"+a }))

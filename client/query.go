@@ -10,11 +10,10 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
 	"github.com/distributed-median-tracker/dmt/internal/query/failure"
-	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -49,6 +48,10 @@ type NodeInfo struct {
 // If no values match, it returns an Answer without Results, and ErrNoData. Other errors are
 // ErrUnknownMetric, ErrUnavailable and *RefusedError.
 func (c *Client) Query(ctx context.Context, q window.Query) (window.Answer, error) {
+	return c.query(ctx, q, clienthook.QueryOptions{})
+}
+
+func (c *Client) query(ctx context.Context, q window.Query, o clienthook.QueryOptions) (window.Answer, error) {
 	// Reject invalid queries without a round trip. The cluster validates again, using its actual
 	// bucket width.
 	if _, err := q.Check(time.Now(), 1); err != nil {
@@ -56,8 +59,8 @@ func (c *Client) Query(ctx context.Context, q window.Query) (window.Answer, erro
 	}
 	request := api.QueryToProto(q)
 	request.Partial = c.allowPartial()
-	request.MissingClusters = clienthook.MissingClusters(ctx)
-	if clienthook.IsPresenceOnly(ctx) {
+	request.MissingClusters = o.MissingClusters
+	if o.PresenceOnly {
 		request.PresenceOnly = new(true)
 	}
 
@@ -143,10 +146,12 @@ func (c *Client) MetricsOf(ctx context.Context, selector string, read window.Rea
 // MetricNames lists the names of all metrics without their labels, in sorted order. Unlike Metrics, it
 // stays cheap as past label sets accumulate. It is a stale read.
 func (c *Client) MetricNames(ctx context.Context) ([]string, error) {
-	request := &dmtv1.MetricsRequest{Read: window.Stale.String(), NamesOnly: new(true)}
-	if removalwait.MayOmit(ctx) { // a command only wants names to suggest
-		request.OmitRemoving = new(true)
-	}
+	return c.listNames(ctx, new(dmtv1.MetricsRequest))
+}
+
+func (c *Client) listNames(ctx context.Context, request *dmtv1.MetricsRequest) ([]string, error) {
+	request.Read = window.Stale.String()
+	request.NamesOnly = new(true)
 
 	infos, err := c.listMetrics(ctx, request)
 	var names []string

@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -163,7 +164,7 @@ func TestSpool_SizeCapWidensBuckets(t *testing.T) {
 			time.Sleep(10 * time.Second)
 		}
 		time.Sleep(time.Second)
-		kill(c)
+		clienthook.Of(c).Kill()
 		l.w.setFaults(nil)
 		c = l.start(t, Options{SpoolBytes: 20 << 10})
 		if s := c.Stats(); s.Recovered != 800 || s.PendingBytes > 20<<10 {

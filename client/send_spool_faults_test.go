@@ -18,6 +18,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client/internal/record"
 	"github.com/distributed-median-tracker/dmt/client/spool"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 )
 
 func TestSpool_DamageIsReported(t *testing.T) {
@@ -32,7 +33,7 @@ func TestSpool_DamageIsReported(t *testing.T) {
 		if err := c.Sync(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		kill(c)
+		clienthook.Of(c).Kill()
 		path := filepath.Join(l.dir, spool.FileName)
 		raw, err := os.ReadFile(path)
 		if err != nil {
@@ -92,7 +93,7 @@ func TestSpool_FullDiskNeitherBlocksNorDuplicates(t *testing.T) {
 					t.Error("a new value was not sent while the disk was full")
 				}
 				if killed {
-					kill(c)
+					clienthook.Of(c).Kill()
 					c = l.start(t, Options{})
 				} else {
 					disk.set(c, false)
@@ -139,7 +140,7 @@ func TestSpool_StoredDeltaWaitsForCommit(t *testing.T) {
 			if disk.failed == 0 || l.f.valueCount("m") != 0 {
 				t.Errorf("torn %v: %d commits failed, %d values were sent; want some and none", torn, disk.failed, l.f.valueCount("m"))
 			}
-			kill(c)
+			clienthook.Of(c).Kill()
 			c = l.start(t, Options{})
 			if err := c.Flush(t.Context()); err != nil && !(torn && isRefusedFor(err, api.ReasonConflict)) {
 				t.Error(err)
@@ -226,7 +227,7 @@ func TestSpool_KilledWhileABatchWaitsForTheDisk(t *testing.T) {
 		rec.AddInt("m", 2)
 		time.Sleep(time.Minute)
 		time.AfterFunc(time.Second, func() { close(resume) })
-		kill(c)
+		clienthook.Of(c).Kill()
 		if n := l.f.valueCount("m"); n != 1 {
 			t.Errorf("%d values arrived before the commit, want 1", n)
 		}
@@ -249,7 +250,7 @@ func (d *drainSpy) drain(start int64, _ sketchConsumer) { d.starts = append(d.st
 // bucket.
 func TestSync_UsesTheBucketThatIsOpenAtTheDrain(t *testing.T) {
 	c := newSpoolFixture(t).start(t, Options{})
-	defer kill(c)
+	defer clienthook.Of(c).Kill()
 	s, spy := c.sender, &drainSpy{}
 	s.mu.Lock() // registerSource would start the ticker, which rotates buckets itself
 	s.sources[&sourceState{sender: s, source: spy}] = struct{}{}

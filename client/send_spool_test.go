@@ -18,6 +18,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client/internal/record"
 	"github.com/distributed-median-tracker/dmt/client/spool"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -69,7 +70,7 @@ func TestSpool_SurvivesAKill(t *testing.T) {
 				time.Sleep(3*time.Minute + time.Second)
 			}
 			rec.AddInt("m", 99) // still in the open bucket, so lost by the kill
-			kill(c)
+			clienthook.Of(c).Kill()
 		}
 		l.w.setFaults(nil)
 		c := l.start(t, Options{})
@@ -154,7 +155,7 @@ func runSpoolScenario(t *testing.T, seed uint64) {
 			cancel()
 			continue
 		}
-		kill(c)
+		clienthook.Of(c).Kill()
 	}
 	l.w.setFaults(nil)
 	l.f.admit = nil
@@ -192,7 +193,7 @@ func TestSpool_BatchInDoubtKeepsItsProducerID(t *testing.T) {
 		if n := l.f.valueCount("m"); n != 3 {
 			t.Fatalf("%d values counted before the kill, want 3", n)
 		}
-		kill(c)
+		clienthook.Of(c).Kill()
 		l.w.setFaults(nil)
 		c = l.start(t, Options{})
 		flush(t, c)
@@ -251,7 +252,7 @@ func TestSpool_RejectedBatchIsResolvedAfterKill(t *testing.T) {
 				t.Fatal(err)
 			}
 			time.Sleep(15 * time.Second)
-			kill(c)
+			clienthook.Of(c).Kill()
 			refuse = false
 			l.w.setFaults(nil)
 			c = l.start(t, Options{})
@@ -324,7 +325,7 @@ func TestSpool_OneClientPerDirectory(t *testing.T) {
 		if err := errors.Join(good.Err(), other.Sync(t.Context())); err != nil {
 			t.Error(err)
 		}
-		kill(other)
+		clienthook.Of(other).Kill()
 		_, found, err := record.Open(dir)
 		if err != nil || len(found.Records) != 1 {
 			t.Errorf("found %+v, %v", found, err)
@@ -355,7 +356,7 @@ func TestSpool_DropsOldRecords(t *testing.T) {
 		if s := c.Stats(); s.Dropped != 2 || !containsReason(rec.Err(), ReasonAge) && !isRefusedFor(rec.Err(), ReasonAge) {
 			t.Errorf("%d values dropped, Err %v; want those of the second sketch", s.Dropped, rec.Err())
 		}
-		kill(c)
+		clienthook.Of(c).Kill()
 		l.w.setFaults(nil)
 		c = l.start(t, Options{SpoolAge: time.Hour})
 		err := c.Flush(t.Context())
@@ -389,7 +390,7 @@ func TestSpool_KeepsOldUnsentDeltas(t *testing.T) {
 			}
 			time.Sleep(time.Minute)
 		}
-		kill(c)
+		clienthook.Of(c).Kill()
 		time.Sleep(8 * 24 * time.Hour)
 		l.w.setFaults(nil)
 		c = l.start(t, Options{})
@@ -424,7 +425,7 @@ func TestSpool_KeepsAndMergesLayeredSketches(t *testing.T) {
 		if err := c.Sync(t.Context()); err != nil || c.Stats().Coarsened == 0 {
 			t.Fatalf("Sync = %v with %+v, want merged buckets", err, c.Stats())
 		}
-		kill(c)
+		clienthook.Of(c).Kill()
 		l.w.setFaults(nil)
 		mustClose(t, l.start(t, Options{}))
 		if n := l.f.valueCount("m"); n != 700 {

@@ -5,6 +5,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/query/accpool"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -17,6 +18,11 @@ import (
 // It returns the same errors as Query. If onPart is too slow, or BoundExports aborts the export, it
 // returns ErrSlowReader once onPart returns. onPart owns the rows, and must not read from the DB.
 func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) error) (index uint64, err error) {
+	return db.SketchesOnGrid(ctx, q, federation.Grid{}, onPart)
+}
+
+// SketchesOnGrid is Sketches for this module's gateway; see federation.Options.Grid.
+func (db *DB) SketchesOnGrid(ctx context.Context, q window.Query, grid federation.Grid, onPart func([]Row) error) (index uint64, err error) {
 	if err := checkExportWindow(q); err != nil {
 		return 0, err
 	}
@@ -26,7 +32,7 @@ func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) e
 	limits.maxLabelSets = math.MaxInt // an export has one cursor at a time, and the resident metrics are in memory anyway
 
 	err = streamParts(ctx, db, onPart, func(ctx context.Context, s *partStream[[]Row]) error {
-		return db.withPlanner(ctx, queryRequest{query: q}, limits, func(p *planner) error {
+		return db.withPlanner(ctx, queryRequest{query: q, sharedGrid: grid}, limits, func(p *planner) error {
 			release := s.pin(p.view, 0, pinnedExportError{})
 			defer release()
 

@@ -23,7 +23,7 @@ func (p pastReader) Seams(ctx context.Context, series []storagehook.Series) ([]s
 	}
 	names := lists.Map(series, func(s storagehook.Series) string { return s.Metric.Name() })
 
-	v, _, err := p.db.openListingView(ctx, slices.Compact(names))
+	v, _, err := p.db.openListingView(ctx, slices.Compact(names), nil)
 	if err != nil {
 		return nil, err
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
+	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/internal/query/usage"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -56,8 +57,26 @@ func (db *DB) listMetrics(ctx context.Context, f Filter, closed *window.Selector
 // number. It also returns the total number of metrics per name. It reads only the counters of the
 // returned metrics, so it is fast enough for search-as-you-type with 100,000 metrics.
 func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, all map[string]int, err error) {
+	return db.firstMetrics(ctx, most, nil)
+}
+
+// SearchMetrics is FirstMetrics with Filter.Awaits, for this module's server. A limit of 0 lists all metrics.
+func (db *DB) SearchMetrics(ctx context.Context, limit int, awaits removalwait.Func) ([]MetricInfo, map[string]int, error) {
+	if limit > 0 {
+		return db.firstMetrics(ctx, limit, awaits)
+	}
+
+	list, _, err := db.listMetrics(ctx, Filter{Awaits: awaits}, nil)
+	counts := make(map[string]int)
+	for _, m := range list {
+		counts[m.Metric.Name()]++
+	}
+	return list, counts, err
+}
+
+func (db *DB) firstMetrics(ctx context.Context, most int, awaits removalwait.Func) (first []MetricInfo, all map[string]int, err error) {
 	all = make(map[string]int)
-	err = db.withListingEvaluator(ctx, Filter{}, func(l *listingEvaluator) (err error) {
+	err = db.withListingEvaluator(ctx, Filter{Awaits: awaits}, func(l *listingEvaluator) (err error) {
 		first, err = l.listFirstMetrics(most, all)
 		return err
 	})
@@ -145,7 +164,13 @@ func (db *DB) FirstValue(ctx context.Context, f Filter) (int64, error) {
 // ExpiredNames returns the sorted names that may have lost values of an absolute span, because their fleet rows have
 // expired. Unlike other listings, it includes names without any values left.
 func (db *DB) ExpiredNames(ctx context.Context, span window.Span) ([]string, error) {
-	return runListing(ctx, db, Filter{Span: span}, func(l *listingEvaluator) ([]string, error) { return l.listExpiredNames(span) })
+	return db.SearchExpiredNames(ctx, span, nil)
+}
+
+// SearchExpiredNames is ExpiredNames with Filter.Awaits, for this module's server.
+func (db *DB) SearchExpiredNames(ctx context.Context, span window.Span, awaits removalwait.Func) ([]string, error) {
+	f := Filter{Span: span, Awaits: awaits}
+	return runListing(ctx, db, f, func(l *listingEvaluator) ([]string, error) { return l.listExpiredNames(span) })
 }
 
 // BucketEdges calls fn for each selected series, with the ascending edges of the explicit buckets
@@ -195,7 +220,7 @@ func (db *DB) sampleUsage(ctx context.Context, isSelected func(string) bool, lim
 // withListingEvaluator opens a snapshot and calls fn with an evaluator of the filter for that
 // snapshot.
 func (db *DB) withListingEvaluator(ctx context.Context, f Filter, fn func(*listingEvaluator) error) error {
-	v, omitted, err := db.openListingView(ctx, f.Names)
+	v, omitted, err := db.openListingView(ctx, f.Names, f.Awaits)
 	if err != nil {
 		return err
 	}

@@ -59,7 +59,7 @@ func (db *DB) ConfirmGaps(ctx context.Context, list []Marked) error {
 // all time also deletes the series' liveness. After a delete of a shorter span, the series is still
 // live there, without values.
 func (db *DB) LiveGroups(ctx context.Context, f Filter, groupBy []string, byNode bool) ([]LiveGroup, error) {
-	g := newLiveSeriesGrouper(ctx, f, groupBy, byNode, db.queryLimits.maxLiveSeriesGroups)
+	g := newLiveSeriesGrouper(f, groupBy, byNode, db.queryLimits.maxLiveSeriesGroups)
 	if err := db.withListingEvaluator(ctx, f, g.addSelected); err != nil {
 		return nil, err
 	}

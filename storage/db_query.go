@@ -17,8 +17,14 @@ import (
 // query exceeds a limit on memory, rows, groups or points, and a *DamagedError if it needs a
 // corrupt record. Memory use depends on the size of the result, not on the rows read.
 func (db *DB) Query(ctx context.Context, q window.Query) (window.Answer, error) {
-	req := queryRequest{query: q, laterParts: evaluate.LaterPartsIn(ctx)}
-	if evaluate.IsPresenceOnly(ctx, q) {
+	parts, err := db.QueryParts(ctx, q, evaluate.Form{})
+	return parts.Answer, err
+}
+
+// QueryParts is Query for this module's server, which chooses the form of the results.
+func (db *DB) QueryParts(ctx context.Context, q window.Query, form evaluate.Form) (evaluate.Parts, error) {
+	req := queryRequest{query: q, partSize: form.PartSize}
+	if form.OmitsSketches(q) {
 		req.presenceOnly, req.countsOnly = true, true
 	}
 
@@ -31,14 +37,20 @@ func (db *DB) Query(ctx context.Context, q window.Query) (window.Answer, error) 
 //
 // It holds one encoded sketch per node, up to 128 MiB in all.
 func (db *DB) Outliers(ctx context.Context, q window.OutliersQuery) (window.Outliers, error) {
+	ranking, err := db.RankNodes(ctx, q)
+	return ranking.WithList(), err
+}
+
+// RankNodes is Outliers for this module's server, which may ask for all nodes.
+func (db *DB) RankNodes(ctx context.Context, q window.OutliersQuery) (evaluate.Ranking, error) {
 	var finder outlierFinder
 	byNode := q.Query
 	byNode.ByNode = true
-	a, err := db.runQuery(ctx, queryRequest{query: byNode, laterParts: evaluate.LaterPartsIn(ctx)}, finder.collect)
+	a, err := db.runQuery(ctx, queryRequest{query: byNode}, finder.collect)
 	if err != nil {
-		return window.Outliers{}, err
+		return evaluate.Ranking{}, err
 	}
-	return finder.rank(q, a)
+	return finder.collected.Rank(q, a.Answer, finder.units)
 }
 
 // withPlanner opens a view for a request, and closes it when fn returns.
@@ -57,6 +69,8 @@ func (db *DB) withPlanner(ctx context.Context, req queryRequest, limits queryLim
 		return err
 	}
 	defer v.close()
+
+	v.restrictTo(req.sharedGrid)
 	return v.guard(func() error {
 		p, err := newPlanner(ctx, v, req, matcher, limits)
 		if err != nil {
@@ -67,7 +81,7 @@ func (db *DB) withPlanner(ctx context.Context, req queryRequest, limits queryLim
 }
 
 // runQuery plans a request, calls run, and returns the results that run has left in the evaluator.
-func (db *DB) runQuery(ctx context.Context, req queryRequest, run func(*queryRun) error) (a window.Answer, err error) {
+func (db *DB) runQuery(ctx context.Context, req queryRequest, run func(*queryRun) error) (a evaluate.Parts, err error) {
 	err = db.withPlanner(ctx, req, db.queryLimits, func(p *planner) error {
 		r, err := p.beginRun(db.queryBatching, db.dayMergePolicy)
 		if err != nil {
@@ -75,7 +89,7 @@ func (db *DB) runQuery(ctx context.Context, req queryRequest, run func(*queryRun
 		}
 		defer r.evaluator.Close()
 		if err = run(r); err == nil {
-			a = r.answer()
+			a = r.evaluator.Complete(r.answer())
 		}
 		return err
 	})
@@ -94,6 +108,8 @@ func (db *DB) checkTimeOfUnknownMetric(ctx context.Context, req queryRequest) er
 		return err
 	}
 	defer v.close()
+
+	v.restrictTo(req.sharedGrid)
 	return v.checkTimeWithoutPlan(req)
 }
 
@@ -134,7 +150,7 @@ func (db *DB) QueryWindows(ctx context.Context, q WindowsQuery, onPart func(Wind
 	if err != nil {
 		return err
 	}
-	return onPart(WindowsPart{a, stored})
+	return onPart(WindowsPart{a.Answer, stored})
 }
 
 // QueryNumbers is QueryWindows for this module's PromQL evaluation. It passes the results to n.OnSeries
@@ -148,10 +164,11 @@ func (db *DB) QueryNumbers(ctx context.Context, q WindowsQuery, n evaluate.Numbe
 		return part, err
 	}
 	req.numbers, req.countsOnly = &n, req.countsOnly && !n.Extremes
-	part.Answer, err = db.runQuery(ctx, req, func(r *queryRun) error {
+	a, err := db.runQuery(ctx, req, func(r *queryRun) error {
 		part.Windows = r.plan.storedWindows
 		return r.evaluateNumbers(&q, db.queryBatching)
 	})
+	part.Answer = a.Answer
 	return part, err
 }
 
@@ -178,12 +195,11 @@ func (db *DB) QueryStream(ctx context.Context, q window.Query, onPart func(windo
 	}
 
 	// The metadata of other queries is complete only after their last result.
-	partsCtx, later := evaluate.WithLaterParts(ctx)
-	a, err := db.Query(partsCtx, q)
+	parts, err := db.QueryParts(ctx, q, evaluate.Form{PartSize: evaluate.ResultsPerPart})
 	if err != nil {
 		return err
 	}
-	return sendInParts(a, later, onPart)
+	return sendInParts(parts, onPart)
 }
 
 // QueryPartials computes this cluster's part of a query for this module's gateway: merged sketches instead
@@ -197,7 +213,7 @@ func (db *DB) QueryPartials(ctx context.Context, q WindowsQuery, o federation.Op
 			return err
 		}
 	}
-	req.askForPartials(ctx, &q, o)
+	req.askForPartials(&q, o)
 
 	if o.OnlyExpiry {
 		head, err := db.queryExpiry(ctx, req)
@@ -223,6 +239,7 @@ func (db *DB) QueryPartials(ctx context.Context, q WindowsQuery, o federation.Op
 	if viewErr != nil {
 		return viewErr
 	}
+	v.restrictTo(req.sharedGrid)
 	head := v.describeUnknownMetric(ctx, req.query.Metric, err)
 	v.close()
 	return onPart(federation.Part{Head: head, End: &federation.End{}})

@@ -9,6 +9,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -43,6 +44,13 @@ type Filter struct {
 	// DistinctLabels, if not nil, lets BucketEdges omit a metric if it has reported one with the same
 	// edges and the same values of these labels.
 	DistinctLabels []string
+	// Awaits, if not nil, selects the names whose delete, quarantine or release the listing waits for. It omits the
+	// other names with such a command in progress.
+	Awaits removalwait.Func
+	// LiveNeed, if not nil, tells LiveGroups the time in which the caller needs the groups with some labels. At other
+	// times their spans may be incomplete, and a group without a needed span may be absent. It must not block or
+	// retain the labels.
+	LiveNeed func(labels []window.Label) window.Span
 }
 
 // appendIDsWithValues appends the IDs of the candidate nodes that have values of a matching metric,

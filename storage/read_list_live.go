@@ -1,13 +1,11 @@
 package storage
 
 import (
-	"context"
 	"fmt"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
-	"github.com/distributed-median-tracker/dmt/internal/query/liveneed"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -175,7 +173,7 @@ type liveSeriesGrouper struct {
 	groupBy   []string
 	byNode    bool
 	maxGroups int
-	need      liveneed.Func // nil if all groups are needed at all times
+	need      func([]window.Label) window.Span // nil if all groups are needed at all times
 
 	labelSets             [][]window.Label  // distinct combinations of values of the groupBy labels
 	labelSetIndexByValues map[string]uint32 // maps labelValuesKey(labels) to an index in labelSets
@@ -187,13 +185,13 @@ type liveSeriesGrouper struct {
 	spanCount, labelBytes int // of all groups
 }
 
-func newLiveSeriesGrouper(ctx context.Context, f Filter, groupBy []string, byNode bool, maxGroups int) liveSeriesGrouper {
+func newLiveSeriesGrouper(f Filter, groupBy []string, byNode bool, maxGroups int) liveSeriesGrouper {
 	g := liveSeriesGrouper{
 		groupBy: groupBy, byNode: byNode, maxGroups: maxGroups,
 		labelSetIndexByValues: make(map[string]uint32), groupIndexByLabelsAndNode: make(map[uint64]int),
 	}
 	if f.PendingSince == 0 { // otherwise a series may be live beyond its recorded bounds
-		g.need = liveneed.From(ctx)
+		g.need = f.LiveNeed
 	}
 	return g
 }

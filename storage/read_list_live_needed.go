@@ -10,7 +10,7 @@ import (
 )
 
 // A graph needs to know when a group was live only for its windows without values. This file skips the other
-// work of LiveGroups; see package liveneed. A group without any values is unknown to the caller, so only storage
+// work of LiveGroups; see Filter.LiveNeed. A group without any values is unknown to the caller, so only storage
 // can tell whether there is one.
 
 // findNeededSpan returns a part of the filter's span that encloses the needed time of all selected groups.

@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
-	"github.com/distributed-median-tracker/dmt/internal/query/liveneed"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -39,7 +38,8 @@ func compareNeededLiveGroups(ctx context.Context, db *DB, random *rand.Rand, f F
 		return texts
 	}
 
-	some, err := db.LiveGroups(liveneed.With(ctx, need), f, groupBy, byNode)
+	f.LiveNeed = need
+	some, err := db.LiveGroups(ctx, f, groupBy, byNode)
 	if got, want := describeNeeded(some), describeNeeded(all); err != nil || !slices.Equal(got, want) {
 		return fmt.Errorf("LiveGroups(%+v, %q, %t) for %v = %v, %w; want %v", f, groupBy, byNode, needs, got, err, want)
 	}
@@ -68,11 +68,11 @@ func TestLiveGroups_ReadsOnlyTheNeededPartOfTheArchive(t *testing.T) {
 
 	// Each chunk that is read asks for its groups again.
 	calls := 0
-	needsNothing := liveneed.With(ctx, func([]window.Label) window.Span {
+	needsNothing := func([]window.Label) window.Span {
 		calls++
 		return window.Span{}
-	})
-	groups, err := f.db.LiveGroups(needsNothing, Filter{Names: []string{"lat"}}, []string{"job"}, false)
+	}
+	groups, err := f.db.LiveGroups(ctx, Filter{Names: []string{"lat"}, LiveNeed: needsNothing}, []string{"job"}, false)
 	if want := podsPerDay / 4; err != nil || len(groups) > 0 || calls != want {
 		t.Errorf("LiveGroups = %v, %v after %d calls, want no groups after %d", groups, err, calls, want)
 	}

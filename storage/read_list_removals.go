@@ -11,7 +11,7 @@ import (
 )
 
 // A listing must not show a delete, quarantine or release half done. It therefore waits for the commands of the
-// names that it selects, or omits those names if its context permits that; see package removalwait.
+// names that it selects, or omits those names if Filter.Awaits permits that.
 
 // removalsInProgress is RemovalsInProgress with DB.mu held.
 func (ms *memoryState) removalsInProgress() namesByCommand {
@@ -66,14 +66,14 @@ func (v *view) selectNamesInProgress(ctx context.Context, inProgress namesByComm
 	})
 }
 
-// findNeededName returns the first of some names that the context does not let a listing omit, or "".
-func (v *view) findNeededName(ctx context.Context, names []string) (string, error) {
+// findNeededName returns the first of some names that a listing may not omit, or "".
+func (v *view) findNeededName(ctx context.Context, names []string, awaits removalwait.Func) (string, error) {
 	for _, name := range names {
 		described := removalwait.Name{Name: name}
 		if err := v.guard(func() error { return v.addLabelsAndUnits(ctx, &described) }); err != nil {
 			return "", err
 		}
-		if removalwait.IsNeeded(ctx, described) {
+		if awaits.Accepts(described) {
 			return name, nil
 		}
 	}

@@ -20,33 +20,33 @@ func TestListings_WaitOnlyForTheNamesThatTheyNeed(t *testing.T) {
 		defer db.Close()
 		db.begin(deletion(0, 0, "m{*}", allTime))
 
-		f := func(desc string, ctx context.Context, names []string, wantWait bool) {
+		f := func(desc string, ctx context.Context, filter Filter, wantWait bool) {
 			t.Helper()
 			ctx, cancel := context.WithTimeout(ctx, time.Second)
 			defer cancel()
 
-			got, err := db.Names(ctx, Filter{Names: names})
+			got, err := db.Names(ctx, filter)
 			if _, hasN := got["n"]; errors.Is(err, errRemovalUnfinished) != wantWait || !wantWait && (!hasN || len(got) != 1) {
 				t.Errorf("Names of %s = %v, %v, want a wait: %v, and otherwise only n", desc, got, err, wantWait)
 			}
 		}
-		f("all names", ctx, nil, true)
-		f("both names", ctx, []string{"n", "m"}, true)
-		f("other names", ctx, []string{"n", "o"}, false)
-		f("a scope without m", VisibleNames(ctx, func(name string) bool { return name != "m" }), nil, false)
-		f("a caller that needs m", removalwait.OnlyIf(ctx, func(n removalwait.Name) bool { return n.Name == "m" }), nil, true)
-		f("a caller that needs none", removalwait.Never(ctx), nil, false)
+		f("all names", ctx, Filter{}, true)
+		f("both names", ctx, Filter{Names: []string{"n", "m"}}, true)
+		f("other names", ctx, Filter{Names: []string{"n", "o"}}, false)
+		f("a scope without m", VisibleNames(ctx, func(name string) bool { return name != "m" }), Filter{}, false)
+		f("a caller that needs m", ctx, Filter{Awaits: func(n removalwait.Name) bool { return n.Name == "m" }}, true)
+		f("a caller that needs none", ctx, Filter{Awaits: removalwait.Never}, false)
 
 		// The last step leaves rows to rewrite.
 		db.finish(func(*removalstep.Step) {})
 		if got := slices.Collect(maps.Values(db.RemovalsInProgress())); !slices.Equal(got, []string{"m"}) {
 			t.Errorf("RemovalsInProgress after the last step has %q, want m", got)
 		}
-		f("other names after the steps", ctx, []string{"n", "o"}, false)
+		f("other names after the steps", ctx, Filter{Names: []string{"n", "o"}}, false)
 		if db.Removing() == 0 {
 			t.Error("a listing of other names has flushed")
 		}
-		f("all names after the steps", ctx, nil, false)
+		f("all names after the steps", ctx, Filter{}, false)
 		if got := db.RemovalsInProgress(); len(got) > 0 {
 			t.Errorf("RemovalsInProgress at the end = %v, want none", got)
 		}
@@ -86,11 +86,11 @@ func TestListings_DescribeAnOmittedNameWithItsArchivedMetrics(t *testing.T) {
 
 func describeOmittedName(t *testing.T, db *DB) (omitted removalwait.Name) {
 	t.Helper()
-	record := removalwait.OnlyIf(ctx, func(n removalwait.Name) bool {
+	record := func(n removalwait.Name) bool {
 		omitted = n
 		return false
-	})
-	if _, err := db.Names(record, Filter{}); err != nil {
+	}
+	if _, err := db.Names(ctx, Filter{Awaits: record}); err != nil {
 		t.Fatal(err)
 	}
 	return omitted

@@ -34,7 +34,7 @@ func (p *planner) beginRun(batching queryBatching, days dayMergePolicy) (*queryR
 	r.coverage = evaluate.NewCoverage(&plan.query, plan.selectedTime)
 	r.evaluator = evaluate.New(r.scanner, evaluate.Options{
 		Query: plan.query, Precision: p.cluster.Precision, CountsOnly: p.countsOnly, Batching: batching.merging,
-		Memory: p.memory, Numbers: p.numbers, LaterParts: p.laterParts,
+		Memory: p.memory, Numbers: p.numbers, PartSize: p.partSize,
 	})
 	return r, nil
 }
@@ -127,7 +127,7 @@ func (r *queryRun) answer() window.Answer {
 	p, q := r.plan, &r.plan.query
 	a := window.Answer{
 		Metric: q.Metric, Asked: q.Span, Span: p.resultSpan, Read: q.Read, Method: q.Method, Vote: q.Vote, MaxShare: q.MaxShare,
-		AppliedIndex: r.scanner.index, BucketsMerged: r.scanner.rowsYielded, Results: r.evaluator.AnswerResults(), Completeness: r.completeness,
+		AppliedIndex: r.scanner.index, BucketsMerged: r.scanner.rowsYielded, Results: r.evaluator.Results, Completeness: r.completeness,
 		Quarantines: p.quarantineCount, Units: p.conflictingUnits, UTCUntil: p.findUTCUntil(), ExpiredBefore: p.expiredBefore,
 		Warnings: slices.Concat(p.widening, r.warnings),
 	}

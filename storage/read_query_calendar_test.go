@@ -301,7 +301,7 @@ func TestQuery_PresenceReadsOneRowForEachStep(t *testing.T) {
 		q.Metric, q.Span = "lat", days
 		q.Step, q.Zone = 24*time.Hour, fixedZone(3600)
 
-		a, err := f.Query(evaluate.WithPresenceOnly(ctx), checkedQuery(t, q))
+		a, err := f.QueryParts(ctx, checkedQuery(t, q), evaluate.Form{PresenceOnly: true})
 		if err != nil || a.BucketsMerged != 3 || a.Results[0].Span != days {
 			t.Errorf("Query(%+v) = %+v, %v; want a run of 3 days from 3 rows", q, a, err)
 		}
@@ -317,7 +317,7 @@ func TestQuery_PresenceJoinsUTCDaysAndLocalOnes(t *testing.T) {
 
 	for _, offset := range []int{3600, -5 * 3600} {
 		q := window.Query{Metric: "lat", ByNode: true, Step: 24 * time.Hour, Zone: fixedZone(offset)}
-		a, err := f.Query(evaluate.WithPresenceOnly(ctx), checkedQuery(t, q))
+		a, err := f.QueryParts(ctx, checkedQuery(t, q), evaluate.Form{PresenceOnly: true})
 		if err != nil || a.UTCUntil == 0 || len(a.Results) != 1 {
 			t.Errorf("Query(%+v) = %+v, %v; want one run that begins with UTC days", q, a, err)
 		}

@@ -27,8 +27,7 @@ type queryOutcome struct {
 
 // observeQuery runs a query. It calls afterPlan while the view is open and no row has been scanned.
 func observeQuery(ctx context.Context, db *DB, q window.Query, afterPlan func()) (o queryOutcome) {
-	var err error
-	o.answer, err = db.runQuery(ctx, queryRequest{query: q}, func(r *queryRun) error {
+	parts, err := db.runQuery(ctx, queryRequest{query: q}, func(r *queryRun) error {
 		afterPlan()
 		err := r.evaluate(1, func() error { return nil })
 		if err == nil {
@@ -36,6 +35,7 @@ func observeQuery(ctx context.Context, db *DB, q window.Query, afterPlan func())
 		}
 		return err
 	})
+	o.answer = parts.Answer
 	if err != nil {
 		o.err = err.Error()
 	}

@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // outlierFinder implements DB.Outliers.
@@ -26,17 +25,4 @@ func (f *outlierFinder) collect(r *queryRun) error {
 		}
 	}
 	return nil
-}
-
-// rank returns the outliers, with the metadata of the query that collected them. It needs no open view.
-func (f *outlierFinder) rank(q window.OutliersQuery, a window.Answer) (window.Outliers, error) {
-	o, err := f.collected.Rank(q)
-	o.Metric, o.Asked, o.Span, o.Read = a.Metric, a.Asked, a.Span, a.Read
-	o.AppliedIndex, o.BucketsMerged, o.Units = a.AppliedIndex, a.BucketsMerged, a.Units
-	o.ExpiredBefore = a.ExpiredBefore
-	o.Warnings = a.Warnings
-	if o.Nodes > 0 {
-		o.AllUnits = f.units
-	}
-	return o, err
 }

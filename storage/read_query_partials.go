@@ -15,9 +15,10 @@ import (
 )
 
 // askForPartials applies the options of a gateway to the request that was made from q.
-func (r *queryRequest) askForPartials(ctx context.Context, q *WindowsQuery, o federation.Options) {
+func (r *queryRequest) askForPartials(q *WindowsQuery, o federation.Options) {
 	r.partial, r.countsOnly = &o, o.CountsOnly
-	r.presenceOnly = o.CountsOnly && len(q.Windows) == 0 && evaluate.IsPresenceOnly(ctx, q.Query)
+	r.presenceOnly = o.CountsOnly && len(q.Windows) == 0 && evaluate.Form{PresenceOnly: o.PresenceOnly}.OmitsSketches(q.Query)
+	r.sharedGrid = o.Grid
 
 	if o.Numbers && !o.OnlyExpiry && len(q.Windows) > 0 && !q.Query.Weighs() {
 		r.numbers = &evaluate.Numbers{
@@ -150,6 +151,10 @@ func (l coarseSpanList) runs() (runs []window.Run) {
 
 // restrictTo makes the view read as if the cluster had the retention and the coarse values of a grid too.
 func (v *view) restrictTo(g federation.Grid) {
+	if g.NodeCutoffs == nil {
+		return
+	}
+
 	restricted := *v.snapshotState
 	both := g.Union(federation.Grid{NodeCutoffs: restricted.cutoffs.nodeRows, FleetCutoffs: restricted.cutoffs.fleetRows})
 	restricted.cutoffs = retentionCutoffs{both.NodeCutoffs, both.FleetCutoffs}

@@ -26,8 +26,9 @@ type queryRequest struct {
 	query   window.Query
 	partial *federation.Options // set by QueryPartials
 
-	laterParts   *evaluate.LaterParts // may be set by Query and Outliers
-	presenceOnly bool                 // may be set by Query and QueryPartials, together with countsOnly
+	sharedGrid   federation.Grid // that of a gateway, or zero
+	partSize     int             // may be set by QueryParts
+	presenceOnly bool            // may be set by QueryParts and QueryPartials, together with countsOnly
 
 	// The other fields serve QueryWindows.
 	labelConditions       []LabelCondition

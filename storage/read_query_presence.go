@@ -8,7 +8,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// presenceRun finds the runs of steps in which each series has values; see evaluate.WithPresenceOnly. It reads only
+// presenceRun finds the runs of steps in which each series has values; see evaluate.Form. It reads only
 // fleet rows, and usually one for each group and step, however many buckets and label sets these have.
 type presenceRun struct {
 	*queryRun

@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"slices"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
@@ -21,14 +20,14 @@ const (
 	waitPerEstimate   = 50 * time.Microsecond
 )
 
-// sendInParts passes a complete response to onPart: its metadata, its own results, and then the later ones.
-func sendInParts(a window.Answer, later *evaluate.LaterParts, onPart func(window.Answer) error) error {
-	header := a
-	header.Results = nil
-	if err := onPart(header); err != nil || len(a.Results) == 0 {
+// sendInParts passes a complete response to onPart: its metadata, and then each part of its results.
+func sendInParts(parts evaluate.Parts, onPart func(window.Answer) error) error {
+	a := parts.Answer
+	a.Results = nil
+	if err := onPart(a); err != nil || len(parts.Results) == 0 {
 		return err
 	}
-	for _, a.Results = range slices.Insert(later.All(), 0, a.Results) {
+	for _, a.Results = range parts.All() {
 		if err := onPart(a); err != nil {
 			return err
 		}

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
-	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 )
 
 func TestShieldNegatives_OnlyValuesOfAdd(t *testing.T) {

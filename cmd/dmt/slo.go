@@ -9,6 +9,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/query/failure"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -118,10 +119,10 @@ func runSLO(ctx context.Context, s cli.Streams, a *sloArgs) error {
 
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		r := &sloReport{query: q, objective: objective, rule: rule}
-		if err := r.judge(ctx, c); err != nil {
+		if err := r.judge(ctx, clienthook.Of(c)); err != nil {
 			return err
 		}
-		if err := a.examine(ctx, c, r); err != nil {
+		if err := a.examine(ctx, clienthook.Of(c), r); err != nil {
 			return err
 		}
 

@@ -29,7 +29,7 @@ const (
 	maxExplainedVerdicts = 3
 )
 
-// sloCluster is the part of *client.Client that the checks of a report use.
+// sloCluster is the part of clienthook.Client that the checks of a report use.
 type sloCluster interface {
 	slo.Cluster
 	LabelNames(ctx context.Context, name string, read window.Read) ([]string, error)

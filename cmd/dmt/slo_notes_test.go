@@ -10,13 +10,16 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/query/failure"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 type queryFunc func(context.Context) (window.Answer, error)
 
-func (f queryFunc) Query(ctx context.Context, _ window.Query) (window.Answer, error) { return f(ctx) }
+func (f queryFunc) Query(ctx context.Context, _ window.Query, _ clienthook.QueryOptions) (window.Answer, error) {
+	return f(ctx)
+}
 
 func (f queryFunc) LabelNames(ctx context.Context, _ string, _ window.Read) ([]string, error) {
 	_, err := f(ctx)

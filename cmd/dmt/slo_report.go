@@ -9,6 +9,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/failure"
 	"github.com/distributed-median-tracker/dmt/internal/slo"
@@ -44,7 +45,7 @@ type sloReport struct {
 
 // judge reads the counts of the report, and sets its budgets.
 func (r *sloReport) judge(ctx context.Context, c slo.Cluster) error {
-	answer, err := c.Query(ctx, r.query)
+	answer, err := c.Query(ctx, r.query, clienthook.QueryOptions{})
 	if err != nil && !errors.Is(err, client.ErrNoData) {
 		return err
 	}

@@ -77,17 +77,17 @@ type Options struct {
 	Numbers    *Numbers     // if set, the results are for a Table
 	Batching   Batching     // the zero value means the defaults
 	Memory     *querymem.Account
-	LaterParts *LaterParts // if set, the results are kept in parts
+	PartSize   int // as in Form
 }
 
 // Evaluator computes the results of one query, one Evaluation at a time.
 type Evaluator struct {
 	// Results has the results with values of all finished evaluations. Those of one evaluation are
 	// sorted by node, and then as their windows ended. The caller may empty it between evaluations.
-	// With Options.LaterParts, it is only the last part, and must stay as it is.
+	// With Options.PartSize, it is only the last part, and must stay as it is.
 	Results []window.Result
 
-	laterParts           *LaterParts
+	partSize             int
 	fullParts            [][]window.Result // precede Results
 	fullCount, fullSlots int               // their lengths and capacities
 
@@ -103,7 +103,7 @@ type Evaluator struct {
 
 // New returns an Evaluator, which the caller must close.
 func New(source Source, o Options) *Evaluator {
-	return &Evaluator{query: o.Query, numbers: o.Numbers, merger: newMerger(source, o), laterParts: o.LaterParts}
+	return &Evaluator{query: o.Query, numbers: o.Numbers, merger: newMerger(source, o), partSize: o.PartSize}
 }
 
 // Close releases the buffers of e. Its results stay valid.

@@ -154,9 +154,7 @@ func TestEvaluation_EqualsEachWindowAlone(t *testing.T) {
 			{}, {CountsOnly: true}, {Query: window.Query{ByNode: true}}, {Query: window.Query{Vote: window.PerNode}},
 		}).Draw(t, "options")
 		o.Precision, o.Batching, o.Query.Quantiles = precision, anyBatching.Draw(t, "batching"), []float64{0, 0.5, 0.99}
-		if capacity := rapid.SampledFrom([]int{0, 1, 5}).Draw(t, "results per part"); capacity > 0 {
-			o.LaterParts = &LaterParts{capacity: capacity}
-		}
+		o.PartSize = rapid.SampledFrom([]int{0, 1, 5}).Draw(t, "results per part")
 
 		var windows []window.Span
 		var passes []Pass
@@ -192,8 +190,7 @@ func TestEvaluation_EqualsEachWindowAlone(t *testing.T) {
 			want = append(want, expectedResults(o, rows, windows)...)
 		}
 
-		first := e.AnswerResults()
-		got := slices.Concat(first, slices.Concat(o.LaterParts.All()...))
+		got := slices.Concat(e.Complete(window.Answer{}).All()...)
 		if len(got)+len(want) > 0 && !reflect.DeepEqual(got, want) {
 			t.Fatalf("Results of %v = %+v, want %+v", windows, got, want)
 		}
@@ -208,7 +205,8 @@ func TestOutliers_RankTheNodesOfAllScans(t *testing.T) {
 	o.SetNodes([]string{"slow"})
 	err = errors.Join(err, o.Add(0, rowOf(sketchOf(9, 9, 9, 9))), o.End(firstSecond))
 	e.Close()
-	got, rankErr := o.Rank(window.OutliersQuery{Top: 1})
+	ranking, rankErr := o.Rank(window.OutliersQuery{Top: 1}, window.Answer{}, nil)
+	got := ranking.WithList()
 	if err != nil || rankErr != nil || got.Nodes != 3 || got.Count != 7 || len(got.List) != 1 || got.List[0].Node != "slow" {
 		t.Errorf("Rank = %+v, %v, %v; want slow first among 3 nodes with 7 values", got, err, rankErr)
 	}

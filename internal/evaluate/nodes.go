@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"math"
 	"math/big"
+	"slices"
 	"sync/atomic"
 	"unsafe"
 
@@ -125,13 +126,11 @@ type Outliers struct {
 	ids       []string
 	sketches  [][]byte
 	sizeBytes atomic.Int64
-
-	laterParts *LaterParts // may be nil
 }
 
 // NewOutliers returns an empty collection.
 func (e *Evaluator) NewOutliers() *Outliers {
-	return &Outliers{nodeMerger: newNodeMerger(e.merger, nil), laterParts: e.laterParts}
+	return &Outliers{nodeMerger: newNodeMerger(e.merger, nil)}
 }
 
 // SetNodes prepares for a scan of further nodes.
@@ -151,11 +150,26 @@ func (o *Outliers) End(Boundary) error {
 	return cmp.Or(err, o.merger.memory.Need(querymem.Sketches, 1, len(o.ids)*rankedBytes+int(o.sizeBytes.Load())))
 }
 
+// Ranking is a window.Outliers whose list needs no contiguous memory; see ResultsPerPart. Outliers.List is empty.
+type Ranking struct {
+	window.Outliers
+	Ranked []*window.Outlier
+}
+
+// WithList returns the outliers with a copy of the ranked nodes as their list.
+func (r Ranking) WithList() window.Outliers {
+	r.List = slices.Grow(r.List, len(r.Ranked))
+	for _, node := range r.Ranked {
+		r.List = append(r.List, *node)
+	}
+	return r.Outliers
+}
+
 // Rank orders the collected nodes by their effect on the median. It needs neither the rows nor an
-// open Evaluator.
-func (o *Outliers) Rank(q window.OutliersQuery) (window.Outliers, error) {
+// open Evaluator. The ranking gets the metadata of an answer, and the units of the nodes.
+func (o *Outliers) Rank(q window.OutliersQuery, a window.Answer, units []string) (Ranking, error) {
 	if err := o.merger.memory.Need(querymem.Results, min(q.Top, len(o.ids)), int(unsafe.Sizeof(window.Outlier{}))); err != nil {
-		return window.Outliers{}, err
+		return Ranking{}, err
 	}
 	var err error
 	decoded := new(sketch.Sketch)
@@ -164,13 +178,23 @@ func (o *Outliers) Rank(q window.OutliersQuery) (window.Outliers, error) {
 		return decoded
 	})
 
-	var ranked window.Outliers
-	if o.laterParts == nil {
-		ranked = window.RankOutliers(q, o.ids, ensemble)
-	} else {
-		ranked, o.laterParts.outliers = window.RankOutliersByReference(q, o.ids, ensemble)
+	var r Ranking
+	r.Outliers, r.Ranked = window.RankOutliersByReference(q, o.ids, ensemble)
+
+	r.Metric = a.Metric
+	r.Asked, r.Span = a.Asked, a.Span
+	r.Read = a.Read
+	r.AppliedIndex = a.AppliedIndex
+	r.BucketsMerged = a.BucketsMerged
+	r.ExpiredBefore = a.ExpiredBefore
+	r.Warnings = a.Warnings
+	r.Unmatched = a.Unmatched
+	r.MissingClusters = a.MissingClusters
+	r.Units = a.Units
+	if r.Nodes > 0 {
+		r.AllUnits = units
 	}
-	return ranked, err
+	return r, err
 }
 
 // ScaleCount returns count times a positive fraction, rounded up and capped at MaxInt64. It serves to

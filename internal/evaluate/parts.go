@@ -1,51 +1,35 @@
 package evaluate
 
 import (
-	"context"
 	"iter"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// resultsPerPart is the capacity of one part, about 2 MiB.
-const resultsPerPart = 1 << 13
-
-// LaterParts receives those results of a query that follow the ones in its window.Answer, or the whole list of a
-// window.Outliers.
+// ResultsPerPart is the capacity of one part, about 2 MiB.
 //
 // One array for all results needs up to 140 MiB of contiguous addresses, which a busy heap may lack although it has
-// the room. So a caller that can take the results in parts asks for that with WithLaterParts.
-type LaterParts struct {
-	parts    [][]window.Result
-	capacity int // of one part
-	outliers []*window.Outlier
+// the room. So a caller that can take the results in parts asks for that.
+const ResultsPerPart = 1 << 13
+
+// Form describes the results that the caller of a query needs. The zero value asks for all, in one array.
+type Form struct {
+	// PartSize, if not 0, is the number of results from which a new part begins.
+	PartSize int
+
+	// PresenceOnly asks only which steps have values. See presence_only in tracker.proto for the results.
+	PresenceOnly bool
 }
 
-type laterPartsKey struct{}
-
-// WithLaterParts returns a context for one query, whose answer then has only the first part of the results.
-func WithLaterParts(ctx context.Context) (context.Context, *LaterParts) {
-	later := &LaterParts{capacity: resultsPerPart}
-	return context.WithValue(ctx, laterPartsKey{}, later), later
+// Parts is an answer whose results may be in several arrays. Answer.Results is the first.
+type Parts struct {
+	window.Answer
+	Later [][]window.Result // none is empty
 }
 
-// LaterPartsIn returns the LaterParts of ctx, or nil.
-func LaterPartsIn(ctx context.Context) *LaterParts {
-	later, _ := ctx.Value(laterPartsKey{}).(*LaterParts)
-	return later
-}
-
-// All returns the parts in order. None is empty, and a nil LaterParts has none.
-func (l *LaterParts) All() [][]window.Result {
-	if l == nil {
-		return nil
-	}
-	return l.parts
-}
-
-// Outliers returns the ranked nodes.
-func (l *LaterParts) Outliers() []*window.Outlier { return l.outliers }
+// All returns all parts in order. Only the first can be empty.
+func (p Parts) All() [][]window.Result { return append([][]window.Result{p.Results}, p.Later...) }
 
 // Count returns the number of results in all parts.
 func (e *Evaluator) Count() int { return e.fullCount + len(e.Results) }
@@ -79,18 +63,13 @@ func (e *Evaluator) Each(first int) iter.Seq[*window.Result] {
 	}
 }
 
-// AnswerResults returns the results for a window.Answer, and passes any others to Options.LaterParts.
-func (e *Evaluator) AnswerResults() []window.Result {
-	if e.laterParts == nil {
-		return e.Results
-	}
-
-	first := e.Results
+// Complete adds the results to the metadata of an answer.
+func (e *Evaluator) Complete(a window.Answer) Parts {
+	a.Results = e.Results
 	if len(e.fullParts) > 0 {
-		first = e.fullParts[0]
+		a.Results = e.fullParts[0]
 	}
-	e.laterParts.parts = slices.Collect(e.From(len(first)))
-	return first
+	return Parts{a, slices.Collect(e.From(len(a.Results)))}
 }
 
 // growResults makes room for n more results, and declares their memory.
@@ -101,11 +80,11 @@ func (e *Evaluator) growResults(n int) error {
 	}
 
 	capacity := max(need, min(2*len(e.Results), e.maxResults())) // results are costly to copy
-	if e.laterParts != nil && need > e.laterParts.capacity && len(e.Results) > 0 {
+	if e.partSize > 0 && need > e.partSize && len(e.Results) > 0 {
 		e.fullParts = append(e.fullParts, e.Results)
 		e.fullCount += len(e.Results)
 		e.fullSlots += cap(e.Results)
-		e.Results, capacity = nil, max(n, e.laterParts.capacity)
+		e.Results, capacity = nil, max(n, e.partSize)
 	}
 
 	e.resultSlots = e.fullSlots + cap(e.Results) + capacity // both arrays exist during the copy

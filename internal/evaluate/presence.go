@@ -1,22 +1,12 @@
 package evaluate
 
 import (
-	"context"
-
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-type presenceOnlyKey struct{}
-
-// WithPresenceOnly returns a context for a query whose caller only needs to know which steps have values. See
-// presence_only in tracker.proto for the results.
-func WithPresenceOnly(ctx context.Context) context.Context {
-	return context.WithValue(ctx, presenceOnlyKey{}, true)
-}
-
-// IsPresenceOnly reports whether ctx comes from WithPresenceOnly, and q can do without its sketches.
-func IsPresenceOnly(ctx context.Context, q window.Query) bool {
-	return ctx.Value(presenceOnlyKey{}) != nil && !q.Weighs() && !q.Rolls()
+// OmitsSketches reports whether only the presence of values is needed, and q can do without its sketches.
+func (f Form) OmitsSketches(q window.Query) bool {
+	return f.PresenceOnly && !q.Weighs() && !q.Rolls()
 }
 
 // Append adds a result without estimates, within the limits on results and memory. It needs Options.CountsOnly.

@@ -9,8 +9,13 @@ import (
 
 // Options describe the part to compute.
 type Options struct {
-	Precision  int  // of the sketches, if it is lower than the cluster's
-	CountsOnly bool // partials get no sketches
+	// Grid is the finest resolution to read, as if the cluster's own retention were as short. Unless it is zero, it
+	// must have passed Check.
+	Grid Grid
+
+	Precision    int  // of the sketches, if it is lower than the cluster's
+	CountsOnly   bool // partials get no sketches
+	PresenceOnly bool // as in evaluate.Form; it needs CountsOnly
 	// Numbers omits the node counts of listed windows, which is faster. InnerWindows and OmitOutages then act
 	// as in evaluate.Numbers.
 	Numbers, InnerWindows, OmitOutages bool

@@ -1,7 +1,6 @@
 package federation
 
 import (
-	"context"
 	"maps"
 	"slices"
 
@@ -88,18 +87,4 @@ func (g Grid) Check(tiers window.Tiers) error {
 		return &window.InputError{Field: "grid", Reason: window.ReasonNotAligned, Message: "does not fit the tiers of this cluster"}
 	}
 	return nil
-}
-
-type gridKey struct{}
-
-// WithGrid returns a context in which storage reads at no finer resolution than g, as if its own
-// retention were as short. The grid must have passed Check.
-func WithGrid(ctx context.Context, g Grid) context.Context {
-	return context.WithValue(ctx, gridKey{}, g)
-}
-
-// GridOf returns the grid that WithGrid has set, if any.
-func GridOf(ctx context.Context) (Grid, bool) {
-	g, ok := ctx.Value(gridKey{}).(Grid)
-	return g, ok
 }

@@ -28,8 +28,7 @@ type Lister interface {
 // with a delete or quarantine in progress instead of waiting for them.
 func CatalogueOf(l Lister) Catalogue {
 	return func(ctx context.Context, open window.Selector, span window.Span) ([]string, bool, error) {
-		ctx = removalwait.Never(ctx)
-		f := storage.Filter{Names: []string{open.Name()}, Span: span}
+		f := storage.Filter{Names: []string{open.Name()}, Span: span, Awaits: removalwait.Never}
 		f.Labels = lists.Map(open.Conditions(), func(c window.Condition) storage.LabelCondition { return c })
 
 		names, err := l.Names(ctx, f)

@@ -68,7 +68,7 @@ func resolveOldSeriesName(ctx context.Context, r *spelling.Resolver, name string
 // resolveOldLabels adds the old spellings of label names in the expression to s.storedByAlias.
 func (v *evaluation) resolveOldLabels(s *resolvedSelector, r *spelling.Resolver) error {
 	for name := range v.labelUsage.allLabelNames {
-		stored, err := r.Label(v.ctx, []string{s.name}, name)
+		stored, err := r.Label(v.ctx, storage.Filter{Names: []string{s.name}}, name)
 		if err != nil {
 			return err
 		}
@@ -91,7 +91,7 @@ func (s Selector) WithStoredNames(ctx context.Context, r *spelling.Resolver) (Se
 	}
 	var resolved Selector
 	for _, m := range s.matchers {
-		stored, err := r.Label(s.AwaitOnlyMatches(ctx), s.StoredNames(), m.Name)
+		stored, err := r.Label(ctx, storage.Filter{Names: s.StoredNames(), Awaits: s.MayMatchRemoval}, m.Name)
 		if err != nil {
 			return s, err
 		}

@@ -1,7 +1,6 @@
 package promql
 
 import (
-	"context"
 	"slices"
 	"strings"
 
@@ -68,16 +67,14 @@ func (s Selector) MatchNames(base string) []string {
 	return slices.DeleteFunc([]string{base, base + "_bucket", base + "_count", base + "_sum"}, func(name string) bool { return !s.matchesName(name) })
 }
 
-// AwaitOnlyMatches returns a context in which a listing waits for the delete or quarantine of a stored name only
-// if s matches that name, with or without the suffix of one of its units.
-func (s Selector) AwaitOnlyMatches(ctx context.Context) context.Context {
-	return removalwait.OnlyIf(ctx, func(n removalwait.Name) bool {
-		matchesWithUnit := func(unit string) bool {
-			withUnit := NameWithUnit(n.Name, unit)
-			return withUnit != "" && len(s.MatchNames(withUnit)) > 0
-		}
-		return len(s.MatchNames(n.Name)) > 0 || slices.ContainsFunc(n.Units, matchesWithUnit)
-	})
+// MayMatchRemoval is the removalwait.Func of a listing for s. It reports whether s matches a stored name, with or
+// without the suffix of one of its units.
+func (s Selector) MayMatchRemoval(n removalwait.Name) bool {
+	matchesWithUnit := func(unit string) bool {
+		withUnit := NameWithUnit(n.Name, unit)
+		return withUnit != "" && len(s.MatchNames(withUnit)) > 0
+	}
+	return len(s.MatchNames(n.Name)) > 0 || slices.ContainsFunc(n.Units, matchesWithUnit)
 }
 
 // Branch is one way to translate a Selector into conditions on stored labels. A Selector has

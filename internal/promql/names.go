@@ -1,7 +1,6 @@
 package promql
 
 import (
-	"context"
 	"slices"
 	"strings"
 
@@ -121,8 +120,8 @@ func (v *evaluation) isAmbiguousMatch(found []string) bool {
 // matchNamePattern returns the names that a selector without an exact name matches. It waits for a delete or
 // quarantine of one of them, unless the others already make the selector ambiguous.
 func (v *evaluation) matchNamePattern(s Selector) ([]string, error) {
-	list := func(ctx context.Context) (found []string, _ error) {
-		all, err := v.Source.Names(s.AwaitOnlyMatches(ctx), storage.Filter{})
+	list := func(awaits removalwait.Func) (found []string, _ error) {
+		all, err := v.Source.Names(v.ctx, storage.Filter{Awaits: awaits})
 		for stored := range all {
 			found = append(found, s.MatchNames(stored)...)
 		}
@@ -130,14 +129,14 @@ func (v *evaluation) matchNamePattern(s Selector) ([]string, error) {
 	}
 
 	hasOmitted := false
-	found, err := list(removalwait.OnlyIf(v.ctx, func(removalwait.Name) bool {
-		hasOmitted = true
+	found, err := list(func(n removalwait.Name) bool {
+		hasOmitted = hasOmitted || s.MayMatchRemoval(n)
 		return false
-	}))
+	})
 	if err != nil || !hasOmitted || v.isAmbiguousMatch(found) {
 		return found, err
 	}
-	return list(v.ctx)
+	return list(s.MayMatchRemoval)
 }
 
 // lookupMetric returns the stored metric that name refers to. An exact match takes precedence over
@@ -187,7 +186,7 @@ func (v *evaluation) listCandidates(name string) (map[string][]string, error) {
 	awaitsBase := v.Coverage != nil
 	hasOmittedBase := false
 
-	ctx := removalwait.OnlyIf(v.ctx, func(n removalwait.Name) bool {
+	candidates.Awaits = func(n removalwait.Name) bool {
 		isFormWithUnit := func(unit string) bool {
 			return slices.ContainsFunc(forms, func(form resolvedName) bool { return form.name == NameWithUnit(n.Name, unit) })
 		}
@@ -197,13 +196,13 @@ func (v *evaluation) listCandidates(name string) (map[string][]string, error) {
 
 		hasOmittedBase = hasOmittedBase || n.Name == base
 		return false
-	})
+	}
 
-	units, err := v.Source.Names(ctx, candidates)
+	units, err := v.Source.Names(v.ctx, candidates)
 	if _, isStored := units[name]; err != nil || isStored || !hasOmittedBase {
 		return units, err
 	}
 
 	awaitsBase = true
-	return v.Source.Names(ctx, candidates)
+	return v.Source.Names(v.ctx, candidates)
 }

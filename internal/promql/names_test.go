@@ -85,8 +85,8 @@ func TestEval_Units(t *testing.T) {
 // sourceDuringDelete has the name x, with a delete in progress, and lists x_count if it may omit x.
 type sourceDuringDelete struct{ Source }
 
-func (sourceDuringDelete) Names(ctx context.Context, _ storage.Filter) (map[string][]string, error) {
-	if removalwait.IsNeeded(ctx, removalwait.Name{Name: "x"}) {
+func (sourceDuringDelete) Names(_ context.Context, f storage.Filter) (map[string][]string, error) {
+	if f.Awaits.Accepts(removalwait.Name{Name: "x"}) {
 		return map[string][]string{"x": nil}, nil
 	}
 	return map[string][]string{"x_count": nil}, nil

@@ -2,7 +2,6 @@ package promql
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -12,7 +11,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
-	"github.com/distributed-median-tracker/dmt/internal/query/liveneed"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -240,7 +238,7 @@ func (s *scan) requestedSpan() window.Span {
 
 // planLiveGroups returns a function that reads the times at which each label set was live, with or without
 // values. It reads nothing if the scan has no use for them. Only that function calls need.
-func (s *scan) planLiveGroups(need liveneed.Func) func() ([]storage.LiveGroup, error) {
+func (s *scan) planLiveGroups(need func([]window.Label) window.Span) func() ([]storage.LiveGroup, error) {
 	if !s.needsLiveSet {
 		return func() ([]storage.LiveGroup, error) { return nil, nil }
 	}
@@ -251,16 +249,7 @@ func (s *scan) planLiveGroups(need liveneed.Func) func() ([]storage.LiveGroup, e
 	}
 	ctx, groupBy, byNode := s.ctx, s.query.GroupBy, s.query.ByNode
 	if !byNode { // the labels of a group do not tell whether it has a node without values
-		ctx = s.withLiveNeed(need)
+		filter.LiveNeed = need
 	}
 	return startIfRemote(s.evaluation, func() ([]storage.LiveGroup, error) { return s.Source.LiveGroups(ctx, filter, groupBy, byNode) })
-}
-
-// withLiveNeed returns the context for a call of LiveGroups. A remote source reads all groups, because it starts
-// before the need is known. That saves a round trip.
-func (v *evaluation) withLiveNeed(need liveneed.Func) context.Context {
-	if v.Remote != nil {
-		return v.ctx
-	}
-	return liveneed.With(v.ctx, need)
 }

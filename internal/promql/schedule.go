@@ -297,12 +297,13 @@ func (v *evaluation) readLongHistories(s *resolvedSelector, nodes []string, span
 	var histories pointHistories
 	f := s.storageFilter(span)
 	f.Labels = append(f.Labels, match.In(match.Node, nodes...))
-	ctx := v.withLiveNeed(func(job []window.Label) window.Span {
+	ctx := v.ctx
+	f.LiveNeed = func(job []window.Label) window.Span {
 		if slices.ContainsFunc(nodes, func(node string) bool { return histories[senderOf(job, node)] != nil }) {
 			return span
 		}
 		return window.Span{}
-	})
+	}
 	readLiveGroups := startIfRemote(v, func() ([]storage.LiveGroup, error) { return v.Source.LiveGroups(ctx, f, s.senderLabels(), true) })
 	readJobs := startIfRemote(v, func() (senderHistories, error) { return v.readJobHistories(s, span) })
 

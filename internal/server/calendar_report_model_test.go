@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/query/failure"
 	"github.com/distributed-median-tracker/dmt/internal/slo"
@@ -36,13 +36,13 @@ func (m *calendarModel) randomOutages() map[string]spanset.Set {
 }
 
 // withoutGroups is a cluster for which any group is too many.
-type withoutGroups struct{ *client.Client }
+type withoutGroups struct{ slo.Cluster }
 
-func (c withoutGroups) Query(ctx context.Context, q window.Query) (window.Answer, error) {
+func (c withoutGroups) Query(ctx context.Context, q window.Query, o clienthook.QueryOptions) (window.Answer, error) {
 	if len(q.GroupBy) > 0 {
 		return window.Answer{}, &client.RefusedError{Reason: window.ReasonTooMany, Field: "group_by"}
 	}
-	return c.Client.Query(ctx, q)
+	return c.Cluster.Query(ctx, q, o)
 }
 
 // checkPresence wants the runs of steps with values to cover the same selected time as the results of a.
@@ -59,7 +59,7 @@ func (m *calendarModel) checkPresence(cluster *client.Client, q window.Query, a 
 		return sets
 	}
 
-	runs, err := cluster.Query(clienthook.WithPresenceOnly(m.t.Context()), q)
+	runs, err := clienthook.Of(cluster).Query(m.t.Context(), q, clienthook.QueryOptions{PresenceOnly: true})
 	if err != nil || runs.Span != a.Span || runs.UTCUntil != a.UTCUntil || !maps.EqualFunc(timeByNode(runs), timeByNode(a), slices.Equal) {
 		m.t.Errorf("the runs are %+v with the error %v, want those of %+v", runs, err, a)
 	}
@@ -93,7 +93,8 @@ func (m *calendarModel) checkReport(cluster *client.Client, q window.Query, c re
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	f, err := slo.CountFailures(ctx, oneOf[slo.Cluster](m.random, cluster, cluster, withoutGroups{cluster}), q, a, rule)
+	source := clienthook.Of(cluster)
+	f, err := slo.CountFailures(ctx, oneOf[slo.Cluster](m.random, source, source, withoutGroups{source}), q, a, rule)
 	if err != nil || len(f.Failed) != len(a.Results) {
 		m.t.Errorf("CountFailures returns %d of %d results, and %v", len(f.Failed), len(a.Results), err)
 		return
@@ -103,7 +104,7 @@ func (m *calendarModel) checkReport(cluster *client.Client, q window.Query, c re
 	}
 
 	now := time.Now()
-	coverage, err := slo.FindCoverage(ctx, cluster, q, a, now)
+	coverage, err := slo.FindCoverage(ctx, source, q, a, now)
 	if err != nil || coverage.IsUpperBound {
 		m.t.Errorf("FindCoverage returns the upper bound %v, and %v", coverage.IsUpperBound, err)
 		return

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/slo"
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -46,7 +47,7 @@ func TestFindCoverage_GetsOneResultForEachRunOfDays(t *testing.T) {
 					t.Fatal(err)
 				}
 
-				coverage, err := slo.FindCoverage(t.Context(), c, q, a, time.Now())
+				coverage, err := slo.FindCoverage(t.Context(), clienthook.Of(c), q, a, time.Now())
 				if err != nil || coverage.IsUpperBound || !slices.EqualFunc(c.results, want, isRun) {
 					t.Errorf("the coverage of %+v at %s reads %+v with the error %v, want the runs %v", q, address, c.results, err, want)
 				}
@@ -69,11 +70,11 @@ func TestGateway_LeavesOutTheMissingClustersOfARequest(t *testing.T) {
 		defer c.Close(t.Context())
 
 		q := window.Query{Metric: "lat"}
-		got, err := slo.Without(c, []string{"c1"}).Query(t.Context(), q)
+		got, err := slo.Without(clienthook.Of(c), []string{"c1"}).Query(t.Context(), q, clienthook.QueryOptions{})
 		if err != nil || got.Count() != 1 || !slices.Equal(got.MissingClusters, []string{"c1"}) {
 			t.Errorf("got %d values without %v, and the error %v; want 1 without c1", got.Count(), got.MissingClusters, err)
 		}
-		if _, err := slo.Without(c, []string{"c0", "c1"}).Query(t.Context(), q); !errors.Is(err, client.ErrUnavailable) {
+		if _, err := slo.Without(clienthook.Of(c), []string{"c0", "c1"}).Query(t.Context(), q, clienthook.QueryOptions{}); !errors.Is(err, client.ErrUnavailable) {
 			t.Errorf("a query without any cluster gives %v, want %v", err, client.ErrUnavailable)
 		}
 	})

@@ -78,33 +78,32 @@ func (s *readService) Query(ctx context.Context, req *dmtv1.QueryRequest) (*dmtv
 
 	r := requestOf(req)
 	r.MissingClusters = req.GetMissingClusters()
-	if req.GetPresenceOnly() {
-		ctx = evaluate.WithPresenceOnly(ctx)
-	}
-	return respondWithList(ctx, s, r, resultList, queryReader(q, now, api.RequestWarnings(req, now)))
+	return respondWithList(ctx, s, r, resultList, queryReader(q, now, api.RequestWarnings(req, now), req.GetPresenceOnly()))
 }
 
 // queryReader returns the read of a query. The response repeats the warnings about its request.
-func queryReader(q window.Query, now time.Time, warnings []string) func(context.Context, query.Source) (*dmtv1.QueryResponse, [][]window.Result, error) {
+func queryReader(
+	q window.Query, now time.Time, warnings []string, presenceOnly bool,
+) func(context.Context, query.Source) (*dmtv1.QueryResponse, [][]window.Result, error) {
+	form := evaluate.Form{PartSize: evaluate.ResultsPerPart, PresenceOnly: presenceOnly}
 	return func(ctx context.Context, source query.Source) (*dmtv1.QueryResponse, [][]window.Result, error) {
 		hints := hint.CatalogueOf(source)
-		partsCtx, later := evaluate.WithLaterParts(ctx)
-		res, err := source.Query(partsCtx, q, now)
+		res, err := source.QueryParts(ctx, q, now, form)
 		if err != nil {
 			return nil, nil, hints.ExtendError(ctx, q, err)
 		}
 
 		// A test for values often finds none, and the hints would take longer than the query.
 		var advice hint.Advice
-		if !evaluate.IsPresenceOnly(ctx, q) {
+		if !form.OmitsSketches(q) {
 			advice = hints.Advise(ctx, q, now, res.Results)
 		}
 		res.Warnings = slices.Concat(res.Warnings, warnings, advice.Warnings)
 		res.Warnings = append(res.Warnings, retentionWarnings(source, res.Metric, res.ExpiredBefore)...)
 
-		results := slices.Insert(later.All(), 0, res.Results)
+		results := res.All()
 		res.Results = nil
-		head := api.AnswerToProto(res)
+		head := api.AnswerToProto(res.Answer)
 		head.Hint = advice.Hint
 		return head, results, nil
 	}
@@ -194,12 +193,10 @@ func (s *readService) Changes(ctx context.Context, req *dmtv1.ChangesRequest) (*
 	// The command of 0.6.0 takes a service's labels from the selector, and would print them twice. Its client
 	// is the only one that uses discovery and has Connect's user agent.
 	header := api.RequestHeader(ctx)
-	if discovery.IsUsed(ctx, header) && strings.HasPrefix(header.Get("User-Agent"), "connect-go/") {
-		ctx = query.WithoutGroupLabels(ctx)
-	}
+	o := query.ChangesOptions{OmitGroupLabels: discovery.IsUsed(ctx, header) && strings.HasPrefix(header.Get("User-Agent"), "connect-go/")}
 
 	return runRead(ctx, s, requestOf(req), func(ctx context.Context, source query.Source) (*dmtv1.ChangesResponse, error) {
-		res, err := query.Changes(ctx, source, q, now)
+		res, err := query.Changes(ctx, source, q, now, o)
 		if err != nil {
 			return nil, err
 		}
@@ -489,15 +486,16 @@ func (s *readService) listMetricNames(ctx context.Context, req *dmtv1.MetricsReq
 	if req.GetSelector() != "" {
 		return nil, s.errors.Map(&window.InputError{Field: "selector", Reason: window.ReasonConflict, Message: "names_only lists all names, and takes no selector"})
 	}
+	var all storage.Filter
 	if req.GetOmitRemoving() {
-		ctx = removalwait.Never(ctx)
+		all.Awaits = removalwait.Never
 	}
 
 	read := func(ctx context.Context, source query.Source) (*dmtv1.MetricsResponse, [][]string, error) {
 		if err := source.Await(ctx, query.Stale); err != nil {
 			return nil, nil, err
 		}
-		unitsByName, err := source.Names(ctx, storage.Filter{})
+		unitsByName, err := source.Names(ctx, all)
 		return &dmtv1.MetricsResponse{MissingClusters: missingClusters(source)}, [][]string{slices.Sorted(maps.Keys(unitsByName))}, err
 	}
 	return respondWithList(ctx, s, requestOf(req), nameList, read)

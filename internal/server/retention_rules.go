@@ -101,7 +101,7 @@ func (s *Server) describeRetentionRules(ctx context.Context, change *retention.R
 		}
 		return before.MaxAgeSeconds(name) != 0
 	}
-	isQuarantined, err := s.listStoredNames(removalwait.OnlyIf(ctx, func(n removalwait.Name) bool { return isShown(n.Name) }))
+	isQuarantined, err := s.listStoredNames(ctx, func(n removalwait.Name) bool { return isShown(n.Name) })
 	if err != nil {
 		return nil, err
 	}
@@ -130,8 +130,8 @@ func (s *Server) describeRetentionRules(ctx context.Context, change *retention.R
 
 // listStoredNames returns the names that the caller can see, and whether each has a quarantine. A name may
 // have only quarantined values, which no listing shows.
-func (s *Server) listStoredNames(ctx context.Context) (isQuarantined map[string]bool, _ error) {
-	listed, err := s.raftNode.Store().Names(ctx, storage.Filter{})
+func (s *Server) listStoredNames(ctx context.Context, awaits removalwait.Func) (isQuarantined map[string]bool, _ error) {
+	listed, err := s.raftNode.Store().Names(ctx, storage.Filter{Awaits: awaits})
 	if err != nil {
 		return nil, err
 	}

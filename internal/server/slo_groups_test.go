@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/query/failure"
 	"github.com/distributed-median-tracker/dmt/internal/slo"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -65,7 +66,7 @@ func TestCountFailures_MatchesGroupsWhateverTheLabelNames(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			f, err := slo.CountFailures(t.Context(), c, q, answer, rule)
+			f, err := slo.CountFailures(t.Context(), clienthook.Of(c), q, answer, rule)
 			got := make(map[string]counts)
 			for i, result := range f.Answer.Results {
 				got[fmt.Sprint(result.Labels)] = counts{result.Count, f.Failed[i]}

@@ -14,35 +14,37 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/internal/api"
-	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Cluster runs queries. *client.Client implements it.
+// Cluster runs queries. clienthook.Client implements it.
 type Cluster interface {
-	Query(context.Context, window.Query) (window.Answer, error)
+	Query(context.Context, window.Query, clienthook.QueryOptions) (window.Answer, error)
 }
 
 // Without returns a gateway c without the clusters that an answer has missed, so that further answers describe the
 // same values. A query fails with client.ErrUnavailable if it misses another.
-func Without(c Cluster, missing []string) Cluster { return withoutClusters{c, missing} }
+func Without(c Cluster, missing []string) Cluster {
+	return withoutClusters{c, missing}
+}
 
 type withoutClusters struct {
 	gateway Cluster
 	missing []string
 }
 
-func (c withoutClusters) Query(ctx context.Context, q window.Query) (window.Answer, error) {
+func (c withoutClusters) Query(ctx context.Context, q window.Query, o clienthook.QueryOptions) (window.Answer, error) {
 	// The gateway would wait for a silent cluster in every query. Version 0.6.0 ignores the list, but honours a
 	// condition, which only an open selector can take.
-	ctx = clienthook.WithMissingClusters(ctx, c.missing)
+	o.MissingClusters = c.missing
 	for _, name := range c.missing {
 		q.Metric, _ = narrow(q.Metric, translate.Condition{Label: api.ClusterLabel, Op: "!=", Value: name}.String())
 	}
 
-	answer, err := c.gateway.Query(ctx, q)
+	answer, err := c.gateway.Query(ctx, q, o)
 	for _, name := range answer.MissingClusters {
 		if !slices.Contains(c.missing, name) {
 			return window.Answer{}, fmt.Errorf("%w: cluster %s has stopped answering during the report", client.ErrUnavailable, name)
@@ -53,7 +55,10 @@ func (c withoutClusters) Query(ctx context.Context, q window.Query) (window.Answ
 
 // query returns an answer without results, instead of an error, if nothing is selected.
 func query(ctx context.Context, c Cluster, q window.Query) (window.Answer, error) {
-	answer, err := c.Query(ctx, q)
+	return allowNoData(c.Query(ctx, q, clienthook.QueryOptions{}))
+}
+
+func allowNoData(answer window.Answer, err error) (window.Answer, error) {
 	if errors.Is(err, client.ErrNoData) || errors.Is(err, client.ErrUnknownMetric) {
 		return answer, nil
 	}
@@ -63,7 +68,7 @@ func query(ctx context.Context, c Cluster, q window.Query) (window.Answer, error
 // queryPresence is query for a caller that only needs the groups and steps with values. A result with a Count
 // of 0 is a run of such steps, and results may overlap.
 func queryPresence(ctx context.Context, c Cluster, q window.Query) (window.Answer, error) {
-	return query(clienthook.WithPresenceOnly(ctx), c, q)
+	return allowNoData(c.Query(ctx, q, clienthook.QueryOptions{PresenceOnly: true}))
 }
 
 // over returns q for an absolute span, without steps and counts. The span does not move with the clock.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/query/failure"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -19,7 +20,9 @@ import (
 
 type clusterFunc func(window.Query) (window.Answer, error)
 
-func (f clusterFunc) Query(_ context.Context, q window.Query) (window.Answer, error) { return f(q) }
+func (f clusterFunc) Query(_ context.Context, q window.Query, _ clienthook.QueryOptions) (window.Answer, error) {
+	return f(q)
+}
 
 const (
 	hour = 3600
@@ -165,7 +168,7 @@ func TestFindCoverage_ReadsLittle(t *testing.T) {
 func TestWithout_DoesNotWaitForMissingClusters(t *testing.T) {
 	for selector, want := range map[window.Metric]window.Metric{"m{*}": `m{dmt_cluster!="us"}`, "m": "m"} {
 		gateway := clusterFunc(func(q window.Query) (window.Answer, error) { return window.Answer{Metric: q.Metric}, nil })
-		if a, err := Without(gateway, []string{"us"}).Query(t.Context(), window.Query{Metric: selector}); err != nil || a.Metric != want {
+		if a, err := Without(gateway, []string{"us"}).Query(t.Context(), window.Query{Metric: selector}, clienthook.QueryOptions{}); err != nil || a.Metric != want {
 			t.Errorf("%s is read as %s with the error %v, want %s", selector, a.Metric, err, want)
 		}
 	}

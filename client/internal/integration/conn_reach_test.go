@@ -11,7 +11,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
-	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -26,7 +26,7 @@ func clientPreferring(t *testing.T, c *clustertest.Cluster, first int) *client.C
 	if err != nil {
 		t.Fatal(err)
 	}
-	clienthook.BeginWith(cl, addrs[0])
+	clienthook.Of(cl).BeginWith(addrs[0])
 	t.Cleanup(func() {
 		if err := cl.Close(context.Background()); err != nil {
 			t.Error(err)
@@ -86,7 +86,7 @@ func TestStatus_PrefersMembersThatKnowALeader(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer both.Close(t.Context())
-		clienthook.BeginWith(both, lonely.Addr(0))
+		clienthook.Of(both).BeginWith(lonely.Addr(0))
 		if st, err := both.Status(t.Context()); err != nil || st.Address != cluster.Addr(0) {
 			t.Errorf("Status = %+v, %v; want that of the member with a leader", st, err)
 		}

@@ -13,7 +13,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
-	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -159,7 +159,7 @@ func TestNarrowLink_BacklogDrains(t *testing.T) {
 
 	f("Close with a killed leader", 3, func(b *backlog) {
 		c := b.newClient(b.link, "")
-		clienthook.BeginWith(c, b.cluster.Addr(b.cluster.Leader()))
+		clienthook.Of(c).BeginWith(b.cluster.Addr(b.cluster.Leader()))
 		b.record(c, "m")
 		b.beginDrain()
 
@@ -189,7 +189,7 @@ func TestNarrowLink_BacklogDrains(t *testing.T) {
 	f("spool", 1, func(b *backlog) {
 		dir, fast := b.TempDir(), &memnet.Link{BytesPerSecond: 1 << 30}
 		first := b.newClient(fast, dir)
-		b.recordDuringOutage(first, fast, func() { b.must(clienthook.Kill(first)) })
+		b.recordDuringOutage(first, fast, func() { b.must(clienthook.Of(first).Kill()) })
 		b.beginDrain()
 		b.must(b.newClient(b.link, dir).Close(context.Background()))
 	})

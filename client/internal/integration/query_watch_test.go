@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -29,7 +29,7 @@ func TestWatch_FailsOver(t *testing.T) {
 		const values = 12
 		var index, count uint64
 		killed := cluster.Leader()
-		clienthook.BeginWith(c, cluster.Addr(killed))
+		clienthook.Of(c).BeginWith(cluster.Addr(killed))
 		for u, err := range c.Watch(ctx, window.Query{Metric: "m"}, client.WatchOptions{Every: 100 * time.Millisecond}) {
 			if err != nil {
 				t.Fatalf("after %d of %d: %v", count, values, err)

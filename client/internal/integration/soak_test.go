@@ -17,7 +17,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
-	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -121,7 +121,7 @@ func (f *fleet) runClient(c *client.Client, rng *rand.Rand, node string, spools 
 			if err := c.Sync(context.Background()); err != nil {
 				f.recordError(fmt.Errorf("%s: sync: %w", node, err))
 			}
-			if err := clienthook.Kill(c); err != nil {
+			if err := clienthook.Of(c).Kill(); err != nil {
 				f.recordError(fmt.Errorf("%s: kill: %w", node, err))
 			}
 			return false

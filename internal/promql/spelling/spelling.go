@@ -38,10 +38,11 @@ func (r *Resolver) Metric(ctx context.Context, name string) (string, error) {
 	return r.resolve(ctx, name, func(name string) storage.Filter { return storage.Filter{Names: []string{name}} })
 }
 
-// Label returns the stored name for a label of the given stored metric names. Nil means all metrics.
-func (r *Resolver) Label(ctx context.Context, metrics []string, label string) (string, error) {
+// Label returns the stored name for a label of some metrics, whose filter has no conditions on labels.
+func (r *Resolver) Label(ctx context.Context, metrics storage.Filter, label string) (string, error) {
 	return r.resolve(ctx, label, func(label string) storage.Filter {
-		return storage.Filter{Names: metrics, Labels: []storage.LabelCondition{match.Present(label)}}
+		metrics.Labels = []storage.LabelCondition{match.Present(label)}
+		return metrics
 	})
 }
 

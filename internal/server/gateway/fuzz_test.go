@@ -62,7 +62,7 @@ func readEverything(ctx context.Context, g *Clusters) error {
 		errorOf(s.Query(ctx, all, now)), errorOf(s.Query(ctx, votes, now)),
 		s.QueryStream(ctx, grouped, now, func(window.Query, window.Answer) error { return nil }),
 		errorOf(s.Outliers(ctx, window.OutliersQuery{Query: all}, now)),
-		errorOf(query.Changes(ctx, s, window.ChangesQuery{}, now)),
+		errorOf(query.Changes(ctx, s, window.ChangesQuery{}, now, query.ChangesOptions{})),
 		errorOf(query.Explain(ctx, s, window.ExplainQuery{Query: all, BaseNodes: []string{"*"}}, now)),
 		errorOf(s.Sketches(ctx, all, now, func([]storage.Row) error { return nil })),
 		errorOf(s.QueryNumbers(ctx, windows, evaluate.Numbers{OnSeries: func(evaluate.Series) error { return nil }})),

@@ -27,14 +27,15 @@ import (
 
 // The methods in this file implement query.Source and coverage.Store. Each unites the lists of the clusters.
 
-// collect runs a read, and visits all its rows. It returns the closed read.
+// collect runs a read, and visits all its rows. It returns the closed read. awaits is as in storage.Filter.
 func (s *session) collect(
 	ctx context.Context,
 	clusters []*participant,
 	req *dmtv1.ReadRequest,
+	awaits removalwait.Func,
 	visit func(*stream, *dmtv1.Row),
 ) (*fanOut, error) {
-	f, err := s.readNeededNames(ctx, clusters, req)
+	f, err := s.readNeededNames(ctx, clusters, req, awaits)
 	if err != nil {
 		return nil, err
 	}
@@ -46,8 +47,8 @@ func (s *session) collect(
 // readNeededNames is read for a listing that may omit names; see package removalwait. Only this process can tell
 // which names it needs. So the members first omit all that they would wait for, and the read is repeated if one
 // of those is needed.
-func (s *session) readNeededNames(ctx context.Context, clusters []*participant, req *dmtv1.ReadRequest) (*fanOut, error) {
-	if !removalwait.MayOmit(ctx) {
+func (s *session) readNeededNames(ctx context.Context, clusters []*participant, req *dmtv1.ReadRequest, awaits removalwait.Func) (*fanOut, error) {
+	if awaits == nil {
 		return s.read(ctx, clusters, req)
 	}
 
@@ -60,7 +61,7 @@ func (s *session) readNeededNames(ctx context.Context, clusters []*participant, 
 
 		var needed []string
 		for _, r := range f.omittedNames() {
-			if removalwait.IsNeeded(ctx, removalwait.Name{Name: r.GetText(), Units: r.GetUnits()}) {
+			if awaits(removalwait.Name{Name: r.GetText(), Units: r.GetUnits()}) {
 				needed = append(needed, r.GetText())
 			}
 		}
@@ -94,7 +95,7 @@ func (s *session) list(
 		return err
 	}
 
-	_, err = s.collect(ctx, clusters, req, visit)
+	_, err = s.collect(ctx, clusters, req, f.Awaits, visit)
 	return err
 }
 
@@ -130,7 +131,7 @@ func (s *session) Names(ctx context.Context, f storage.Filter) (map[string][]str
 
 	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_NAMES, Filter: filter}
 	names := make(namesResult)
-	read, err := s.collect(ctx, clusters, req, func(_ *stream, r *dmtv1.Row) {
+	read, err := s.collect(ctx, clusters, req, f.Awaits, func(_ *stream, r *dmtv1.Row) {
 		name := r.GetText()
 		names[name] = sortedSet(append(names[name], r.GetUnits()...))
 	})
@@ -150,9 +151,9 @@ func (s *session) Names(ctx context.Context, f storage.Filter) (map[string][]str
 	return maps.Clone(names), nil
 }
 
-func (s *session) ExpiredNames(ctx context.Context, span window.Span) (names []string, _ error) {
+func (s *session) ExpiredNames(ctx context.Context, span window.Span, awaits removalwait.Func) (names []string, _ error) {
 	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_NAMES, Expired: true}
-	err := s.list(ctx, storage.Filter{Span: span}, req, func(_ *stream, r *dmtv1.Row) {
+	err := s.list(ctx, storage.Filter{Span: span, Awaits: awaits}, req, func(_ *stream, r *dmtv1.Row) {
 		if r.GetExpired() {
 			names = append(names, r.GetText())
 		}
@@ -351,6 +352,7 @@ func (s *session) BucketEdges(ctx context.Context, f storage.Filter, fn func(sto
 	return nil
 }
 
+// LiveGroups ignores f.LiveNeed, so a caller can start it before the need is known. That saves a round trip.
 func (s *session) LiveGroups(
 	ctx context.Context,
 	f storage.Filter,
@@ -531,7 +533,7 @@ func (s *session) listMetrics(
 
 	infos := make(map[string]query.MetricInfo)
 	most = make(map[string]int)
-	read, err := s.collect(ctx, clusters, req, func(_ *stream, r *dmtv1.Row) {
+	read, err := s.collect(ctx, clusters, req, search.Awaits, func(_ *stream, r *dmtv1.Row) {
 		// A row with a label holds the number of matches of that name.
 		if name := strings.Join(r.GetLabels(), ""); name != "" {
 			most[name] = max(most[name], int(r.GetCount()))
@@ -586,7 +588,7 @@ func (s *session) Nodes(
 
 	req := t.request(dmtv1.ReadRequest_NODES)
 	infos := make(map[string]storage.NodeInfo)
-	read, err := s.collect(ctx, t.clusters, req, func(_ *stream, r *dmtv1.Row) {
+	read, err := s.collect(ctx, t.clusters, req, nil, func(_ *stream, r *dmtv1.Row) {
 		n := infos[r.GetNode()]
 		n.Node = r.GetNode()
 		s.addCounters(&n.Span, &n.Count, &n.Buckets, r)

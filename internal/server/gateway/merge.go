@@ -412,7 +412,7 @@ func (r *mergeRun) answer() window.Answer {
 		Vote:            q.Vote,
 		MaxShare:        q.MaxShare,
 		AppliedIndex:    r.appliedIndex(),
-		Results:         r.evaluator.AnswerResults(),
+		Results:         r.evaluator.Results,
 		Completeness:    r.completeness,
 		UTCUntil:        plan.GetUtcDaysUntil(),
 		Units:           evaluate.ConflictingUnits(maps.Values(r.unitsByGroup)),

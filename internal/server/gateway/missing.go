@@ -110,7 +110,7 @@ func (r *mergeRun) examineSuspects(
 	req.Partials.Gaps = false
 
 	// Only the ends of the streams matter.
-	f, err := r.session.collect(r.ctx, clusters, req, func(*stream, *dmtv1.Row) {})
+	f, err := r.session.collect(r.ctx, clusters, req, nil, func(*stream, *dmtv1.Row) {})
 	if err != nil {
 		return nil, false, err
 	}

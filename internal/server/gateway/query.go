@@ -27,7 +27,7 @@ const (
 )
 
 // startQuery starts to merge the partials of a query, and returns its metadata so far.
-func (s *session) startQuery(ctx context.Context, q window.Query, now time.Time) (*mergeRun, func() window.Answer, error) {
+func (s *session) startQuery(ctx context.Context, q window.Query, now time.Time, form evaluate.Form) (*mergeRun, func() window.Answer, error) {
 	began := time.Now()
 	t, err := s.resolve(ctx, q, now)
 	if err != nil {
@@ -36,8 +36,8 @@ func (s *session) startQuery(ctx context.Context, q window.Query, now time.Time)
 
 	req := t.request(dmtv1.ReadRequest_PARTIALS)
 	req.Partials = new(dmtv1.PartialsOptions)
-	o := evaluate.Options{Query: t.query, LaterParts: evaluate.LaterPartsIn(ctx)}
-	if evaluate.IsPresenceOnly(ctx, t.query) {
+	o := evaluate.Options{Query: t.query, PartSize: form.PartSize}
+	if form.OmitsSketches(t.query) {
 		// An older cluster ignores the first field, and sends the count of each step.
 		req.Query.PresenceOnly = new(true)
 		req.Partials.CountsOnly = true
@@ -66,17 +66,22 @@ func (s *session) startQuery(ctx context.Context, q window.Query, now time.Time)
 }
 
 func (s *session) Query(ctx context.Context, q window.Query, now time.Time) (window.Answer, error) {
-	r, answer, err := s.startQuery(ctx, q, now)
+	result, err := s.QueryParts(ctx, q, now, evaluate.Form{})
+	return result.Answer, err
+}
+
+func (s *session) QueryParts(ctx context.Context, q window.Query, now time.Time, form evaluate.Form) (evaluate.Parts, error) {
+	r, answer, err := s.startQuery(ctx, q, now, form)
 	if err != nil {
-		return window.Answer{}, err
+		return evaluate.Parts{}, err
 	}
 	defer r.close()
 
 	err = r.evaluate(func([]window.Label, string) error { return nil })
 	if err != nil {
-		return window.Answer{}, r.adviseOnSteps(err)
+		return evaluate.Parts{}, r.adviseOnSteps(err)
 	}
-	return answer(), nil
+	return r.evaluator.Complete(answer()), nil
 }
 
 // adviseOnSteps is evaluate.Evaluator.AdviseOnSteps. The clusters report their groups in advance, but not their nodes.
@@ -94,12 +99,12 @@ func (s *session) QueryStream(
 	send func(window.Query, window.Answer) error,
 ) error {
 	// Only a query by node has all its metadata before its last result. Any other keeps its results until then.
-	var later *evaluate.LaterParts
+	var form evaluate.Form
 	if !q.ByNode {
-		ctx, later = evaluate.WithLaterParts(ctx)
+		form.PartSize = evaluate.ResultsPerPart
 	}
 
-	r, answer, err := s.startQuery(ctx, q, now)
+	r, answer, err := s.startQuery(ctx, q, now, form)
 	if err != nil {
 		return err
 	}
@@ -146,7 +151,7 @@ func (s *session) QueryStream(
 	}
 
 	a := answer()
-	for _, results := range slices.Insert(later.All(), 0, a.Results) {
+	for _, results := range r.evaluator.Complete(a).All() {
 		if err := sendResults(a, results); err != nil {
 			return err
 		}
@@ -155,10 +160,11 @@ func (s *session) QueryStream(
 }
 
 func (s *session) Outliers(ctx context.Context, q window.OutliersQuery, now time.Time) (window.Outliers, error) {
-	return s.rankNodes(ctx, q, now, 0)
+	ranking, err := s.rankNodes(ctx, q, now, 0)
+	return ranking.WithList(), err
 }
 
-func (s *session) RankNodes(ctx context.Context, q window.OutliersQuery, now time.Time) (window.Outliers, error) {
+func (s *session) RankNodes(ctx context.Context, q window.OutliersQuery, now time.Time) (evaluate.Ranking, error) {
 	return s.rankNodes(ctx, q, now, math.MaxInt)
 }
 
@@ -167,17 +173,17 @@ func (s *session) rankNodes(
 	q window.OutliersQuery,
 	now time.Time,
 	minTop int,
-) (window.Outliers, error) {
+) (evaluate.Ranking, error) {
 	valid, err := q.Check(now, 1) // startQuery checks the alignment
 	if err != nil {
-		return window.Outliers{}, err
+		return evaluate.Ranking{}, err
 	}
 	valid.Top = max(valid.Top, minTop)
 
 	q.ByNode = true
-	r, answer, err := s.startQuery(ctx, q.Query, now)
+	r, answer, err := s.startQuery(ctx, q.Query, now, evaluate.Form{})
 	if err != nil {
-		return window.Outliers{}, err
+		return evaluate.Ranking{}, err
 	}
 	defer r.close()
 
@@ -187,32 +193,15 @@ func (s *session) rankNodes(
 			return nodes < outlierBatch
 		})
 		if err != nil {
-			return window.Outliers{}, err
+			return evaluate.Ranking{}, err
 		}
 
 		collected.SetNodes(nodes)
 		if err := addByNode(collected, list, window.Span{}); err != nil {
-			return window.Outliers{}, err
+			return evaluate.Ranking{}, err
 		}
 	}
-	o, err := collected.Rank(valid)
-
-	a := answer()
-	o.Metric = a.Metric
-	o.Asked = a.Asked
-	o.Span = a.Span
-	o.Read = a.Read
-	o.AppliedIndex = a.AppliedIndex
-	o.BucketsMerged = a.BucketsMerged
-	o.Units = a.Units
-	if o.Nodes > 0 {
-		o.AllUnits = r.unitsOf(nil)
-	}
-	o.ExpiredBefore = a.ExpiredBefore
-	o.Warnings = a.Warnings
-	o.Unmatched = a.Unmatched
-	o.MissingClusters = a.MissingClusters
-	return o, err
+	return collected.Rank(valid, answer(), r.unitsOf(nil))
 }
 
 // startWindows starts to merge the partials of listed windows. It returns nil if q selects no cluster.

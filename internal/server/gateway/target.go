@@ -109,7 +109,7 @@ func (s *session) resolveNodeNames(ctx context.Context, t *target) error {
 			Kind:  dmtv1.ReadRequest_KNOWN_NODES,
 			Query: api.QueryToProto(window.Query{Metric: q.Metric, Nodes: *texts}),
 		}
-		_, err := s.collect(ctx, t.clusters, req, func(_ *stream, r *dmtv1.Row) {
+		_, err := s.collect(ctx, t.clusters, req, nil, func(_ *stream, r *dmtv1.Row) {
 			isKnown[r.GetNode()] = true
 		})
 		if err != nil {

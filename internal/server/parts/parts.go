@@ -16,7 +16,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
-	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
@@ -114,16 +113,16 @@ func (s *Service) visibleSpellings(ctx context.Context) (map[string]*dmtv1.Texts
 	if len(all) > 0 && auth.CallerOf(ctx).Scoped {
 		// Every read begins here, so do not wait for a delete. Its name is in the token's scope.
 		var ofRemovals []string
-		ctx := removalwait.OnlyIf(ctx, func(n removalwait.Name) bool {
+		filter := storage.Filter{Awaits: func(n removalwait.Name) bool {
 			ofRemovals = append(append(ofRemovals, n.Name), n.Labels...)
 			return false
-		})
+		}}
 
-		labels, err := store.LabelNames(ctx, storage.Filter{})
+		labels, err := store.LabelNames(ctx, filter)
 		if err != nil {
 			return nil, err
 		}
-		names, err := store.Names(ctx, storage.Filter{})
+		names, err := store.Names(ctx, filter)
 		if err != nil {
 			return nil, err
 		}
@@ -149,7 +148,7 @@ func (s *Service) visibleSpellings(ctx context.Context) (map[string]*dmtv1.Texts
 
 // Read sends the response to a request in messages. It sends nothing before it has declared its memory.
 func (s *Service) Read(ctx context.Context, req *dmtv1.ReadRequest, send func(*dmtv1.ReadResponse) error) error {
-	ctx, err := s.prepare(ctx, req)
+	err := s.prepare(ctx, req)
 	if err != nil {
 		return err
 	}
@@ -160,9 +159,6 @@ func (s *Service) Read(ctx context.Context, req *dmtv1.ReadRequest, send func(*d
 		end:  new(dmtv1.ReadEnd),
 	}
 	w.head.AppliedIndex, _ = s.Node.Store().Applied()
-	if awaited := req.GetAwaitedNames(); awaited != nil {
-		ctx = awaitOnly(ctx, awaited.GetTexts(), w.head)
-	}
 
 	switch {
 	case req.GetQuery() != nil:
@@ -178,37 +174,37 @@ func (s *Service) Read(ctx context.Context, req *dmtv1.ReadRequest, send func(*d
 	return w.finish()
 }
 
-// awaitOnly returns a context in which a listing waits for the deletes and quarantines of only some names. It
+// awaitedBy lets a listing wait for the deletes and quarantines of only the names that a request may have listed. It
 // adds the others to head, which is sent after the listing has opened its snapshot.
-func awaitOnly(ctx context.Context, names []string, head *dmtv1.ReadHead) context.Context {
-	return removalwait.OnlyIf(ctx, func(n removalwait.Name) bool {
-		if slices.Contains(names, n.Name) {
+func awaitedBy(req *dmtv1.ReadRequest, head *dmtv1.ReadHead) removalwait.Func {
+	return func(n removalwait.Name) bool {
+		if awaited := req.GetAwaitedNames(); awaited == nil || slices.Contains(awaited.GetTexts(), n.Name) {
 			return true
 		}
 
 		head.Omitted = append(head.Omitted, &dmtv1.Row{Text: n.Name, Units: n.Units})
 		return false
-	})
+	}
 }
 
-// prepare checks that this member can continue the read that Begin has started, and applies its grid.
-func (s *Service) prepare(ctx context.Context, req *dmtv1.ReadRequest) (context.Context, error) {
+// prepare checks that this member can continue the read that Begin has started, at its grid.
+func (s *Service) prepare(ctx context.Context, req *dmtv1.ReadRequest) error {
 	cluster, ok := s.Node.Store().Cluster()
 	if !ok {
-		return nil, rpcerr.ErrNotLeader
+		return rpcerr.ErrNotLeader
 	}
 	if cluster.ID != req.GetClusterId() {
 		detail := api.Detail(api.ReasonClusterID, "cluster_id", cluster.ID)
-		return nil, api.Error(connect.CodeFailedPrecondition, detail,
+		return api.Error(connect.CodeFailedPrecondition, detail,
 			"this member belongs to the cluster %s, and not to %.64s", cluster.ID, req.GetClusterId())
 	}
 
 	grid := GridFromProto(req.GetGrid())
 	if err := grid.Check(cluster.Tiers); err != nil {
-		return nil, err
+		return err
 	}
 	if p := req.GetPrecision(); p < sketch.MinPrecision || p > sketch.MaxPrecision {
-		return nil, &window.InputError{
+		return &window.InputError{
 			Field:   "precision",
 			Reason:  window.ReasonRange,
 			Message: "is not a precision of sketches",
@@ -220,11 +216,11 @@ func (s *Service) prepare(ctx context.Context, req *dmtv1.ReadRequest) (context.
 	if applied, _ := s.Node.Store().Applied(); applied < req.GetMinIndex() {
 		fresh.Level = window.Linearizable
 	}
-	return federation.WithGrid(ctx, grid), s.Reader.Await(ctx, fresh)
+	return s.Reader.Await(ctx, fresh)
 }
 
 // notesOn returns the problems of the senders of some metric names, their exclusions and their retention.
-func (s *Service) notesOn(ctx context.Context, withExclusions bool, names ...string) map[string]*dmtv1.NameNotes {
+func (s *Service) notesOn(ctx context.Context, withExclusions bool, awaits removalwait.Func, names ...string) map[string]*dmtv1.NameNotes {
 	notes := make(map[string]*dmtv1.NameNotes)
 	for _, name := range names {
 		if name == "" { // it would stand for all names
@@ -236,7 +232,7 @@ func (s *Service) notesOn(ctx context.Context, withExclusions bool, names ...str
 		}
 
 		// After an error, the read itself fails too.
-		f := storage.Filter{Names: []string{name}}
+		f := storage.Filter{Names: []string{name}, Awaits: awaits}
 		values, _ := s.Node.Store().LabelValues(ctx, f, api.ClusterLabel)
 		if len(values) > 0 {
 			warning := name + " has a stored label " + api.ClusterLabel +
@@ -305,7 +301,7 @@ func (s *Service) readQuery(ctx context.Context, req *dmtv1.ReadRequest, w *resp
 		return err
 	}
 	w.head.Unmatched = api.NodeMatchesToProto(unmatched)
-	w.head.Notes = s.notesOn(ctx, false, q.Metric.Name())
+	w.head.Notes = s.notesOn(ctx, false, nil, q.Metric.Name())
 	w.head.AppliedCalendar = q.UsesCalendar()
 
 	switch req.GetKind() {
@@ -316,11 +312,12 @@ func (s *Service) readQuery(ctx context.Context, req *dmtv1.ReadRequest, w *resp
 		err = s.readPartials(ctx, req, q, w)
 
 	case dmtv1.ReadRequest_SKETCHES:
+		grid := GridFromProto(req.GetGrid())
 		w.head.ExpiredBefore = new(int64)
-		if *w.head.ExpiredBefore, w.head.Widening, err = query.DescribeExport(ctx, store, q); err != nil {
+		if *w.head.ExpiredBefore, w.head.Widening, err = query.DescribeExport(ctx, store, q, grid); err != nil {
 			break
 		}
-		w.end.AppliedIndex, err = store.Sketches(ctx, q, func(rows []storage.Row) error {
+		w.end.AppliedIndex, err = store.SketchesOnGrid(ctx, q, grid, func(rows []storage.Row) error {
 			for _, r := range rows {
 				w.add(&dmtv1.Row{
 					Text:   string(r.Metric),
@@ -395,6 +392,8 @@ func (s *Service) readPartials(ctx context.Context, req *dmtv1.ReadRequest, q wi
 		Query:   q,
 	}
 	o := federation.Options{
+		Grid:         GridFromProto(req.GetGrid()),
+		PresenceOnly: req.GetQuery().GetPresenceOnly(),
 		Precision:    int(req.GetPrecision()),
 		CountsOnly:   m.GetCountsOnly(),
 		Numbers:      m.GetNumbers(),
@@ -404,10 +403,6 @@ func (s *Service) readPartials(ctx context.Context, req *dmtv1.ReadRequest, q wi
 		AllTime:      SpanFromProto(m.GetAllTime()),
 		Suspects:     m.GetSuspects(),
 		ByMetric:     m.GetByMetric(),
-	}
-
-	if req.GetQuery().GetPresenceOnly() {
-		ctx = evaluate.WithPresenceOnly(ctx)
 	}
 
 	merged := 0
@@ -450,7 +445,7 @@ const maxWindows = 1 << 18
 
 func (s *Service) listMetrics(ctx context.Context, req *dmtv1.ReadRequest, w *responseWriter) (err error) {
 	m := req.GetSearch()
-	search := query.Search{Name: m.GetName(), Words: m.GetWords()}
+	search := query.Search{Name: m.GetName(), Words: m.GetWords(), Awaits: awaitedBy(req, w.head)}
 	if m.GetSelector() != "" {
 		sel, err := api.SelectorFromProto(m.GetSelector())
 		if err != nil {
@@ -461,7 +456,7 @@ func (s *Service) listMetrics(ctx context.Context, req *dmtv1.ReadRequest, w *re
 
 	var list []query.MetricInfo
 	var counts map[string]int
-	if search.Name == "" && len(search.Words) == 0 && req.GetLimit() == 0 {
+	if search.Name == "" && len(search.Words) == 0 && req.GetLimit() == 0 && req.GetAwaitedNames() == nil {
 		list, w.head.AppliedIndex, err = s.Reader.Metrics(ctx, query.Stale, search.Selector)
 	} else {
 		list, counts, err = s.Reader.SearchMetrics(ctx, search, int(req.GetLimit()))
@@ -490,10 +485,12 @@ func (s *Service) list(ctx context.Context, req *dmtv1.ReadRequest, w *responseW
 		return err
 	}
 
+	f.Awaits = awaitedBy(req, w.head)
+
 	switch req.GetKind() {
 	case dmtv1.ReadRequest_NAMES:
 		if req.GetExpired() {
-			return s.listExpiredNames(ctx, f.Span, w)
+			return s.listExpiredNames(ctx, f, w)
 		}
 		return s.listNames(ctx, f, w)
 
@@ -542,7 +539,7 @@ func (s *Service) list(ctx context.Context, req *dmtv1.ReadRequest, w *responseW
 
 func (s *Service) listNames(ctx context.Context, f storage.Filter, w *responseWriter) error {
 	withExclusions := !auth.CallerOf(ctx).Scoped
-	w.head.Notes = s.notesOn(ctx, withExclusions, f.Names...)
+	w.head.Notes = s.notesOn(ctx, withExclusions, f.Awaits, f.Names...)
 
 	units, err := s.Node.Store().Names(ctx, f)
 	names := slices.Collect(maps.Keys(units))
@@ -552,8 +549,8 @@ func (s *Service) listNames(ctx context.Context, f storage.Filter, w *responseWr
 	return err
 }
 
-func (s *Service) listExpiredNames(ctx context.Context, span window.Span, w *responseWriter) error {
-	names, err := s.Node.Store().ExpiredNames(ctx, span)
+func (s *Service) listExpiredNames(ctx context.Context, f storage.Filter, w *responseWriter) error {
+	names, err := s.Node.Store().SearchExpiredNames(ctx, f.Span, f.Awaits)
 	addRows(w, names, func(name string) *dmtv1.Row {
 		return &dmtv1.Row{Text: name, Expired: true}
 	})

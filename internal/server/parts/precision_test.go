@@ -23,7 +23,7 @@ func TestPrepare_ChecksThePrecision(t *testing.T) {
 			sketch.MaxPrecision + 1: false,
 		} {
 			req := &dmtv1.ReadRequest{ClusterId: begun.GetClusterId(), Grid: begun.GetRetained(), Precision: precision}
-			if _, err := s.prepare(t.Context(), req); (err == nil) != isValid {
+			if err := s.prepare(t.Context(), req); (err == nil) != isValid {
 				t.Errorf("prepare with precision %d = %v, want success: %v", precision, err, isValid)
 			}
 		}

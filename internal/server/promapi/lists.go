@@ -137,7 +137,7 @@ func (p *apiRequest) labelValues() (dataWriter, error) {
 		own, err = p.metricNames()
 	default:
 		own, err = p.collectPerFilter(func(s *selectorWithFilter, f storage.Filter) ([]string, error) {
-			stored, err := (&spelling.Resolver{Source: p.reader, Span: f.Span}).Label(p.ctx, f.Names, label)
+			stored, err := (&spelling.Resolver{Source: p.reader, Span: f.Span}).Label(p.ctx, storage.Filter{Names: f.Names}, label)
 			if err != nil {
 				return nil, err
 			}

@@ -151,7 +151,9 @@ func (p *apiRequest) metricNamesMatchedByAny(branches []*selectorWithFilter, onl
 // either a stored metric of that name, or the metric x with the unit seconds. If both exist, the
 // stored name wins, as it does in PromQL expressions.
 func (p *apiRequest) metricNamesMatchedBy(s *selectorWithFilter) ([]matchedMetricName, error) {
-	units, err := p.reader.Names(s.AwaitOnlyMatches(p.ctx), s.storageFilter)
+	filter := s.storageFilter
+	filter.Awaits = s.MayMatchRemoval
+	units, err := p.reader.Names(p.ctx, filter)
 	if err != nil {
 		return nil, err
 	}

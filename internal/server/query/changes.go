@@ -42,30 +42,18 @@ const (
 // whose job is that of a collector, or is an attribute of their own.
 var serviceLabels = []string{"job", "service_name"}
 
+// ChangesOptions say how Changes explains its rows.
+type ChangesOptions struct {
+	// MaxRows, if not 0, explains only the first changes that get a row of their own on a page.
+	MaxRows int
+
+	// OmitGroupLabels leaves the labels of a change's group out of its causes and movers.
+	OmitGroupLabels bool
+}
+
 // Changes lists the services that have stopped or are failing, and ranks the metric names and their groups whose
 // distribution has changed.
-func Changes(ctx context.Context, source Source, q window.ChangesQuery, now time.Time) (window.Changes, error) {
-	return searchChanges(ctx, source, q, now, func(c window.Changes) []int {
-		all := make([]int, len(c.Changes))
-		for i := range all {
-			all[i] = i
-		}
-		return all
-	})
-}
-
-// ChangesForPage is Changes, but explains only the first few changes that get a row of their own.
-func ChangesForPage(ctx context.Context, source Source, q window.ChangesQuery, now time.Time, maxRows int) (window.Changes, error) {
-	return searchChanges(ctx, source, q, now, func(c window.Changes) []int {
-		rows, _ := display.FoldChanges(c)
-		return rows[:min(len(rows), maxRows)]
-	})
-}
-
-// searchChanges implements Changes. toExplain returns the indexes of the changes to explain.
-func searchChanges(
-	ctx context.Context, source Source, q window.ChangesQuery, now time.Time, toExplain func(window.Changes) []int,
-) (window.Changes, error) {
+func Changes(ctx context.Context, source Source, q window.ChangesQuery, now time.Time, o ChangesOptions) (window.Changes, error) {
 	began := time.Now()
 	q, err := q.Check(now)
 	if err != nil {
@@ -127,7 +115,7 @@ func searchChanges(
 	result.Step = e.step.Duration()
 	result.GroupBy = slices.Clone(e.groupBy)
 
-	if err := explainChanges(ctx, source, &result, toExplain(result), began, now); err != nil {
+	if err := explainChanges(ctx, source, &result, o, began, now); err != nil {
 		return window.Changes{}, err
 	}
 	result.MissingClusters = source.Notices().MissingClusters
@@ -177,7 +165,7 @@ func listSelectors(ctx context.Context, source Source, q window.ChangesQuery, sp
 			return nil, err
 		}
 
-		names, err := source.Names(awaitOnlyMatches(ctx, matcher), storage.Filter{Span: span, Labels: labelConditions(conditions)})
+		names, err := source.Names(ctx, storage.Filter{Span: span, Labels: labelConditions(conditions), Awaits: awaitOnlyMatches(matcher)})
 		if err != nil {
 			return nil, err
 		}
@@ -215,9 +203,9 @@ func sizeOfConditions(conditions []window.Condition) (sizeBytes int) {
 	return sizeBytes
 }
 
-// awaitOnlyMatches returns a context in which a listing of all names waits only for the deletes of the matches.
-func awaitOnlyMatches(ctx context.Context, names window.NodeMatcher) context.Context {
-	return removalwait.OnlyIf(ctx, func(n removalwait.Name) bool { return names.Match(n.Name) })
+// awaitOnlyMatches lets a listing of all names wait only for the deletes of the matches.
+func awaitOnlyMatches(names window.NodeMatcher) removalwait.Func {
+	return func(n removalwait.Name) bool { return names.Match(n.Name) }
 }
 
 func labelConditions(conditions []window.Condition) []storage.LabelCondition {
@@ -230,7 +218,7 @@ func (e examiner) findExpiredNames(ctx context.Context, q window.ChangesQuery, l
 	if err != nil {
 		return nil, err
 	}
-	names, err := e.source.ExpiredNames(awaitOnlyMatches(ctx, matcher), e.searched)
+	names, err := e.source.ExpiredNames(ctx, e.searched, awaitOnlyMatches(matcher))
 	if err != nil {
 		return nil, err
 	}
@@ -343,7 +331,16 @@ func (e examiner) addDisruptions(
 }
 
 // explainChanges adds the causes and the movers to some changes of a request that began at a time.
-func explainChanges(ctx context.Context, source Source, result *window.Changes, indexes []int, began, now time.Time) error {
+func explainChanges(ctx context.Context, source Source, result *window.Changes, o ChangesOptions, began, now time.Time) error {
+	indexes := make([]int, len(result.Changes))
+	for i := range indexes {
+		indexes[i] = i
+	}
+	if o.MaxRows > 0 {
+		rows, _ := display.FoldChanges(*result)
+		indexes = rows[:min(len(rows), o.MaxRows)]
+	}
+
 	deadline, hasDeadline := ctx.Deadline()
 
 	// The next explanation may be slower than any so far, and the response needs time too.
@@ -375,18 +372,11 @@ func explainChanges(ctx context.Context, source Source, result *window.Changes, 
 
 		c.Causes = e.Causes
 		c.Movers = e.Movers
-		if ctx.Value(withoutGroupLabelsKey{}) == nil {
+		if !o.OmitGroupLabels {
 			addGroupLabels(c, result.GroupBy, e.All)
 		}
 	}
 	return nil
-}
-
-type withoutGroupLabelsKey struct{}
-
-// WithoutGroupLabels returns a context in which the causes and movers of Changes lack the labels of their group.
-func WithoutGroupLabels(ctx context.Context) context.Context {
-	return context.WithValue(ctx, withoutGroupLabelsKey{}, true)
 }
 
 // addGroupLabels adds the labels of a change's group to its causes and movers, where programs look for the service.

@@ -139,7 +139,7 @@ func benchmarkChanges(b *testing.B, label string) {
 
 				runtime.GC()
 				began = cpuTime(b)
-				got, err := Changes(b.Context(), r, window.ChangesQuery{Names: []string{c.pattern}, Span: hour}, r.Now())
+				got, err := Changes(b.Context(), r, window.ChangesQuery{Names: []string{c.pattern}, Span: hour}, r.Now(), ChangesOptions{})
 				if changed := len(got.Changes) + got.Omitted; err != nil || changed != c.changed {
 					b.Fatalf("Changes = %d changes, %v, want %d", changed, err, c.changed)
 				}

@@ -64,7 +64,7 @@ func (s searchable) add(stretches ...stretch) {
 // want compares a line for each disruption, each change with its own row and each warning.
 func (s searchable) want(q window.ChangesQuery, want ...string) window.Changes {
 	s.t.Helper()
-	found, err := Changes(s.t.Context(), s.source, q, s.now)
+	found, err := Changes(s.t.Context(), s.source, q, s.now, ChangesOptions{})
 
 	describe := func(i int) string { return fmt.Sprint(found.Changes[i].Metric, " ", found.Changes[i].Change) }
 	var got []string
@@ -202,7 +202,7 @@ func TestChanges_ListsFailingServices(t *testing.T) {
 		s.want(window.ChangesQuery{Names: []string{"rpc"}, Failed: []string{`reslt="lost"`}},
 			`no examined metric has the label "reslt", so it marks no request as failed`)
 
-		_, err := Changes(t.Context(), s.source, window.ChangesQuery{Failed: []string{"result"}}, s.now)
+		_, err := Changes(t.Context(), s.source, window.ChangesQuery{Failed: []string{"result"}}, s.now, ChangesOptions{})
 		if input, ok := errors.AsType[*window.InputError](err); !ok || input.Field != "failed" {
 			t.Errorf("Changes with an invalid rule = %v, want an error in the field failed", err)
 		}
@@ -235,7 +235,7 @@ func TestChanges_WarnsOfNamesThatWereNotSearchedForDisruptions(t *testing.T) {
 		defer cancel()
 
 		// The search for slow services keeps a part of the time.
-		got, err := Changes(ctx, s.source, window.ChangesQuery{}, s.now)
+		got, err := Changes(ctx, s.source, window.ChangesQuery{}, s.now, ChangesOptions{})
 		if err != nil || !slices.Contains(got.Warnings, disruptionBudgetWarning) || slices.Contains(got.Warnings, budgetWarning) {
 			t.Errorf("Changes = the warnings %q, %v; want only %q", got.Warnings, err, disruptionBudgetWarning)
 		}

@@ -138,7 +138,7 @@ func BenchmarkChanges_RecordedFaults(b *testing.B) {
 			node, forwarder := nodetest.Open(b)
 			reader := NewReader(node, forwarder, nodetest.NoOutcomes{}, func(window.Read, int, time.Duration) {})
 			listRises := func(end int64) []window.MetricChange {
-				got, err := Changes(b.Context(), reader, window.ChangesQuery{Span: window.Span{From: end - 300, To: end}}, reader.Now())
+				got, err := Changes(b.Context(), reader, window.ChangesQuery{Span: window.Span{From: end - 300, To: end}}, reader.Now(), ChangesOptions{})
 				if err != nil {
 					b.Fatal(err)
 				}

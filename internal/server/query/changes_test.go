@@ -67,7 +67,7 @@ func TestChanges_ContinuesOnlyAfterAnErrorOfOneName(t *testing.T) {
 		f := func(s failingSource, wantNames []string, wantWarning string) {
 			t.Helper()
 			s.Source = reader
-			got, err := Changes(t.Context(), &s, window.ChangesQuery{}, reader.Now())
+			got, err := Changes(t.Context(), &s, window.ChangesQuery{}, reader.Now(), ChangesOptions{})
 
 			var names []string
 			for _, c := range got.Changes {
@@ -88,7 +88,7 @@ func TestChanges_ContinuesOnlyAfterAnErrorOfOneName(t *testing.T) {
 
 		broken := errors.New("broken")
 		for _, s := range []*failingSource{{Source: reader, stepsErr: broken}, {Source: reader, seriesErr: broken}} {
-			if _, err := Changes(t.Context(), s, window.ChangesQuery{}, reader.Now()); !errors.Is(err, broken) {
+			if _, err := Changes(t.Context(), s, window.ChangesQuery{}, reader.Now(), ChangesOptions{}); !errors.Is(err, broken) {
 				t.Errorf("Changes = %v, want %v", err, broken)
 			}
 			if s.stepsErr != nil && slices.Contains(s.examined, "c") {
@@ -132,7 +132,7 @@ func TestChanges_ListsWhatItCanAndSaysWhatItLeftOut(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), timeout)
 			defer cancel()
 
-			got, err := Changes(ctx, limitedSource{reader}, window.ChangesQuery{}, reader.Now())
+			got, err := Changes(ctx, limitedSource{reader}, window.ChangesQuery{}, reader.Now(), ChangesOptions{})
 			if err != nil || len(got.Changes) != len(names) || !slices.Equal(got.Warnings, want) {
 				t.Errorf("Changes within %v = %d changes with the warnings %q, %v; want all and %q", timeout, len(got.Changes), got.Warnings, err, want)
 			}
@@ -167,7 +167,7 @@ func TestChanges_FallsBackToWholeNamesBeforeItsDeadline(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 24*time.Second)
 		defer cancel()
 
-		got, err := Changes(ctx, slowStepsSource{reader}, window.ChangesQuery{Span: window.Last(6 * time.Hour)}, reader.Now())
+		got, err := Changes(ctx, slowStepsSource{reader}, window.ChangesQuery{Span: window.Last(6 * time.Hour)}, reader.Now(), ChangesOptions{})
 		if err != nil || len(got.Changes) != 5 || !slices.Contains(got.Warnings, budgetWarning) {
 			t.Errorf("Changes = %d changes with the warnings %q, %v; want one for each name, and %q", len(got.Changes), got.Warnings, err, budgetWarning)
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/distributed-median-tracker/dmt/internal/federation"
+	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -16,9 +17,9 @@ type ExportEnd struct {
 }
 
 // DescribeExport returns ExportEnd.ExpiredBefore and Widening for a validated query. It reads no rows.
-func DescribeExport(ctx context.Context, db *storage.DB, q window.Query) (before int64, widening []string, _ error) {
+func DescribeExport(ctx context.Context, db *storage.DB, q window.Query, grid federation.Grid) (before int64, widening []string, _ error) {
 	q.ByNode = true
-	err := db.QueryPartials(ctx, storage.WindowsQuery{Query: q}, federation.Options{OnlyExpiry: true}, func(p federation.Part) error {
+	err := db.QueryPartials(ctx, storage.WindowsQuery{Query: q}, federation.Options{Grid: grid, OnlyExpiry: true}, func(p federation.Part) error {
 		before = p.Head.ExpiredBefore
 		widening = p.Head.Widening
 		return nil
@@ -28,6 +29,8 @@ func DescribeExport(ctx context.Context, db *storage.DB, q window.Query) (before
 
 // ExpiredNames returns the sorted names that may have lost values of a span to expiry. It reads local state
 // without contacting the leader.
-func (r *Reader) ExpiredNames(ctx context.Context, span window.Span) ([]string, error) {
-	return runRead(ctx, r, func(ctx context.Context) ([]string, error) { return r.raftNode.Store().ExpiredNames(ctx, span) })
+func (r *Reader) ExpiredNames(ctx context.Context, span window.Span, awaits removalwait.Func) ([]string, error) {
+	return runRead(ctx, r, func(ctx context.Context) ([]string, error) {
+		return r.raftNode.Store().SearchExpiredNames(ctx, span, awaits)
+	})
 }

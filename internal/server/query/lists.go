@@ -56,6 +56,8 @@ type Search struct {
 	Name     string
 	Selector *window.Selector
 	Words    []string // in lower case; the metric with its labels contains each, ignoring case
+
+	Awaits removalwait.Func // as in storage.Filter; it is asked only for names that may match
 }
 
 func (s *Search) matches(m window.Metric) bool {
@@ -76,11 +78,6 @@ func (s *Search) hideOthers(ctx context.Context) context.Context {
 	c := auth.CallerOf(ctx)
 	matches := func(m window.Metric) bool { return (!c.Scoped || c.CanSee(m)) && s.matches(m) }
 
-	// Storage cannot tell from a filter on whole metrics which names it hides.
-	ctx = removalwait.OnlyIf(ctx, func(n removalwait.Name) bool {
-		return (!c.Scoped || c.CanSee(window.Metric(n.Name))) && s.mayMatchName(n.Name)
-	})
-
 	if s.Selector == nil && len(s.Words) == 0 { // storage then loads no past label set to test it
 		return storage.VisibleNames(ctx, func(name string) bool { return matches(window.Metric(name)) })
 	}
@@ -91,20 +88,22 @@ func (s *Search) hideOthers(ctx context.Context) context.Context {
 // each metric name. A positive limit truncates the list, but not the counts. It reads local state
 // without contacting the leader.
 func (r *Reader) SearchMetrics(ctx context.Context, s Search, limit int) (list []MetricInfo, names map[string]int, err error) {
-	ctx = s.hideOthers(ctx)
-	if limit > 0 {
-		first, err := runRead(ctx, r, func(ctx context.Context) (first []storage.MetricInfo, err error) {
-			first, names, err = r.raftNode.Store().FirstMetrics(ctx, limit)
-			return first, err
-		})
-		return lists.Map(first, ofOneCluster), names, err
+	// Storage cannot tell from a filter on whole metrics which names it hides.
+	c := auth.CallerOf(ctx)
+	awaits := func(n removalwait.Name) bool {
+		return (!c.Scoped || c.CanSee(window.Metric(n.Name))) && s.mayMatchName(n.Name) && s.Awaits.Accepts(n)
 	}
-	list, _, err = r.Metrics(ctx, Stale, nil)
-	names = make(map[string]int)
-	for _, m := range list {
-		names[m.Metric.Name()]++
-	}
-	return list, names, err
+
+	found, err := runRead(s.hideOthers(ctx), r, func(ctx context.Context) (found []storage.MetricInfo, err error) {
+		if limit <= 0 { // as Metrics does, reject a complete list of data that may be wrong
+			if err := r.raftNode.CatchUp(ctx, window.Stale); err != nil {
+				return nil, err
+			}
+		}
+		found, names, err = r.raftNode.Store().SearchMetrics(ctx, limit, awaits)
+		return found, err
+	})
+	return lists.Map(found, ofOneCluster), names, err
 }
 
 // Nodes lists the nodes that have values of metric.

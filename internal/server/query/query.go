@@ -162,15 +162,25 @@ func (r *Reader) quoteOutcomes(ctx context.Context, metric window.Metric, err er
 
 // Query evaluates q. Relative times in q are relative to now.
 func (r *Reader) Query(ctx context.Context, q window.Query, now time.Time) (window.Answer, error) {
+	parts, err := r.QueryParts(ctx, q, now, evaluate.Form{})
+	return parts.Answer, err
+}
+
+// QueryParts is Query with results of a given form.
+func (r *Reader) QueryParts(ctx context.Context, q window.Query, now time.Time, form evaluate.Form) (evaluate.Parts, error) {
 	began, groupBy := time.Now(), q.GroupBy
 	warnings := r.resolveOldSpellings(ctx, &q, now)
-	res, err := runQuery(ctx, r, q, now, r.raftNode.Query)
+	res, err := runQuery(ctx, r, q, now, func(ctx context.Context, q window.Query) (evaluate.Parts, error) {
+		if err := r.catchUpFor(ctx, q); err != nil {
+			return evaluate.Parts{}, err
+		}
+		return r.raftNode.Store().QueryParts(ctx, q, form)
+	})
 	if err != nil {
 		return res, r.quoteOutcomes(ctx, q.Metric, err)
 	}
 	res.Warnings = slices.Concat(warnings, res.Warnings, r.Warnings(ctx, q.Metric.Name()))
-	RestoreGroupNames(res.Results, groupBy)
-	for _, part := range evaluate.LaterPartsIn(ctx).All() {
+	for _, part := range res.All() {
 		RestoreGroupNames(part, groupBy)
 	}
 
@@ -281,7 +291,7 @@ func (r *Reader) Sketches(ctx context.Context, q window.Query, now time.Time, se
 		if end.AppliedIndex, err = r.raftNode.Sketches(ctx, q, send); err != nil {
 			return err
 		}
-		end.ExpiredBefore, end.Widening, err = DescribeExport(ctx, r.raftNode.Store(), q)
+		end.ExpiredBefore, end.Widening, err = DescribeExport(ctx, r.raftNode.Store(), q, federation.Grid{})
 		return err
 	}
 	err = runStreamingQuery(ctx, r, q, now, read, func(_ window.Query, rows []storage.Row) error { return send(rows) })
@@ -291,21 +301,25 @@ func (r *Reader) Sketches(ctx context.Context, q window.Query, now time.Time, se
 // Outliers returns the nodes that shift the median of all nodes the most. q.Top limits their
 // number.
 func (r *Reader) Outliers(ctx context.Context, q window.OutliersQuery, now time.Time) (window.Outliers, error) {
-	return r.queryOutliers(ctx, q, now, 0)
+	ranking, err := r.queryOutliers(ctx, q, now, 0)
+	return ranking.WithList(), err
 }
 
 // RankNodes returns all nodes, ranked by how much they move the fleet's median. It ignores the
 // limit q.Top.
-func (r *Reader) RankNodes(ctx context.Context, q window.OutliersQuery, now time.Time) (window.Outliers, error) {
+func (r *Reader) RankNodes(ctx context.Context, q window.OutliersQuery, now time.Time) (evaluate.Ranking, error) {
 	return r.queryOutliers(ctx, q, now, math.MaxInt)
 }
 
-func (r *Reader) queryOutliers(ctx context.Context, q window.OutliersQuery, now time.Time, minTop int) (window.Outliers, error) {
+func (r *Reader) queryOutliers(ctx context.Context, q window.OutliersQuery, now time.Time, minTop int) (evaluate.Ranking, error) {
 	began := time.Now()
 	warnings := r.resolveOldSpellings(ctx, &q.Query, now)
-	res, err := runQuery(ctx, r, q, now, func(ctx context.Context, q window.OutliersQuery) (window.Outliers, error) {
+	res, err := runQuery(ctx, r, q, now, func(ctx context.Context, q window.OutliersQuery) (evaluate.Ranking, error) {
+		if err := r.catchUpFor(ctx, q.Query); err != nil {
+			return evaluate.Ranking{}, err
+		}
 		q.Top = max(q.Top, minTop)
-		return r.raftNode.Outliers(ctx, q)
+		return r.raftNode.Store().RankNodes(ctx, q)
 	})
 	if err != nil {
 		return res, r.quoteOutcomes(ctx, q.Metric, err)

@@ -8,9 +8,11 @@ import (
 	"strings"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/hint"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/query/explain"
+	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -75,9 +77,10 @@ type Source interface {
 	Concurrency() int // the number of metrics that a request should read at once
 
 	Query(context.Context, window.Query, time.Time) (window.Answer, error)
+	QueryParts(context.Context, window.Query, time.Time, evaluate.Form) (evaluate.Parts, error)
 	QueryStream(context.Context, window.Query, time.Time, func(window.Query, window.Answer) error) error
 	Outliers(context.Context, window.OutliersQuery, time.Time) (window.Outliers, error)
-	RankNodes(context.Context, window.OutliersQuery, time.Time) (window.Outliers, error)
+	RankNodes(context.Context, window.OutliersQuery, time.Time) (evaluate.Ranking, error)
 	Sketches(context.Context, window.Query, time.Time, func([]storage.Row) error) (ExportEnd, error)
 	EachSeries(context.Context, window.Query, time.Time, func(explain.Series) error) (window.Answer, error)
 	CheckNodes(ctx context.Context, q window.Query, hasData bool) (hint.NodeCheck, error)
@@ -85,7 +88,7 @@ type Source interface {
 	Metrics(context.Context, Freshness, *window.Selector) ([]MetricInfo, uint64, error)
 	SearchMetrics(ctx context.Context, s Search, limit int) ([]MetricInfo, map[string]int, error)
 	Nodes(context.Context, Freshness, window.Metric) ([]storage.NodeInfo, uint64, error)
-	ExpiredNames(context.Context, window.Span) ([]string, error)
+	ExpiredNames(context.Context, window.Span, removalwait.Func) ([]string, error)
 	LabelValues(ctx context.Context, f storage.Filter, label string) ([]string, error)
 	FirstSeries(ctx context.Context, f storage.Filter, limit int) ([]storage.Series, error)
 }

@@ -48,7 +48,7 @@ func ResolveOldSpellings(ctx context.Context, source spelling.Source, q *window.
 	resolver.Span.From -= int64(q.Range / time.Second)
 	name, err := resolver.Metric(ctx, valid.Metric.Name())
 	resolveLabel := func(label string) string {
-		stored, labelErr := resolver.Label(ctx, []string{name}, label)
+		stored, labelErr := resolver.Label(ctx, storage.Filter{Names: []string{name}}, label)
 		err = cmp.Or(err, labelErr)
 		return stored
 	}

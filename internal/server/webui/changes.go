@@ -162,7 +162,7 @@ func (ui *UI) fillChanges(ctx context.Context, v *changesView, form url.Values) 
 	// The panel of the first page, which sets top, omits the same names as the rest of that page.
 	var omitted omittedNames
 	if form.Get("top") != "" && len(q.Names) == 0 {
-		if _, err := ui.Reader.Names(omitted.collect(ctx), storage.Filter{}); err != nil {
+		if _, err := ui.Reader.Names(ctx, storage.Filter{Awaits: omitted.collect}); err != nil {
 			return err
 		}
 		q.Exclude = omitted
@@ -173,7 +173,7 @@ func (ui *UI) fillChanges(ctx context.Context, v *changesView, form url.Values) 
 	q.Top = window.MaxChanges
 
 	now := ui.Reader.Now()
-	found, err := query.ChangesForPage(ctx, ui.Reader, q, now, maxRows)
+	found, err := query.Changes(ctx, ui.Reader, q, now, query.ChangesOptions{MaxRows: maxRows})
 	if err != nil {
 		return err
 	}

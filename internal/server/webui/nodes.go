@@ -140,12 +140,11 @@ func (ui *UI) compareNodes(ctx context.Context, form url.Values, q *dmtv1.QueryR
 	if err != nil {
 		return nil, err
 	}
-	rankCtx, ranked := evaluate.WithLaterParts(ctx)
-	o, err := ui.Reader.RankNodes(rankCtx, parsed, now)
+	o, err := ui.Reader.RankNodes(ctx, parsed, now)
 	if err != nil {
 		return nil, err
 	}
-	v := &nodesView{Omitted: max(0, len(ranked.Outliers())-maxNodeRows), expiredBefore: o.ExpiredBefore, Warnings: o.Warnings}
+	v := &nodesView{Omitted: max(0, len(o.Ranked)-maxNodeRows), expiredBefore: o.ExpiredBefore, Warnings: o.Warnings}
 
 	// The outliers have only the median of each node.
 	quantiles := make(map[string]*sketch.Estimate)
@@ -155,12 +154,11 @@ func (ui *UI) compareNodes(ctx context.Context, form url.Values, q *dmtv1.QueryR
 		byNode := parsed.Query
 		byNode.ByNode = true
 		byNode.Quantiles = []float64{s.q}
-		partsCtx, later := evaluate.WithLaterParts(ctx)
-		a, err := ui.Reader.Query(partsCtx, byNode, now)
+		a, err := ui.Reader.QueryParts(ctx, byNode, now, evaluate.Form{PartSize: evaluate.ResultsPerPart})
 		if err != nil {
 			return nil, err
 		}
-		for _, part := range append(later.All(), a.Results) {
+		for _, part := range a.All() {
 			for _, r := range part {
 				estimate, _ := r.Quantile(s.q)
 				quantiles[r.Node] = &estimate
@@ -169,7 +167,7 @@ func (ui *UI) compareNodes(ctx context.Context, form url.Values, q *dmtv1.QueryR
 	}
 
 	// The sort is stable, so nodes with equal figures stay in the order of their effect on the median.
-	nodes := lists.Map(ranked.Outliers(), func(n *window.Outlier) comparedNode { return comparedNode{n, quantiles[n.Node]} })
+	nodes := lists.Map(o.Ranked, func(n *window.Outlier) comparedNode { return comparedNode{n, quantiles[n.Node]} })
 	columns := nodeColumns(v.Quantile)
 	v.Columns = sortTable(nodes, columns, nodeOrder(form.Get("sort"), s, columns), func(by string) string {
 		return metricLink(form, "sort", by)

@@ -1,7 +1,6 @@
 package webui
 
 import (
-	"context"
 	"slices"
 	"strings"
 
@@ -12,14 +11,12 @@ import (
 // of them is in progress. Such a command can take minutes, and the page must show the alarms meanwhile.
 type omittedNames []string
 
-// collect returns a context in which a listing does not wait for such a name, but adds it to o.
-func (o *omittedNames) collect(ctx context.Context) context.Context {
-	return removalwait.OnlyIf(ctx, func(n removalwait.Name) bool {
-		if !o.has(n.Name) {
-			*o = append(*o, n.Name)
-		}
-		return false
-	})
+// collect is a removalwait.Func with which a listing does not wait for such a name, but adds it to o.
+func (o *omittedNames) collect(n removalwait.Name) bool {
+	if !o.has(n.Name) {
+		*o = append(*o, n.Name)
+	}
+	return false
 }
 
 func (o omittedNames) has(name string) bool { return slices.Contains(o, name) }

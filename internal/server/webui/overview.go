@@ -201,7 +201,8 @@ func (ui *UI) findMetrics(ctx context.Context, text, name, order string, omitted
 
 // searchMetrics is Source.SearchMetrics without the names that it would have to wait for.
 func (ui *UI) searchMetrics(ctx context.Context, search query.Search, limit int, omitted *omittedNames) ([]query.MetricInfo, map[string]int, error) {
-	list, sets, err := ui.Reader.SearchMetrics(omitted.collect(ctx), search, limit)
+	search.Awaits = omitted.collect
+	list, sets, err := ui.Reader.SearchMetrics(ctx, search, limit)
 
 	// On a gateway, other clusters may have listed their part of such a name.
 	list = slices.DeleteFunc(list, func(m query.MetricInfo) bool { return omitted.has(m.Metric.Name()) })

@@ -12,9 +12,9 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/hint"
-	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -250,7 +250,7 @@ func (c *Connection) suggestMetrics(ctx context.Context, cl *client.Client, err 
 	if c.IsGateway() && strings.Contains(strings.Join(args, " "), api.ClusterLabel) {
 		return err // the list would contact the clusters that the query excludes
 	}
-	names, lerr := cl.MetricNames(removalwait.Never(ctx))
+	names, lerr := clienthook.Of(cl).AvailableNames(ctx)
 	if lerr != nil {
 		return err // suggestions are optional; keep the original error
 	}

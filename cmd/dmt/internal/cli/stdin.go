@@ -10,7 +10,7 @@ import (
 	"sync"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 )
 
 type readerFunc func([]byte) (int, error)

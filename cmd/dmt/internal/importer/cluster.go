@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/base/clienthook"
 )
 
 // busyPause is the wait after a busy response. A shorter one sends more requests in vain.
@@ -21,7 +21,7 @@ type Cluster interface {
 
 // NewCluster returns the Cluster of a client. It retries each call until the timeout, also while the cluster is busy.
 func NewCluster(c *client.Client, timeout time.Duration) Cluster {
-	return patientCluster{clienthook.Importer(c).(Cluster), timeout}
+	return patientCluster{clienthook.Of(c), timeout}
 }
 
 type patientCluster struct {

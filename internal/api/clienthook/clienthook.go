@@ -1,0 +1,49 @@
+// Package clienthook gives the commands and tests of this module the functions of package client that its users
+// should not see. Package client sets the variables when it is initialised. Their arguments have no precise type,
+// because that package imports this one.
+package clienthook
+
+import (
+	"context"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Of returns the further methods of client, a *client.Client.
+var Of func(client any) Client
+
+// CheckClock makes sure that the next values of recorder, a *client.Recorder, get the present time.
+// The client alone does not notice a freeze of the process while it records at a high rate.
+//
+// A command calls it after each read of its input, where reading the clock costs little beside the
+// system call. It is safe for concurrent use, and never waits for the network.
+var CheckClock func(recorder any)
+
+// Client is a client.Client as this module sees it. All requests have the retries and errors of the exported methods.
+type Client interface {
+	Query(context.Context, window.Query, QueryOptions) (window.Answer, error)
+	LabelNames(ctx context.Context, name string, read window.Read) ([]string, error)
+
+	// AvailableNames is MetricNames without the names for whose delete or quarantine it would have to wait.
+	AvailableNames(context.Context) ([]string, error)
+
+	PlanImport(context.Context, *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error)
+	Import(context.Context, *dmtv1.ImportRequest) (*dmtv1.ImportResponse, error)
+
+	// Kill lets a test stop the client as kill -9 would, except that steps in progress run to completion.
+	Kill() error
+
+	// BeginWith lets a test choose the plain-text addresses that are tried first. Call it before the first request.
+	BeginWith(addrs ...string)
+}
+
+// QueryOptions are the fields of a request that a window.Query lacks.
+type QueryOptions struct {
+	// PresenceOnly asks only which steps have values. A result with a Count of 0 then stands for a run of such
+	// steps; see presence_only in tracker.proto.
+	PresenceOnly bool
+
+	// MissingClusters tells a gateway not to wait for these clusters.
+	MissingClusters []string
+}
