@@ -72,28 +72,42 @@ type LostResolution struct {
 // Its Limit field suggests a valid span. If the members are too old to tell a name such as
 // worker[1] from a pattern, the reason is "member_too_old". Set NodeSyntax in that case.
 func (c *Client) Delete(ctx context.Context, d Deletion) (*Deleted, error) {
+	all, err := d.NodeSyntax.Check(d.Nodes)
+	if _, metricErr := api.CanonicalSelector(d.Metric); err != nil && metricErr == nil { // a bad metric is reported first
+		return nil, newRefusedError(err, "")
+	}
+
+	return c.sendRemoval(ctx, d, func(ctx context.Context, request *dmtv1.DeleteRequest) (*Deleted, error) {
+		request.WholeMetric = d.Span.IsAll() && all
+		r, err := callUnary(ctx, c, (*member).Delete, request)
+		done := deletedFromProto(r)
+		done.Aside = r.GetAside()
+		return done, err
+	})
+}
+
+// sendRemoval runs a delete, quarantine or release. send gets the fields that all their requests share.
+func (c *Client) sendRemoval(ctx context.Context, d Deletion, send func(context.Context, *dmtv1.DeleteRequest) (*Deleted, error)) (*Deleted, error) {
 	metric, err := api.CanonicalSelector(d.Metric)
 	if err != nil {
 		return nil, newRefusedError(err, ReasonBadMetric)
-	}
-	all, err := d.NodeSyntax.Check(d.Nodes)
-	if err != nil {
-		return nil, newRefusedError(err, "")
 	}
 	report, err := c.resolveNodePatterns(ctx, &d)
 	if err != nil {
 		return nil, err
 	}
-	request := &dmtv1.DeleteRequest{Metric: string(metric), Align: d.alignMode()}
+
+	request := &dmtv1.DeleteRequest{Metric: string(metric)}
 	request.Nodes, request.NodeSyntax = api.NodesToProto(d.NodeSyntax, d.Nodes)
 	request.Last, request.From, request.To = d.formatSpan()
-	request.WholeMetric = d.Span.IsAll() && all
-	r, err := callUnary(commandid.NewContext(ctx, commandid.New()), c, (*member).Delete, request)
+	if d.Outward {
+		request.Align = window.Outward.String()
+	}
+
+	done, err := send(commandid.NewContext(ctx, commandid.New()), request)
 	if err != nil {
 		return nil, explainRejectedSelector(metric, err)
 	}
-	done := deletedFromProto(r)
-	done.Aside = r.GetAside()
 	report(done)
 	return done, nil
 }
@@ -109,13 +123,6 @@ func explainRejectedSelector(selector window.Metric, err error) error {
 		Reason: api.ReasonMemberTooOld, Field: "metric",
 		Message: "a member is too old for a selector in this request: upgrade all members, or name a single metric",
 	}
-}
-
-func (d *Deletion) alignMode() string {
-	if d.Outward {
-		return window.Outward.String()
-	}
-	return ""
 }
 
 // formatSpan returns the span in the form of the request fields last, from and to.

@@ -4,9 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -56,24 +54,19 @@ func (c *Client) Release(ctx context.Context, q Quarantine) (*Quarantined, error
 }
 
 func (c *Client) sendQuarantineRequest(ctx context.Context, q Quarantine, release bool) (*Quarantined, error) {
-	metric, err := api.CanonicalSelector(q.Metric)
-	if err != nil {
-		return nil, newRefusedError(err, ReasonBadMetric)
-	}
-	report, err := c.resolveNodePatterns(ctx, &q.Deletion)
+	var r *dmtv1.QuarantineResponse
+	done, err := c.sendRemoval(ctx, q.Deletion, func(ctx context.Context, d *dmtv1.DeleteRequest) (_ *Deleted, err error) {
+		r, err = callUnary(ctx, c, (*member).Quarantine, &dmtv1.QuarantineRequest{
+			Metric: d.Metric, Nodes: d.Nodes, NodeSyntax: d.NodeSyntax,
+			Last: d.Last, From: d.From, To: d.To, Align: d.Align,
+			Release: release, Reason: q.Reason, By: q.By,
+		})
+		return deletedFromProto(r), err
+	})
 	if err != nil {
 		return nil, err
 	}
-	request := &dmtv1.QuarantineRequest{Metric: string(metric), Align: q.alignMode(), Release: release, Reason: q.Reason, By: q.By}
-	request.Nodes, request.NodeSyntax = api.NodesToProto(q.NodeSyntax, q.Nodes)
-	request.Last, request.From, request.To = q.formatSpan()
-	r, err := callUnary(commandid.NewContext(ctx, commandid.New()), c, (*member).Quarantine, request)
-	if err != nil {
-		return nil, explainRejectedSelector(metric, err)
-	}
-	done := &Quarantined{*deletedFromProto(r), r.GetUnchanged()}
-	report(&done.Deleted)
-	return done, nil
+	return &Quarantined{*done, r.GetUnchanged()}, nil
 }
 
 // Quarantines lists the quarantine rules in force and the most recently ended ones, in order of

@@ -68,40 +68,41 @@ const minRemovalCountWait = 500 * time.Millisecond
 // another span. Followers return a NotLeaderError. After ErrIndeterminate the delete may or may not
 // be committed. It can be retried, and then also removes values ingested in between.
 func (n *Node) Delete(ctx context.Context, d Delete) (Deleted, error) {
-	began := time.Now()
-	deletion, matches, err := n.resolveDeletion(ctx, d)
+	deletion, cmd, err := n.beginRemoval(ctx, d)
+	if err == nil {
+		err = deletion.Check()
+	}
 	if err != nil {
 		return Deleted{}, err
 	}
-	if err := deletion.Check(); err != nil {
-		return Deleted{}, err
-	}
-	cmd := removalCommand{
-		verbForErrors: "deleted", align: d.Align, deletesWholeMetric: deletion.Whole(), cacheKey: deleteCacheKey(deletion), nodeMatches: matches,
-		entry: &storage.Entry{Kind: storage.KindDelete, Deletion: deletion}, began: began, requestedSpan: d.Span,
-	}
+
+	cmd.entry = &storage.Entry{Kind: storage.KindDelete, Deletion: deletion}
+	cmd.cacheKey = deleteCacheKey(deletion)
+	cmd.deletesWholeMetric = deletion.Whole()
+	cmd.verbForErrors = "deleted"
 	return n.commitRemoval(ctx, deletion, cmd)
 }
 
-// resolveDeletion converts a request to the form that log entries store, with an absolute span and
-// only patterns of nodes.
-func (n *Node) resolveDeletion(ctx context.Context, d Delete) (_ *storage.Deletion, matches []window.NodeMatch, err error) {
+// beginRemoval converts a request to the form that log entries store, with an absolute span and only patterns of
+// nodes. The command has the fields that a delete and a quarantine share.
+func (n *Node) beginRemoval(ctx context.Context, d Delete) (_ *storage.Deletion, cmd removalCommand, err error) {
+	cmd = removalCommand{align: d.Align, began: time.Now(), requestedSpan: d.Span}
 	deletion := &storage.Deletion{Metric: string(d.Metric), Nodes: d.Nodes}
 	if deletion.Span, err = d.Span.At(n.o.Now()); err != nil {
-		return nil, nil, err
+		return nil, cmd, err
 	}
 	if d.NodeSyntax == window.AutoNodes && slices.ContainsFunc(d.Nodes, window.AmbiguousNode) {
 		// "worker[1]" may be a node name or a pattern. It is read as a name only if that node
 		// exists. So wait for an up-to-date state: a new leader may not know the node yet.
 		if !n.IsLeader() {
-			return nil, nil, n.notLeaderError()
+			return nil, cmd, n.notLeaderError()
 		}
 		if err := n.readBarrier(ctx, window.Linearizable, 0); err != nil {
-			return nil, nil, err
+			return nil, cmd, err
 		}
 	}
-	matches, err = n.db.ResolveDeletion(ctx, deletion, d.NodeSyntax)
-	return deletion, matches, err
+	cmd.nodeMatches, err = n.db.ResolveDeletion(ctx, deletion, d.NodeSyntax)
+	return deletion, cmd, err
 }
 
 // MatchNodes previews which nodes a delete or quarantine would select. sel selects the metrics, and
@@ -320,8 +321,7 @@ type Quarantine struct {
 // Repeating a command changes nothing and sets Deleted.Known. Quarantine returns the same errors as
 // Delete, and a *window.InputError if too many quarantines are in effect.
 func (n *Node) Quarantine(ctx context.Context, q Quarantine) (Deleted, error) {
-	began := time.Now()
-	deletion, matches, err := n.resolveDeletion(ctx, q.Delete)
+	deletion, cmd, err := n.beginRemoval(ctx, q.Delete)
 	if err != nil {
 		return Deleted{}, err
 	}
@@ -329,14 +329,15 @@ func (n *Node) Quarantine(ctx context.Context, q Quarantine) (Deleted, error) {
 	if err := rule.Check(); err != nil {
 		return Deleted{}, err
 	}
-	done := "quarantined"
+
+	cmd.entry = &storage.Entry{Kind: storage.KindQuarantine, Quarantine: rule}
+	cmd.cacheKey = quarantineCacheKey(rule)
+	cmd.allowExpiredNodeRows = q.Release
+	cmd.verbForErrors = "quarantined"
 	if q.Release {
-		done = "released"
+		cmd.verbForErrors = "released"
 	}
-	return n.commitRemoval(ctx, &rule.Deletion, removalCommand{
-		verbForErrors: done, align: q.Align, allowExpiredNodeRows: q.Release, cacheKey: quarantineCacheKey(rule), nodeMatches: matches,
-		entry: &storage.Entry{Kind: storage.KindQuarantine, Quarantine: rule}, began: began, requestedSpan: q.Span,
-	})
+	return n.commitRemoval(ctx, &rule.Deletion, cmd)
 }
 
 func tooManyQuarantinesError() error {

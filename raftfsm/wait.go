@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
 )
 
 // broadcast wakes all waiters on a change. Call wait before checking the awaited condition, or a
@@ -90,15 +92,8 @@ func (t *tasks) pause(ctx context.Context, d time.Duration, wake <-chan struct{}
 
 // runEvery calls f at intervals of d until the member stops.
 func (t *tasks) runEvery(d time.Duration, f func()) {
-	ticker := time.NewTicker(d)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-t.ctx.Done():
-			return
-		case <-ticker.C:
-			f()
-		}
+	for range throttle.Ticks(t.ctx, d) {
+		f()
 	}
 }
 

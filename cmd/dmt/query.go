@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -246,7 +247,13 @@ func queryFile(ctx context.Context, s cli.Streams, a *queryArgs) (err error) {
 	if err != nil {
 		return err
 	}
-	if q, err = checkBackupQuery(ctx, db, q, now, cluster.Tiers.Base()); err != nil {
+	q, err = query.CheckAndRead(q, now, cluster.Tiers.Base(), func(q window.Query, split error) (_ window.Query, err error) {
+		if split != nil {
+			_, err = db.Query(ctx, q)
+		}
+		return q, cmp.Or(err, split)
+	})
+	if err != nil {
 		return err
 	}
 
@@ -263,21 +270,6 @@ func queryFile(ctx context.Context, s cli.Streams, a *queryArgs) (err error) {
 	}
 	hinted.Err = backupError(a.backupFile, err)
 	return hinted
-}
-
-// checkBackupQuery is q.Check. If the window splits a bucket, it prefers the error of the file, which names one that works.
-func checkBackupQuery(ctx context.Context, db *storage.DB, q window.Query, now time.Time, base window.Width) (window.Query, error) {
-	valid, err := q.Check(now, base)
-	if !query.SplitsBucket(err) {
-		return valid, err
-	}
-
-	if unaligned, otherErr := q.Check(now, 1); otherErr == nil {
-		if _, planErr := db.Query(ctx, unaligned); query.SplitsBucket(planErr) {
-			err = planErr
-		}
-	}
-	return valid, err
 }
 
 // queryBackup returns the result of q with the warnings and hints that a member would add.

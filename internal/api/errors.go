@@ -72,7 +72,6 @@ const (
 
 	// Reasons for a cluster that is temporarily unable to serve, sent with the code unavailable or
 	// deadline_exceeded.
-	ReasonClockSkew    = "clock_skew"
 	ReasonNoLeader     = "no_leader"
 	ReasonNoQuorum     = "no_quorum"
 	ReasonTimeout      = "timeout"

@@ -21,19 +21,24 @@ func (s *Server) Delete(ctx context.Context, req *dmtv1.DeleteRequest) (*dmtv1.D
 	req.Nodes, req.NodeSyntax = escapeLiteralNodes(req.GetNodes(), req.NodeSyntax)
 	ctx = forward.WithCommandID(ctx, api.RequestHeader(ctx))
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.DeleteRequest) (*dmtv1.DeleteResponse, error) {
-		d, err := api.DeletionFromProto(r, s.raftNode.Now())
+		d, err := s.checkRemoval(api.DeletionFromProto(r, s.raftNode.Now()))
 		if err != nil {
 			return nil, err
 		}
-		if err := s.ingester.CheckMetric(d.Metric); err != nil {
-			return nil, err
-		}
-		done, err := s.raftNode.Delete(ctx, raftfsm.Delete{Metric: d.Metric, Nodes: d.Nodes, NodeSyntax: d.NodeSyntax, Span: d.Span, Align: d.Align})
+		done, err := s.raftNode.Delete(ctx, d)
 		if err != nil {
 			return nil, err
 		}
 		return deleteResultToProto(done), nil
 	}, dmtv1connect.TrackerClient.Delete)
+}
+
+// checkRemoval takes the result of decoding a delete or quarantine, and checks that the cluster supports its metric.
+func (s *Server) checkRemoval(d api.Deletion, err error) (raftfsm.Delete, error) {
+	if err == nil {
+		err = s.ingester.CheckMetric(d.Metric)
+	}
+	return raftfsm.Delete(d), err
 }
 
 // MatchNodes returns the nodes that a Delete or Quarantine would select.

@@ -21,17 +21,11 @@ func (s *Server) Quarantine(ctx context.Context, req *dmtv1.QuarantineRequest) (
 	req.Nodes, req.NodeSyntax = escapeLiteralNodes(req.GetNodes(), req.NodeSyntax)
 	ctx = forward.WithCommandID(ctx, api.RequestHeader(ctx))
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.QuarantineRequest) (*dmtv1.QuarantineResponse, error) {
-		d, err := api.QuarantineFromProto(r, s.raftNode.Now())
+		d, err := s.checkRemoval(api.QuarantineFromProto(r, s.raftNode.Now()))
 		if err != nil {
 			return nil, err
 		}
-		if err := s.ingester.CheckMetric(d.Metric); err != nil {
-			return nil, err
-		}
-		done, err := s.raftNode.Quarantine(ctx, raftfsm.Quarantine{
-			Delete:  raftfsm.Delete{Metric: d.Metric, Nodes: d.Nodes, NodeSyntax: d.NodeSyntax, Span: d.Span, Align: d.Align},
-			Release: r.GetRelease(), Reason: r.GetReason(), By: r.GetBy(),
-		})
+		done, err := s.raftNode.Quarantine(ctx, raftfsm.Quarantine{Delete: d, Release: r.GetRelease(), Reason: r.GetReason(), By: r.GetBy()})
 		if err != nil {
 			return nil, err
 		}

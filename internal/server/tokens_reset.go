@@ -6,6 +6,7 @@ import (
 	"time"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
 	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/server/peer"
@@ -18,15 +19,8 @@ const tokenResetPollInterval = time.Second
 // pollTokenResets creates the admin tokens that an operator requests through a file in the data
 // directory dir. It runs until the server shuts down.
 func (s *Server) pollTokenResets(dir string) {
-	tick := time.NewTicker(tokenResetPollInterval)
-	defer tick.Stop()
 	var lastLoggedErr string
-	for {
-		select {
-		case <-s.shutdownCtx.Done():
-			return
-		case <-tick.C:
-		}
+	for range throttle.Ticks(s.shutdownCtx, tokenResetPollInterval) {
 		err := s.applyPendingTokenReset(dir)
 		switch {
 		case err == nil:

@@ -1,4 +1,4 @@
-// Package throttle limits how often messages are logged.
+// Package throttle limits how often messages are logged, and how often loops run.
 package throttle
 
 import (

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -27,7 +28,7 @@ type Heatmap struct {
 // the last are omitted if they are empty.
 func HeatmapOf(a window.Answer, step window.Width) (Heatmap, error) {
 	h := Heatmap{series: Series{Metric: string(a.Metric), Span: a.Span, Step: step}, maxValuesPerCell: 1}
-	name := escapeUnprintable(string(a.Metric))
+	name := display.EscapeUnprintable(string(a.Metric))
 	if step <= 0 {
 		return Heatmap{}, fmt.Errorf("plot %s: step is %d s, must be positive", name, int64(step))
 	}
@@ -70,7 +71,7 @@ func (r Rows) Heatmap(a window.Answer, s Series) (Heatmap, error) {
 		return Heatmap{}, err
 	}
 	if !slices.Equal(h.rowLayout.edges, r.edges) {
-		return Heatmap{}, fmt.Errorf("plot %s: the result's histogram edges differ from the heat map's row edges", escapeUnprintable(s.Metric))
+		return Heatmap{}, fmt.Errorf("plot %s: the result's histogram edges differ from the heat map's row edges", display.EscapeUnprintable(s.Metric))
 	}
 	h.rowLayout, h.series.Zone, h.series.Unit = r, s.Zone, s.Unit
 	return h, nil
@@ -115,7 +116,7 @@ func (h Heatmap) Terminal(o TerminalOptions) string {
 	left += 3
 	width := max(1, (o.Width-left)/max(1, h.series.stepCount()))
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s  %s 1 to %s a cell  · none\n", escapeUnprintable(h.series.Metric), string(shadeRunes[1:]), groupThousands(strconv.FormatUint(h.maxValuesPerCell, 10)))
+	fmt.Fprintf(&b, "%s  %s 1 to %s a cell  · none\n", display.EscapeUnprintable(h.series.Metric), string(shadeRunes[1:]), groupThousands(strconv.FormatUint(h.maxValuesPerCell, 10)))
 	for row := h.rowCount - 1; row >= 0; row-- {
 		line := []rune(strings.Repeat(" ", h.series.stepCount()*width))
 		for i, p := range h.series.Points {

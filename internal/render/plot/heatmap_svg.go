@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -297,6 +298,6 @@ func encodeCellsForScript(cells []heatCell) string {
 
 // description returns a text alternative for the chart, for screen readers.
 func (h Heatmap) description(zone *time.Location, largestCount uint64) string {
-	return fmt.Sprintf("Heatmap of %s, a histogram of %s for each step: %s; a cell has %s at most.", escapeUnprintable(h.series.Metric), formatCount(uint64(h.rowCount), "bin"),
+	return fmt.Sprintf("Heatmap of %s, a histogram of %s for each step: %s; a cell has %s at most.", display.EscapeUnprintable(h.series.Metric), formatCount(uint64(h.rowCount), "bin"),
 		h.series.caption(zone), formatCount(largestCount, "value"))
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -34,7 +35,7 @@ type Bar struct {
 func HistogramOf(metric window.Metric, r window.Result) (Histogram, error) {
 	h := Histogram{Metric: string(metric), Node: r.Node, Nodes: r.Nodes, Span: r.Span, Count: r.Count, Closed: r.Closed}
 	if r.Histogram == nil || len(r.Histogram.Counts) != len(r.Histogram.Edges)+1 {
-		return Histogram{}, fmt.Errorf("plot %s: no histogram in %v", escapeUnprintable(h.Metric), r.Span)
+		return Histogram{}, fmt.Errorf("plot %s: no histogram in %v", display.EscapeUnprintable(h.Metric), r.Span)
 	}
 	from, last := sketch.Inf(-1), len(r.Histogram.Edges)
 	for i, c := range r.Histogram.Counts {
@@ -65,7 +66,7 @@ func (h Histogram) caption(zone *time.Location) string {
 	nodes := fmt.Sprintf("%d nodes", h.Nodes)
 	switch {
 	case h.Node != window.AllNodes:
-		nodes = escapeUnprintable(h.Node)
+		nodes = display.EscapeUnprintable(h.Node)
 	case h.Nodes == 1:
 		nodes = "1 node"
 	}
@@ -121,7 +122,7 @@ func (h Histogram) Terminal(o TerminalOptions) string {
 	}
 	barColumns := max(10, o.Width-left)
 	var b strings.Builder
-	b.WriteString(escapeUnprintable(h.Metric) + "  " + h.caption(o.Zone) + "\n")
+	b.WriteString(display.EscapeUnprintable(h.Metric) + "  " + h.caption(o.Zone) + "\n")
 	for i, r := range rows {
 		line := ""
 		for k, cell := range r {

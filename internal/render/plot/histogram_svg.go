@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"unicode/utf8"
 
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -35,7 +36,7 @@ func (h Histogram) SVG(o SVGOptions) []byte {
 
 // description returns a text alternative for the chart, for screen readers.
 func (h Histogram) description(o SVGOptions) string {
-	text := fmt.Sprintf("Histogram of %s: %s.", escapeUnprintable(h.Metric), h.caption(o.Zone))
+	text := fmt.Sprintf("Histogram of %s: %s.", display.EscapeUnprintable(h.Metric), h.caption(o.Zone))
 	best := 0
 	for i, b := range h.Bars {
 		if b.Value > h.Bars[best].Value {

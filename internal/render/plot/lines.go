@@ -231,7 +231,7 @@ func (l Lines) drawLegend(d *svgBuilder) {
 	y := d.bottom + 36
 	for _, line := range l.Lines {
 		d.printf(`<path d="M12 %sh20" %s/>`+"\n", formatPixels(y-4), lineAttrs(line.Style))
-		d.drawText(38, y, textAttrs, truncateRunes(escapeUnprintable(line.Name), fits))
+		d.drawText(38, y, textAttrs, truncateRunes(display.EscapeUnprintable(line.Name), fits))
 		y += legendRowPixels
 	}
 	d.drawText(12, y, mutedTextAttrs, truncateRunes(l.caption(d.opts.Zone), fits))
@@ -249,7 +249,7 @@ func (l Lines) description(zone *time.Location) string {
 	for _, line := range l.Lines {
 		if n := len(line.Points); n > 0 {
 			last := l.Unit.Format(display.Brief(line.Points[n-1].Estimate))
-			text += fmt.Sprintf(" %s ends at %s.", escapeUnprintable(line.Name), last)
+			text += fmt.Sprintf(" %s ends at %s.", display.EscapeUnprintable(line.Name), last)
 		}
 	}
 	return text
@@ -265,7 +265,7 @@ func (l Lines) tooltip(step window.Span) string {
 		}
 
 		e := line.Points[at].Estimate
-		rows = append(rows, escapeUnprintable(line.Name)+": "+l.Unit.Format(display.Brief(e)))
+		rows = append(rows, display.EscapeUnprintable(line.Name)+": "+l.Unit.Format(display.Brief(e)))
 		if l.hasBand() && !e.Exact {
 			rows = append(rows, "certainly "+l.Unit.Format(display.Range(e)))
 		}

@@ -18,7 +18,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode"
 
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -54,12 +53,12 @@ type Point struct {
 func SeriesOf(a window.Answer, step window.Width) (Series, error) {
 	s := Series{Metric: string(a.Metric), Span: a.Span, Step: step}
 	if step <= 0 {
-		return Series{}, fmt.Errorf("plot %s: step is %d s, must be positive", escapeUnprintable(s.Metric), int64(step))
+		return Series{}, fmt.Errorf("plot %s: step is %d s, must be positive", display.EscapeUnprintable(s.Metric), int64(step))
 	}
 	end := a.Span.From
 	for _, r := range a.Results {
 		if r.Node != window.AllNodes || r.Span.From < end || r.Span.To > a.Span.To || r.Span.Empty() {
-			return Series{}, fmt.Errorf("plot %s: unexpected result for node %q in %v: results must merge all nodes and be in time order", escapeUnprintable(s.Metric), r.Node, r.Span)
+			return Series{}, fmt.Errorf("plot %s: unexpected result for node %q in %v: results must merge all nodes and be in time order", display.EscapeUnprintable(s.Metric), r.Node, r.Span)
 		}
 		end = r.Span.To
 		p := Point{Span: r.Span, Count: r.Count}
@@ -67,10 +66,10 @@ func SeriesOf(a window.Answer, step window.Width) (Series, error) {
 			q := Quantiles()[i]
 			found, ok := r.Quantile(q)
 			if !ok {
-				return Series{}, fmt.Errorf("plot %s: the result lacks the quantile %v for the span %v", escapeUnprintable(s.Metric), q, r.Span)
+				return Series{}, fmt.Errorf("plot %s: the result lacks the quantile %v for the span %v", display.EscapeUnprintable(s.Metric), q, r.Span)
 			}
 			if found.Empty {
-				return Series{}, fmt.Errorf("plot %s: no values in %v", escapeUnprintable(s.Metric), r.Span)
+				return Series{}, fmt.Errorf("plot %s: no values in %v", display.EscapeUnprintable(s.Metric), r.Span)
 			}
 			*e = found
 		}
@@ -237,7 +236,7 @@ func (s Series) description(o SVGOptions) string {
 	if o.NoTail {
 		parts = "Median and middle half (p25 to p75)"
 	}
-	fmt.Fprintf(&b, "%s of %s, %s: ", parts, escapeUnprintable(s.Metric), s.caption(o.Zone))
+	fmt.Fprintf(&b, "%s of %s, %s: ", parts, display.EscapeUnprintable(s.Metric), s.caption(o.Zone))
 	if len(s.Points) == 0 {
 		b.WriteString("no data.")
 		return b.String()
@@ -299,25 +298,6 @@ func groupThousands(digits string) string {
 		digits = digits[:i] + "," + digits[i:]
 	}
 	return digits
-}
-
-// escapeUnprintable escapes the unprintable characters of a name in Go syntax. Control characters
-// would be interpreted by terminals and are invalid in XML. Bidirectional marks could make one name
-// look like another.
-func escapeUnprintable(s string) string {
-	var b strings.Builder
-	for i, r := range s {
-		switch {
-		case r == unicode.ReplacementChar && !strings.HasPrefix(s[i:], string(unicode.ReplacementChar)):
-			fmt.Fprintf(&b, `\x%02x`, s[i]) // invalid UTF-8
-		case unicode.IsPrint(r), r == unicode.ReplacementChar:
-			b.WriteRune(r)
-		default:
-			quoted := strconv.QuoteRuneToASCII(r)
-			b.WriteString(quoted[1 : len(quoted)-1])
-		}
-	}
-	return b.String()
 }
 
 // truncateRunes truncates s to at most limit characters, the last of which is then an ellipsis.

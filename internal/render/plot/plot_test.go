@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -186,8 +187,8 @@ func TestStep_IsRoundAndFits(t *testing.T) {
 func TestEscapeUnprintable_EscapesInvisibleCharacters(t *testing.T) {
 	f := func(in, want string) {
 		t.Helper()
-		if got := escapeUnprintable(in); got != want {
-			t.Errorf("escapeUnprintable(%q) = %q, want %q", in, got, want)
+		if got := display.EscapeUnprintable(in); got != want {
+			t.Errorf("display.EscapeUnprintable(%q) = %q, want %q", in, got, want)
 		}
 	}
 	f("Zürich 日本 <&>", "Zürich 日本 <&>")

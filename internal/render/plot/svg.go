@@ -10,6 +10,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -161,7 +162,7 @@ func (d *svgBuilder) computePlotArea() {
 
 // drawTitle draws the metric name as the title.
 func (d *svgBuilder) drawTitle() {
-	d.drawText(12, 22, textAttrs+` font-size="15" font-weight="600"`, truncateRunes(escapeUnprintable(d.Metric), (d.opts.Width-24)/9))
+	d.drawText(12, 22, textAttrs+` font-size="15" font-weight="600"`, truncateRunes(display.EscapeUnprintable(d.Metric), (d.opts.Width-24)/9))
 }
 
 // drawTitleAndCaption draws the title and the caption, unless SVGOptions.Fluid is set and the HTML
@@ -225,7 +226,7 @@ func (d *svgBuilder) writeHeader(description string) {
 	d.printf(`<svg xmlns="http://www.w3.org/2000/svg" class="dmt-plot" %s height="%d" role="img" aria-labelledby="%s-title %s-desc" font-family="system-ui,-apple-system,'Segoe UI',Roboto,'DejaVu Sans',sans-serif" font-size="12">`+"\n",
 		size, d.opts.Height, d.opts.ID, d.opts.ID)
 	d.printf(`<title id="%s-title">`, d.opts.ID)
-	d.writeEscaped(escapeUnprintable(d.Metric))
+	d.writeEscaped(display.EscapeUnprintable(d.Metric))
 	d.printf("</title>\n"+`<desc id="%s-desc">`, d.opts.ID)
 	d.writeEscaped(description)
 	d.printf("</desc>\n<style>%s</style>\n", css)

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -89,7 +90,7 @@ func TestSVG_EscapesHostileNames(t *testing.T) {
 				}
 			}
 		}
-		if title != escapeUnprintable(s.Metric) || !strings.Contains(desc, escapeUnprintable(s.Metric)) || !strings.Contains(desc, "certainly in [") {
+		if title != display.EscapeUnprintable(s.Metric) || !strings.Contains(desc, display.EscapeUnprintable(s.Metric)) || !strings.Contains(desc, "certainly in [") {
 			t.Errorf("title %q, description %q of %q", title, desc, s.Metric)
 		}
 	}

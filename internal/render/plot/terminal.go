@@ -7,6 +7,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/guptarohit/asciigraph"
+
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 )
 
 // Limits on the size of a terminal chart, in characters.
@@ -94,7 +96,7 @@ func (s Series) Terminal(o TerminalOptions) string {
 		asciigraph.YAxisValueFormatter(func(row float64) string { return labels[int(math.Round(row))] }),
 		asciigraph.SeriesColors(colours...), asciigraph.SeriesChars(charSets...))
 	var b strings.Builder
-	b.WriteString(escapeUnprintable(s.Metric) + "  " + s.terminalLegend(o.Colour) + "\n")
+	b.WriteString(display.EscapeUnprintable(s.Metric) + "  " + s.terminalLegend(o.Colour) + "\n")
 	b.WriteString(body + "\n")
 	b.WriteString(s.terminalTimeAxis(left, width, o.Zone))
 	b.WriteString(s.caption(o.Zone) + "\n")

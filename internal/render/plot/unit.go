@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 )
 
 // Unit is the unit of a metric's values. The zero Unit is unknown, and leaves numbers
@@ -59,7 +60,7 @@ func UnitOf(name, stated string) Unit {
 	if stated == "1" || strings.HasPrefix(stated, "{") { // UCUM writes dimensionless units as "1" or in braces
 		return Unit{}
 	}
-	return Unit{symbol: truncateRunes(escapeUnprintable(stated), maxUnitLength)}
+	return Unit{symbol: truncateRunes(display.EscapeUnprintable(stated), maxUnitLength)}
 }
 
 // DistinctUnits returns the different units of a result of a metric name, given its window.Result.Units.

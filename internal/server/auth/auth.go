@@ -20,6 +20,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/base/certs"
+	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
 	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
@@ -164,17 +165,10 @@ func isTrustedWithoutToken(r *http.Request) bool {
 // reauthorizeStream checks the caller of a streaming RPC again every recheckInterval. It cancels
 // the RPC if the check fails, for example because the token was revoked.
 func (a *Authorizer) reauthorizeStream(ctx context.Context, r *http.Request, permission route.Permission, cancel context.CancelCauseFunc) {
-	tick := time.NewTicker(recheckInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
+	for range throttle.Ticks(ctx, recheckInterval) {
+		if _, err := a.authorize(r, permission); err != nil {
+			cancel(err)
 			return
-		case <-tick.C:
-			if _, err := a.authorize(r, permission); err != nil {
-				cancel(err)
-				return
-			}
 		}
 	}
 }

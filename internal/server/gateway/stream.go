@@ -16,6 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/download"
@@ -164,16 +165,7 @@ func (t namingTransport) Do(r *http.Request) (*http.Response, error) {
 // gateway waits for its client or for another cluster, and the gateway times those itself.
 func holdStream(ctx context.Context, named namingTransport, m *member) {
 	const interval = download.StreamStallTimeout / 3
-	tick := time.NewTicker(interval)
-	defer tick.Stop()
-
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
-
+	for range throttle.Ticks(ctx, interval) {
 		callCtx, cancel := context.WithTimeout(ctx, interval)
 		client := dmtv1connect.NewFederationClient(named, m.url.String(), responseLimit)
 		_, _ = client.Identify(callCtx, new(dmtv1.IdentifyRequest)) // if failures persist, the stream fails too

@@ -47,11 +47,19 @@ func (s *session) resolve(ctx context.Context, q window.Query, now time.Time) (*
 		return nil, s.noClusterError()
 	}
 
-	valid, err := q.Check(now, s.tiers.Base())
-	if query.SplitsBucket(err) {
-		q.Metric = rest
-		return nil, cmp.Or(s.fetchAlignmentError(ctx, clusters, q, now), err)
-	}
+	valid, err := query.CheckAndRead(q, now, s.tiers.Base(), func(q window.Query, split error) (window.Query, error) {
+		if split == nil {
+			return q, nil
+		}
+
+		q.Metric, q.GroupBy = rest, nil
+		req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_PARTIALS, Query: api.QueryToProto(q), Partials: new(dmtv1.PartialsOptions)}
+		f, err := s.read(ctx, clusters, req)
+		if err == nil { // no cluster knows the metric
+			f.close()
+		}
+		return q, cmp.Or(err, split)
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -64,26 +72,6 @@ func (s *session) resolve(ctx context.Context, q window.Query, now time.Time) (*
 		t.query.Metric = t.sent.Metric
 	}
 	return t, s.resolveNodeNames(ctx, t)
-}
-
-// fetchAlignmentError returns the clusters' rejection of a window that splits a bucket, or nil. Only they know the
-// retained buckets, and so a window that works.
-func (s *session) fetchAlignmentError(ctx context.Context, clusters []*participant, q window.Query, now time.Time) error {
-	q.GroupBy = nil
-	q, err := q.Check(now, 1)
-	if err != nil {
-		return err
-	}
-
-	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_PARTIALS, Query: api.QueryToProto(q), Partials: new(dmtv1.PartialsOptions)}
-	f, err := s.read(ctx, clusters, req)
-	if err == nil { // no cluster knows the metric
-		f.close()
-	}
-	if detail, _ := api.FromError(err); detail.GetReason() == window.ReasonNotAligned {
-		return err
-	}
-	return nil
 }
 
 // resolveNodeNames decides for all clusters at once whether a text such as worker[1] is a name or a pattern.

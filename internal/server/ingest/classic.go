@@ -136,12 +136,7 @@ func (in *Ingester) commitAssembledHistograms(ctx context.Context, token string,
 // runs until ctx ends.
 func (in *Ingester) runAssemblyLoop(ctx context.Context) {
 	var logLimiter throttle.Limiter[string]
-	for tick := time.Tick(assemblyInterval); ; {
-		select {
-		case <-tick:
-		case <-ctx.Done():
-			return
-		}
+	for range throttle.Ticks(ctx, assemblyInterval) {
 		if !in.raftNode.IsLeader() {
 			in.recordOutcomes(in.assembler.Reset())
 			in.metrics.ObserveAssembly([assembly.Events]uint64{}, 0)

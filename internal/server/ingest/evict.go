@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -106,12 +107,7 @@ func (in *Ingester) evictStreams(ctx context.Context, streams []storage.IdleStre
 
 // runStreamExpiryLoop evicts expired streams while this member leads. It runs until ctx ends.
 func (in *Ingester) runStreamExpiryLoop(ctx context.Context) {
-	for tick := time.Tick(expiryScanInterval); ; {
-		select {
-		case <-tick:
-		case <-ctx.Done():
-			return
-		}
+	for range throttle.Ticks(ctx, expiryScanInterval) {
 		if !in.raftNode.IsLeader() {
 			continue
 		}

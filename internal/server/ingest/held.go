@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
@@ -140,13 +141,7 @@ func (h *heldPoints) dueRechecks(jumpTimeout time.Duration, hasArrived func(stre
 
 // runRecheckLoop commits the rechecks that are due, until ctx ends.
 func (in *Ingester) runRecheckLoop(ctx context.Context) {
-	for tick := time.Tick(recheckInterval); ; {
-		select {
-		case <-tick:
-		case <-ctx.Done():
-			return
-		}
-
+	for range throttle.Ticks(ctx, recheckInterval) {
 		if err := in.commitRechecks(ctx, stream.JumpTimeout); err != nil && ctx.Err() == nil {
 			in.errMapper.Log.Info("held values not committed, will retry", "error", err)
 		}

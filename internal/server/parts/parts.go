@@ -276,12 +276,12 @@ func (s *Service) readQuery(ctx context.Context, req *dmtv1.ReadRequest, w *resp
 		return err
 	}
 
-	// The planner rejects a window that splits a bucket too, and names one that works.
-	given := q
-	q, err = given.Check(now, cluster.Tiers.Base())
-	if query.SplitsBucket(err) && req.GetKind() == dmtv1.ReadRequest_PARTIALS {
-		q, err = given.Check(now, 1)
-	}
+	q, err = query.CheckAndRead(q, now, cluster.Tiers.Base(), func(q window.Query, split error) (window.Query, error) {
+		if req.GetKind() == dmtv1.ReadRequest_PARTIALS { // the planner follows
+			return q, nil
+		}
+		return q, split
+	})
 	if err != nil {
 		return err
 	}

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/hint"
@@ -109,27 +110,35 @@ func runQuery[Q selfValidatingQuery[Q], T any](ctx context.Context, r *Reader, q
 		if err != nil {
 			return zero, err
 		}
-		valid, err := q.Check(now, tiers.Base())
-
-		// Only the planner knows the retained buckets, so let it reject the window, and name one that works.
-		if SplitsBucket(err) {
-			if unaligned, otherErr := q.Check(now, 1); otherErr == nil {
-				if res, planErr := read(ctx, unaligned); planErr == nil || SplitsBucket(planErr) {
-					return res, planErr
-				}
-			}
-		}
-		if err != nil {
-			return zero, err
-		}
-		return read(ctx, valid)
+		return CheckAndRead(q, now, tiers.Base(), func(q Q, _ error) (T, error) { return read(ctx, q) })
 	})
 }
 
-// SplitsBucket reports whether err rejects an absolute time inside a bucket.
-func SplitsBucket(err error) bool {
-	in, ok := errors.AsType[*window.InputError](err)
-	return ok && in.Reason == window.ReasonNotAligned && in.Field != "last"
+// CheckAndRead validates q, and passes the result to read.
+//
+// Only the planner knows the retained buckets, and so can name a window that works. If the window splits a bucket,
+// read therefore still gets the query, together with that error. It replaces any error of read that has another cause.
+func CheckAndRead[Q selfValidatingQuery[Q], T any](q Q, now time.Time, base window.Width, read func(q Q, split error) (T, error)) (zero T, _ error) {
+	valid, err := q.Check(now, base)
+	if err == nil {
+		return read(valid, nil)
+	}
+
+	if unaligned, otherErr := q.Check(now, 1); otherErr == nil && splitsBucket(err) {
+		if res, planErr := read(unaligned, err); planErr == nil || splitsBucket(planErr) {
+			return res, planErr
+		}
+	}
+	return zero, err
+}
+
+// splitsBucket reports whether err, which may come from another process, rejects an absolute time inside a bucket.
+func splitsBucket(err error) bool {
+	if in, ok := errors.AsType[*window.InputError](err); ok {
+		return in.Reason == window.ReasonNotAligned && in.Field != "last"
+	}
+	detail, _ := api.FromError(err)
+	return detail.GetReason() == window.ReasonNotAligned
 }
 
 // runStreamingQuery validates q and runs a query whose result is sent in parts. A part that was

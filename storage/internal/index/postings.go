@@ -4,7 +4,7 @@ import "strings"
 
 // Postings is the inverted index of one label. It numbers the label's values from 0, and lists for
 // each the positions of the metrics that have it. All lists are append-only, so a returned slice
-// stays valid. The zero value is empty, and so is a nil *Postings for Values, Lists and All.
+// stays valid. The zero value is empty, and so is a nil *Postings for Values and All.
 type Postings struct {
 	values        []string
 	numberByValue map[string]int
@@ -47,14 +47,6 @@ func (x *Postings) Find(value string) (number int, ok bool) {
 
 // Positions returns the metrics that have the value with the given number.
 func (x *Postings) Positions(number int) []uint32 { return x.positions[number] }
-
-// Lists returns the metrics that have each value, indexed by value number.
-func (x *Postings) Lists() [][]uint32 {
-	if x == nil {
-		return nil
-	}
-	return x.positions
-}
 
 // All yields each value with the metrics that have it.
 func (x *Postings) All(yield func(value string, positions []uint32) bool) {

@@ -11,6 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/flagerr"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
 )
 
 const (
@@ -88,15 +89,8 @@ func withFD(conn datagramConn, f func(fd uintptr) error) error {
 
 // checkDropsPeriodically checks for drops until ctx ends.
 func (m *dropMonitor) checkDropsPeriodically(ctx context.Context) {
-	tick := time.NewTicker(dropCheckInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-			m.checkDrops()
-		case <-ctx.Done():
-			return
-		}
+	for range throttle.Ticks(ctx, dropCheckInterval) {
+		m.checkDrops()
 	}
 }
 

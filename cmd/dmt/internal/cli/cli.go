@@ -6,9 +6,10 @@ import (
 	"bufio"
 	"fmt"
 	"io"
-	"strconv"
 	"strings"
-	"unicode"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 )
 
 // Streams are a command's standard input and outputs. Tests replace them to run a command
@@ -25,23 +26,10 @@ type Streams struct {
 // Printable escapes all non-printable characters in s except newlines, using Go syntax. Names are
 // untrusted input and could otherwise inject terminal control sequences.
 func Printable(s string) string {
-	clean := func(r rune) bool { return r == '\n' || unicode.IsPrint(r) && r != unicode.ReplacementChar }
-	if strings.IndexFunc(s, func(r rune) bool { return !clean(r) }) < 0 {
-		return s
+	if !strings.Contains(s, "\n") {
+		return display.EscapeUnprintable(s)
 	}
-	var b strings.Builder
-	for i, r := range s {
-		switch {
-		case r == unicode.ReplacementChar && !strings.HasPrefix(s[i:], string(unicode.ReplacementChar)):
-			b.WriteString(`\x` + strconv.FormatUint(uint64(s[i]), 16)) // invalid UTF-8 byte
-		case clean(r), r == unicode.ReplacementChar:
-			b.WriteRune(r)
-		default:
-			quoted := strconv.QuoteRuneToASCII(r)
-			b.WriteString(quoted[1 : len(quoted)-1])
-		}
-	}
-	return b.String()
+	return strings.Join(lists.Map(strings.Split(s, "\n"), display.EscapeUnprintable), "\n")
 }
 
 // Cell is like Printable but also escapes newlines, for use in a table cell.
