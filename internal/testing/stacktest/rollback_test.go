@@ -7,6 +7,7 @@ import (
 	"flag"
 	"fmt"
 	"net/http"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -23,7 +24,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-var previousFlag = flag.String("dmt.previous", "", "in TestRollback: absolute path of the binary of the previous release")
+var previousFlag = flag.String("dmt.previous", os.Getenv("DMT_TEST_PREVIOUS"), "in TestRollback: absolute path of the binary of the previous release")
 
 // Three members of the previous release are upgraded and rolled back one at a time, under writes
 // and without --hold-upgrade. Each release then restores a backup of the other.
@@ -32,6 +33,7 @@ func TestRollback_KeepsEveryValue(t *testing.T) {
 	if previous == "" {
 		t.Skip("needs -dmt.previous")
 	}
+	t.Parallel()
 	if version := readVersion(t, previous); version == readVersion(t, current) {
 		t.Fatalf("both binaries are %s, want two releases", version)
 	}
