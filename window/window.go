@@ -1,6 +1,19 @@
 // Package window defines the types that all other packages share: metrics, selectors and nodes;
 // spans, buckets and tiers; queries and their results.
 //
+// Most programs need only these ten names:
+//
+//   - [Query] says what to compute.
+//   - [Metric] names the values, or selects several label sets.
+//   - [Span] is a window of time. Its zero value is all time.
+//   - [Last] returns the window that ends now.
+//   - [Between] returns the window between two times.
+//   - [Answer] is the response to a query.
+//   - [Answer.Median] returns its median, with the interval that contains the true one.
+//   - [Result] is the part of an answer for one node, group or step.
+//   - [Result.Quantile] returns one of its quantiles.
+//   - [ErrNoData] reports a window without values.
+//
 // A program builds a [Query], runs it with package client, and reads the [Answer]:
 //
 //	q := window.Query{Metric: "latency_us", Span: window.Last(time.Hour), Quantiles: []float64{0.5, 0.99}}
