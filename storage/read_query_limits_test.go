@@ -49,7 +49,7 @@ func TestQuery_ProbesStopAtTheRowLimit(t *testing.T) {
 		if err != nil || a.Count() != 1 || len(a.Units) != wantUnits || len(a.Warnings) != wantWarnings {
 			t.Errorf("Query(%+v) with %d rows = %+v, %v; want 1 value, %d units, %d warnings", q, maxRows, a, err, wantUnits, wantWarnings)
 		}
-		return a
+		return a.Answer
 	}
 	later := window.Query{Span: spanOf(1000, 2000)}
 	if c := f(later, 1000, 0, 0).Completeness; c == nil || c.Missing != 1 {
