@@ -23,7 +23,7 @@ func (s shareIndex) Sizes(k share.Kind, name string, source share.Source) share.
 	if k == share.Streams {
 		sizes := s.machine.marks.Sizes(name, source.Sender)
 		if s.machine.marks.HasUnnamedStreams() {
-			// A new leader does not know the names yet. Each imported series has at least one stream.
+			// A new leader does not know the names yet. Each external series has at least one stream.
 			sizes = sizes.Max(x.shares.Sizes(share.OpenSeries, name))
 		}
 		return sizes

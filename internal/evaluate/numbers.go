@@ -63,7 +63,7 @@ type Numbers struct {
 	// OnResult, if not nil, receives the Resolutions of each result of a query for quantiles or counts.
 	// Unless the query is by node, the calls for a series directly precede its OnSeries.
 	OnResult func([]sketch.Resolution)
-	// OnExactValues, if not nil, is called for each result that shows no sign of an imported histogram. The query
+	// OnExactValues, if not nil, is called for each result that shows no sign of an external histogram. The query
 	// must have an estimate. Calls may be concurrent.
 	OnExactValues func()
 }
@@ -135,7 +135,7 @@ func (e *Evaluator) observe(resolutions []sketch.Resolution) {
 	}
 }
 
-// hasOnlyExactValues reports whether all values of acc can have been added one by one. An imported histogram
+// hasOnlyExactValues reports whether all values of acc can have been added one by one. An external histogram
 // leaves its sender's sum or explicit buckets, which are layers, or else coarse bins or unknown extremes.
 func hasOnlyExactValues(acc *sketch.Accumulator) bool {
 	s := acc.Sketch()

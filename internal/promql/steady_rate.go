@@ -52,7 +52,7 @@ func (v *evaluation) fitRates(rates []*sketchQuery, length int64) error {
 		return nil
 	}
 
-	var imported []*sketchQuery
+	var external []*sketchQuery
 	var cycles []int64
 	for _, r := range rates {
 		n := v.countWindows(r)
@@ -66,20 +66,20 @@ func (v *evaluation) fitRates(rates []*sketchQuery, length int64) error {
 			return err
 		}
 		if !isExact {
-			imported = append(imported, r)
+			external = append(external, r)
 			cycles = append(cycles, r.reportingSchedule.cycles...)
 		}
 	}
 
 	if cycle := commonCycle(cycles, base, length); isCut(cycle) {
-		for _, r := range imported {
+		for _, r := range external {
 			r.fittedSeconds = length - length%cycle
 		}
 	}
 	return nil
 }
 
-// hasExactValues reports whether a job or a sampled node of s has values in a span, and no imported histogram.
+// hasExactValues reports whether a job or a sampled node of s has values in a span, and no external histogram.
 func (v *evaluation) hasExactValues(s *resolvedSelector, span window.Span) (bool, error) {
 	windows := []window.Span{span}
 	if isExact, err := v.readsExactValues(s, nil, windows); err != nil || isExact {
@@ -94,7 +94,7 @@ func (v *evaluation) hasExactValues(s *resolvedSelector, span window.Span) (bool
 	return v.readsExactValues(s, sample, windows)
 }
 
-// readsExactValues reports whether one of the listed nodes of s has values in some window, and no imported
+// readsExactValues reports whether one of the listed nodes of s has values in some window, and no external
 // histogram there. If nodes is nil, it examines each job as a whole instead.
 func (v *evaluation) readsExactValues(s *resolvedSelector, nodes []string, windows []window.Span) (bool, error) {
 	// Without an estimate, only the counts of the sketches would be read.

@@ -14,7 +14,7 @@ import (
 // short count of periodic senders, all its windows end deliveryDelaySeconds earlier, so that a rate does not
 // sag while a scrape is in flight.
 //
-// The windows of rate functions then move on over the buckets for which all imported series have delivered,
+// The windows of rate functions then move on over the buckets for which all external series have delivered,
 // up to and including the bucket of the present. They move together, so that a ratio of two rates stays
 // correct. Long windows and tests of presence do not follow the arrivals, so they can end earlier.
 

@@ -24,7 +24,7 @@ type layerSet struct {
 	sum    exactSum // sum of the values in the layers and explicit buckets, as reported by senders or estimated
 }
 
-// Layered reports whether the sketch has layers of imported bins, explicit buckets, or a sum
+// Layered reports whether the sketch has layers of external bins, explicit buckets, or a sum
 // reported by a sender. A layered sketch uses version 2 of the encoding, which releases up to 0.2.0
 // cannot read.
 func (s *Sketch) Layered() bool { return s.layerSet != nil }

@@ -32,7 +32,7 @@ type fixedPointWeight struct{ whole, billionths uint64 }
 
 // Sum returns the sum of all values. It is exact if all are integers, and otherwise bounded by the
 // bins. The interval is unbounded on a side where the sum may exceed the float64 range, or where
-// values lie in an unbounded bucket. For imported histograms, the estimate is the sum that their
+// values lie in an unbounded bucket. For external histograms, the estimate is the sum that their
 // senders reported.
 func (p *Profile) Sum() Measure { return p.sumDividedBy(1) }
 

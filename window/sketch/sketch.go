@@ -88,7 +88,7 @@ type Sketch struct {
 	// Each of the three scales below is stored as a shift: 8 minus the scale. A shift is the number
 	// of bits to drop from a bin index at scale 8, so the zero value means the finest scale.
 	precisionShift uint8 // 8 minus the precision
-	// 8 minus the coarsest scale of any source of the values, such as an imported histogram
+	// 8 minus the coarsest scale of any source of the values, such as an external histogram
 	coarsestSourceShift uint8
 	binShift            uint8 // 8 minus the scale that the bins have now
 }

@@ -1,4 +1,4 @@
-// Package arrival describes when series report. An imported series sends one point in each scrape or
+// Package arrival describes when series report. An external series sends one point in each scrape or
 // export interval, so its last points show the time of its next point. PromQL uses that to decide where a
 // window ends at the present.
 package arrival

@@ -619,7 +619,7 @@ func (s *Service) summariseArrivals(
 	}
 	m := arrivalsToProto(summary)
 
-	// A gateway of 0.5.0 finds only the cycles that divide a minute, and takes others only from imported series.
+	// A gateway of 0.5.0 finds only the cycles that divide a minute, and takes others only from external series.
 	// It also takes fine histograms for exact values, unless it is told their origin.
 	if !req.GetInfersCycles() {
 		cluster, _ := store.Cluster() // prepare has found it

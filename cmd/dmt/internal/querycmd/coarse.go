@@ -9,7 +9,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// CoarseNotes collects notes about results with wide intervals or inexact extremes, as imported
+// CoarseNotes collects notes about results with wide intervals or inexact extremes, as external
 // histograms produce. The zero value is ready to use.
 type CoarseNotes struct {
 	widths             display.Widths

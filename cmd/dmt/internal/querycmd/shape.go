@@ -35,7 +35,7 @@ func addCountAndStatRows(t *cli.Table, o *cli.Output, r window.Result, head []st
 	for _, s := range r.Stats {
 		bound := cli.RelativeError(o, s.MaxRelativeError, s.Exact)
 		if r.Resolutions != nil && (s.Lower.Infinite() != 0 || s.Upper.Infinite() != 0) {
-			// The result includes imported histograms, whose outer buckets may be unbounded. In any
+			// The result includes external histograms, whose outer buckets may be unbounded. In any
 			// other result, an infinite bound would mean an overflow.
 			bound = OpenBound
 		}
