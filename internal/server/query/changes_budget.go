@@ -8,7 +8,7 @@ import (
 
 // budgetWarning accompanies the result of a search that has spent its timeBudget.
 const budgetWarning = "for lack of time, some names were examined only as a whole and in the steps of the window, " +
-	"so a slow service or a spike may be missing: select fewer names, or run dmt changes with --timeout 1m"
+	"so a slow service or a short slowdown may be missing: select fewer names, or run dmt changes with --timeout 1m"
 
 // timeBudget limits the time for groups and shorter steps, whose cost grows with the size of an incident. The zero value
 // has no limit. It is safe for concurrent use.
