@@ -102,11 +102,15 @@ func calendarUnsupportedError(field string) error {
 		"the responding member or gateway does not support calendar windows: upgrade it")
 }
 
-// explainRejectedStep replaces the error with which an older member rejects a newer step or period as invalid.
+// explainRejectedStep replaces the error with which an older member rejects a newer step, period or grouping as invalid.
 // It returns other errors unchanged.
 func explainRejectedStep(q *dmtv1.QueryRequest, err error) error {
 	if api.RejectsCalendarStep(q, err) {
 		return calendarUnsupportedError("step")
+	}
+	if api.RejectsWeekParts(q, err) {
+		return api.FieldError(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "by"},
+			"the responding member or gateway does not support results by hour or weekday: upgrade it")
 	}
 	if api.RejectsPeriod(q, err) {
 		return api.FieldError(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "period"},

@@ -38,7 +38,7 @@ type Answer struct {
 	// BucketsMerged is the number of stored rows that were read. It is the only field that depends
 	// on the progress of flushes and rollups.
 	BucketsMerged int
-	// Results are sorted by labels in the order of GroupBy, then by node, then by time. The slice
+	// Results are sorted by labels in the order of GroupBy, then by node, then by time or WeekPart. The slice
 	// is empty if the span has no data.
 	Results []Result
 	// Completeness describes the missing nodes. It is nil if Query.WindowBefore returns no window,
@@ -47,7 +47,7 @@ type Answer struct {
 	// Zone is the name of the time zone of a calendar or of daily steps. Without Calendar, it is empty
 	// for UTC, and for steps shorter than a day.
 	Zone string
-	// Calendar is nil unless the query has a Period, a CalendarStep, Hours or Except.
+	// Calendar is nil unless Query.UsesCalendar is true.
 	Calendar *Calendar
 	// UTCUntil is the Unix time up to which steps and periods begin at midnight UTC, instead of midnight
 	// in Zone. Old buckets may be too wide to align with midnight in Zone. UTCUntil is 0 if all
@@ -79,7 +79,7 @@ type Result struct {
 	// Node is AllNodes unless the query was by node.
 	Node string
 	Span Span
-	// CoveredSeconds is the length of the time in Span that Query.Hours and Query.Except leave. It is 0
+	// CoveredSeconds is the length of the time in Span that WeekPart, Query.Hours and Query.Except leave. It is 0
 	// without them, when the result covers all of Span.
 	CoveredSeconds int64
 	// Units lists the units that the senders of the group's values state, in sorted order. The empty
@@ -99,6 +99,8 @@ type Result struct {
 	// NodesUpperBound is true if Nodes is the sum over several clusters, which counts a node once in
 	// each that has it.
 	NodesUpperBound bool
+	// WeekPart is the time of the week within Span that the result covers, with Query.ByWeekday or Query.ByHour.
+	WeekPart WeekPart `json:",omitzero"`
 	// Estimates has one element per requested quantile, in the order of the query.
 	Estimates []QuantileEstimate
 	// Counts and Stats have one element per requested range and statistic, in the order of the

@@ -25,8 +25,10 @@ type Calendar struct {
 	Widened bool
 }
 
-// UsesCalendar reports whether the query has a Period, a CalendarStep, Hours or Except.
-func (q Query) UsesCalendar() bool { return q.Period != "" || q.CalendarStep != 0 || q.OmitsTime() }
+// UsesCalendar reports whether the query has a Period, a CalendarStep, Hours, Except, ByWeekday or ByHour.
+func (q Query) UsesCalendar() bool {
+	return q.Period != "" || q.CalendarStep != 0 || q.OmitsTime() || q.ByWeekPart()
+}
 
 // OmitsTime reports whether the query has Hours or Except, and so covers only a part of its span.
 func (q Query) OmitsTime() bool { return len(q.Hours)+len(q.Except) > 0 }

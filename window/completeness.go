@@ -66,7 +66,7 @@ type MissingNode struct {
 // used to find missing nodes. The result is false if the query reports no missing nodes, which is
 // the case with ByNode, GroupBy, steps, MaxShare, Hours or Except, or without a start time.
 func (q Query) WindowBefore(covered Span) (Span, bool) {
-	if q.ByNode || q.MaxShare != 0 || len(q.GroupBy) > 0 || q.HasSteps() || q.OmitsTime() {
+	if q.ByNode || q.MaxShare != 0 || len(q.GroupBy) > 0 || q.HasSteps() || q.OmitsTime() || q.ByWeekPart() {
 		return Span{}, false
 	}
 	if q.Span.IsAll() || covered.Empty() || covered.From-covered.Seconds() < MinTime {

@@ -30,7 +30,7 @@ type ExplainQuery struct {
 // include those of the base, with the prefix "base_".
 func (q ExplainQuery) Check(now time.Time, base Width) (_ ExplainQuery, err error) {
 	switch {
-	case q.ByNode || q.HasSteps() || len(q.GroupBy)+len(q.Counts)+len(q.Stats)+len(q.Edges)+q.Bins > 0:
+	case q.ByNode || q.ByWeekPart() || q.HasSteps() || len(q.GroupBy)+len(q.Counts)+len(q.Stats)+len(q.Edges)+q.Bins > 0:
 		return q, inputErrorf("by", ReasonConflict, "an explanation compares one quantile of two windows, without groups, steps or statistics")
 	case q.OmitsTime():
 		return q, q.rejectOmittedTime("an explanation")

@@ -36,7 +36,7 @@ type OutliersQuery struct {
 // rejects the Query fields that do not apply to outliers.
 func (q OutliersQuery) Check(now time.Time, base Width) (OutliersQuery, error) {
 	switch {
-	case q.ByNode:
+	case q.ByNode || q.ByWeekPart():
 		return OutliersQuery{}, inputErrorf("by", ReasonConflict, "does not apply to outliers, which are always by node")
 	case q.HasSteps():
 		return OutliersQuery{}, inputErrorf("step", ReasonConflict, "does not apply to outliers, which cover a single window")

@@ -112,6 +112,10 @@ type Query struct {
 	NodeSyntax NodeSyntax
 	// ByNode requests one result per node instead of one for all nodes together.
 	ByNode bool
+	// ByWeekday and ByHour request one result per day of the week, per hour of the day, or per combination, by the
+	// clocks of Zone. Each has the values that its Result.WeekPart selects as an entry of Hours, and buckets that are
+	// too wide are rejected likewise. They cannot be combined with ByNode, steps or weighted nodes.
+	ByWeekday, ByHour bool `json:",omitzero"`
 	// Vote selects whether every value or every node has equal weight. With PerNode, a node does
 	// not gain influence by measuring more. PerNode applies only to quantiles, and cannot be
 	// combined with ByNode.
@@ -172,7 +176,7 @@ type Query struct {
 // and defaults filled in; the slices of q are not modified. base is the width of the finest tier.
 //
 // An error is an *InputError whose field is metric, from, to, last, period, hours, except, quantiles,
-// nodes, exclude, node_syntax, vote, max_share, group_by, tz, step, range, offset, align, read,
+// nodes, exclude, node_syntax, vote, max_share, by, group_by, tz, step, range, offset, align, read,
 // max_staleness, method, between, stats, edges, bins, bin_scale or closed.
 //
 // Under AutoNodes a malformed pattern such as a[1 passes, because it may be a name. The cluster
@@ -212,7 +216,7 @@ func (q Query) Check(now time.Time, base Width) (Query, error) {
 	if err = q.checkVote(); err != nil {
 		return Query{}, err
 	}
-	if err = cmp.Or(q.checkCalendarStep(), q.checkStep(base)); err != nil {
+	if err = cmp.Or(q.checkWeekParts(), q.checkCalendarStep(), q.checkStep(base)); err != nil {
 		return Query{}, err
 	}
 	if err = q.checkSlidingWindow(base); err != nil {

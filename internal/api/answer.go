@@ -114,6 +114,7 @@ func resultToProto(r window.Result) *dmtv1.Result {
 		m.CoveredS = new(r.CoveredSeconds)
 	}
 	m.From, m.To = SpanToProto(r.Span)
+	weekPartToResult(r.WeekPart, m)
 	return m
 }
 
@@ -168,7 +169,7 @@ func resultFromProto(m *dmtv1.Result) (window.Result, error) {
 	r := window.Result{Node: m.GetNode(), Count: m.GetCount(), Nodes: int(m.GetNodes()), NodesUpperBound: m.GetNodesUpperBound()}
 	r.Units = StringsFromProto(m.GetUnits())
 	r.CoveredSeconds = m.GetCoveredS()
-	var errs [9]error
+	var errs [10]error
 	r.Labels, errs[0] = labelsFromProto(m.GetLabels())
 	r.Span, errs[1] = SpanFromProto(m.GetFrom(), m.GetTo())
 	r.Min, errs[2] = intervalEndFromProto("min", m.GetMin(), m.GetExtremes().GetMin().GetOpenBelow(), -1)
@@ -178,6 +179,7 @@ func resultFromProto(m *dmtv1.Result) (window.Result, error) {
 	errs[5], errs[6] = prefixField("votes.", errs[5]), prefixField("shape.", distributionResultFromProto(m.GetShape(), &r))
 	r.Extremes, errs[7] = extremesFromProto(m.GetExtremes())
 	r.Resolutions, errs[8] = resolutionsFromProto(m.GetResolutions())
+	r.WeekPart, errs[9] = weekPartFromResult(m)
 	return r, cmp.Or(errs[:]...)
 }
 

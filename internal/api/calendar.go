@@ -176,6 +176,8 @@ func CalendarField(r *dmtv1.QueryRequest) string {
 		return "step"
 	case r.GetPeriod() != "":
 		return "period"
+	case isByWeekPart(r):
+		return "by"
 	}
 	return ""
 }

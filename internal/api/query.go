@@ -9,9 +9,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// byNodeKeyword is the only valid non-empty value of QueryRequest.by.
-const byNodeKeyword = "node"
-
 // QueryFromProto converts a request to a query with a canonical metric, and performs all validation
 // that needs no cluster state. Errors are *window.InputErrors.
 //
@@ -56,7 +53,7 @@ func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone
 	}
 	var errs [10]error
 	q.Span, errs[0] = ParseSpan(r.GetLast(), r.GetFrom(), r.GetTo(), now, l)
-	q.ByNode, errs[1] = parseByNode(r.GetBy())
+	errs[1] = parseBy(r.GetBy(), &q)
 	q.Step, q.CalendarStep, errs[2] = parseStep(r.GetStep())
 	q.Range, errs[3] = parsePositiveDuration("range", r.GetRange())
 	q.Offset, errs[4] = parsePositiveDuration("offset", r.GetOffset())
@@ -82,16 +79,6 @@ func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone
 		checked.Span, checked.Offset = q.Span, q.Offset
 	}
 	return checked, nil
-}
-
-func parseByNode(by string) (byNode bool, err error) {
-	if by == "" || by == byNodeKeyword {
-		return by != "", nil
-	}
-	return false, &window.InputError{
-		Field: "by", Reason: window.ReasonUnknown, Limit: byNodeKeyword,
-		Message: fmt.Sprintf("%.40q is not %q; to group by a label, use group_by", by, byNodeKeyword),
-	}
 }
 
 // ReadFromProto parses the consistency level of a query from the request fields "read" and
@@ -165,6 +152,7 @@ func QueryToProto(q window.Query) *dmtv1.QueryRequest {
 		Metric:    string(q.Metric),
 		Quantiles: q.Quantiles,
 		GroupBy:   q.GroupBy,
+		By:        formatBy(q),
 		Read:      q.Read.String(),
 		Align:     q.Align.String(),
 
@@ -177,9 +165,6 @@ func QueryToProto(q window.Query) *dmtv1.QueryRequest {
 	} else if !q.Span.IsAll() {
 		r.From = window.FormatTime(q.Span.From)
 		r.To = window.FormatTime(min(q.Span.To, window.MaxTime-1)) // RFC 3339 cannot express the year 10000
-	}
-	if q.ByNode {
-		r.By = byNodeKeyword
 	}
 	if q.Step != 0 {
 		r.Step = window.FormatDuration(q.Step)

@@ -38,6 +38,8 @@ var fieldExamples = map[string]fieldExample{
 	"Exclude":      {value: []string{"web-1"}},
 	"NodeSyntax":   {value: window.PatternNodes},
 	"ByNode":       {value: true},
+	"ByWeekday":    {value: true},
+	"ByHour":       {value: true},
 	"Vote":         {value: window.PerNode},
 	"MaxShare":     {value: sketch.Whole / 4},
 	"GroupBy":      {value: []string{"route"}},
@@ -80,20 +82,20 @@ var queryRequestTypes = []queryRequestType{
 	{name: "ReadRequest", send: sendAsPart},
 	{
 		name: "OutliersRequest", send: sendAsOutliers, sendsPeriodAsSpan: true,
-		rejected:  "Hours Except Quantiles ByNode Vote MaxShare GroupBy Step CalendarStep Range Counts Stats Edges Bins BinScale Closed",
+		rejected:  "Hours Except Quantiles ByNode ByWeekday ByHour Vote MaxShare GroupBy Step CalendarStep Range Counts Stats Edges Bins BinScale Closed",
 		ignored:   "Zone Quarantined Method",
 		ignoredIn: []string{"client.Outliers", "window.OutliersQuery"},
 	},
 	{
 		name: "ExplainRequest", send: sendAsExplain, sendsPeriodAsSpan: true,
-		rejected:  "Hours Except ByNode GroupBy Step CalendarStep Range Counts Stats Edges Bins BinScale Closed",
+		rejected:  "Hours Except ByNode ByWeekday ByHour GroupBy Step CalendarStep Range Counts Stats Edges Bins BinScale Closed",
 		ignored:   "Zone Quarantined Align Method",
 		ignoredIn: []string{"client.Explain", "window.ExplainQuery"},
 	},
 	{
 		name: "SketchesRequest", send: sendAsSketches, sendsPeriodAsSpan: true,
 		rejected: "Hours Except",
-		ignored:  "Quantiles ByNode Vote MaxShare GroupBy Step CalendarStep Zone Range Quarantined Method Counts Stats Edges Bins BinScale Closed",
+		ignored:  "Quantiles ByNode ByWeekday ByHour Vote MaxShare GroupBy Step CalendarStep Zone Range Quarantined Method Counts Stats Edges Bins BinScale Closed",
 		usedIn:   []string{"client.Sketches"},
 	},
 }

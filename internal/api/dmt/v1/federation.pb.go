@@ -1543,8 +1543,10 @@ type Row struct {
 	Live       []*TimeSpan `protobuf:"bytes,13,rep,name=live,proto3" json:"live,omitempty"`
 	Arrivals   *Arrivals   `protobuf:"bytes,14,opt,name=arrivals,proto3" json:"arrivals,omitempty"`
 	// With units: the group also has values that state none.
-	LacksUnit     bool `protobuf:"varint,15,opt,name=lacks_unit,json=lacksUnit,proto3" json:"lacks_unit,omitempty"`
-	Expired       bool `protobuf:"varint,16,opt,name=expired,proto3" json:"expired,omitempty"`
+	LacksUnit bool `protobuf:"varint,15,opt,name=lacks_unit,json=lacksUnit,proto3" json:"lacks_unit,omitempty"`
+	Expired   bool `protobuf:"varint,16,opt,name=expired,proto3" json:"expired,omitempty"`
+	// A window.WeekPart, in a query by weekday or hour.
+	WeekPart      uint32 `protobuf:"varint,17,opt,name=week_part,json=weekPart,proto3" json:"week_part,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1689,6 +1691,13 @@ func (x *Row) GetExpired() bool {
 		return x.Expired
 	}
 	return false
+}
+
+func (x *Row) GetWeekPart() uint32 {
+	if x != nil {
+		return x.WeekPart
+	}
+	return 0
 }
 
 // Arrivals is federation.Arrivals.
@@ -2157,7 +2166,7 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\rAlignedWindow\x12&\n" +
 	"\x05outer\x18\x01 \x01(\v2\x10.dmt.v1.TimeSpanR\x05outer\x12&\n" +
 	"\x05inner\x18\x02 \x01(\v2\x10.dmt.v1.TimeSpanR\x05inner\x12\x18\n" +
-	"\aexpired\x18\x03 \x01(\bR\aexpired\"\xa1\x03\n" +
+	"\aexpired\x18\x03 \x01(\bR\aexpired\"\xbe\x03\n" +
 	"\x03Row\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12\x16\n" +
 	"\x06labels\x18\x02 \x03(\tR\x06labels\x12\x12\n" +
@@ -2177,7 +2186,8 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\barrivals\x18\x0e \x01(\v2\x10.dmt.v1.ArrivalsR\barrivals\x12\x1d\n" +
 	"\n" +
 	"lacks_unit\x18\x0f \x01(\bR\tlacksUnit\x12\x18\n" +
-	"\aexpired\x18\x10 \x01(\bR\aexpired\"S\n" +
+	"\aexpired\x18\x10 \x01(\bR\aexpired\x12\x1b\n" +
+	"\tweek_part\x18\x11 \x01(\rR\bweekPart\"S\n" +
 	"\bArrivals\x12\x14\n" +
 	"\x05until\x18\x01 \x01(\x12R\x05until\x12\x16\n" +
 	"\x06origin\x18\x02 \x01(\rR\x06origin\x12\x19\n" +

@@ -2194,7 +2194,8 @@ type QueryRequest struct {
 	// Node names or globs (see node_syntax). A node is selected if any entry matches. Empty means
 	// every node.
 	Nodes []string `protobuf:"bytes,6,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	// "node" for one result per node.
+	// "node" for one result per node. "hour", "weekday" or "weekday,hour" for one per part of the week, by the clocks of
+	// tz; these exclude step, vote and max_share.
 	By string `protobuf:"bytes,7,opt,name=by,proto3" json:"by,omitempty"`
 	// One result per step: a duration, "week" for weeks from Monday, or "month".
 	Step string `protobuf:"bytes,8,opt,name=step,proto3" json:"step,omitempty"`
@@ -3537,8 +3538,12 @@ type Result struct {
 	NodesUpperBound *bool `protobuf:"varint,52,opt,name=nodes_upper_bound,json=nodesUpperBound,proto3,oneof" json:"nodes_upper_bound,omitempty"`
 	// The units that the senders of the group's values state, sorted. "" stands for values without one.
 	Units *structpb.ListValue `protobuf:"bytes,9,opt,name=units,proto3" json:"units,omitempty"` // a list of strings
-	// The seconds between from and to that hours and except leave. Absent without them.
-	CoveredS      *int64 `protobuf:"varint,11,opt,name=covered_s,json=coveredS,proto3,oneof" json:"covered_s,omitempty"`
+	// The seconds between from and to that hours, except, weekday and hour leave. Absent without them.
+	CoveredS *int64 `protobuf:"varint,11,opt,name=covered_s,json=coveredS,proto3,oneof" json:"covered_s,omitempty"`
+	// "Mon" to "Sun", in a query by weekday.
+	Weekday *string `protobuf:"bytes,12,opt,name=weekday,proto3,oneof" json:"weekday,omitempty"`
+	// 0 to 23, in a query by hour.
+	Hour          *uint32 `protobuf:"varint,13,opt,name=hour,proto3,oneof" json:"hour,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3681,6 +3686,20 @@ func (x *Result) GetUnits() *structpb.ListValue {
 func (x *Result) GetCoveredS() int64 {
 	if x != nil && x.CoveredS != nil {
 		return *x.CoveredS
+	}
+	return 0
+}
+
+func (x *Result) GetWeekday() string {
+	if x != nil && x.Weekday != nil {
+		return *x.Weekday
+	}
+	return ""
+}
+
+func (x *Result) GetHour() uint32 {
+	if x != nil && x.Hour != nil {
+		return *x.Hour
 	}
 	return 0
 }
@@ -14913,7 +14932,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fnot_replaced\x18\x02 \x03(\v2\x13.dmt.v1.MissingNodeR\vnotReplaced\"Z\n" +
 	"\vMissingNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x127\n" +
-	"\tlast_seen\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\blastSeen\"\xb9\x05\n" +
+	"\tlast_seen\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\blastSeen\"\x86\x06\n" +
 	"\x06Result\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -14931,10 +14950,15 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\vresolutions\x183 \x01(\v2\x13.dmt.v1.ResolutionsR\vresolutions\x12/\n" +
 	"\x11nodes_upper_bound\x184 \x01(\bH\x00R\x0fnodesUpperBound\x88\x01\x01\x120\n" +
 	"\x05units\x18\t \x01(\v2\x1a.google.protobuf.ListValueR\x05units\x12 \n" +
-	"\tcovered_s\x18\v \x01(\x03H\x01R\bcoveredS\x88\x01\x01B\x14\n" +
+	"\tcovered_s\x18\v \x01(\x03H\x01R\bcoveredS\x88\x01\x01\x12\x1d\n" +
+	"\aweekday\x18\f \x01(\tH\x02R\aweekday\x88\x01\x01\x12\x17\n" +
+	"\x04hour\x18\r \x01(\rH\x03R\x04hour\x88\x01\x01B\x14\n" +
 	"\x12_nodes_upper_boundB\f\n" +
 	"\n" +
-	"_covered_s\"b\n" +
+	"_covered_sB\n" +
+	"\n" +
+	"\b_weekdayB\a\n" +
+	"\x05_hour\"b\n" +
 	"\bExtremes\x12*\n" +
 	"\x03min\x18\x01 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x03min\x12*\n" +
 	"\x03max\x18\x02 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x03max\"7\n" +
