@@ -27,6 +27,7 @@ func (db *DB) SketchesOnGrid(ctx context.Context, q window.Query, grid federatio
 		return 0, err
 	}
 	q.Period, q.CalendarStep = "", 0 // so that the span is only widened
+	q.ByWeekday, q.ByHour = false, false
 
 	limits := db.queryLimits.withoutRowLimit()
 	limits.maxLabelSets = math.MaxInt // an export has one cursor at a time, and the resident metrics are in memory anyway

@@ -31,7 +31,7 @@ func (p *planner) beginRun(batching queryBatching, days dayMergePolicy) (*queryR
 
 	r := &queryRun{plan: plan, scanner: p.scanner, probe: p.probe, nodeFilter: p.nodeFilter}
 	r.days = p.newDayReader(plan, days)
-	r.coverage = evaluate.NewCoverage(&plan.query, plan.selectedTime)
+	r.coverage = evaluate.NewCoverage(&plan.query, plan.selectedTime, plan.resultSpan)
 	r.evaluator = evaluate.New(r.scanner, evaluate.Options{
 		Query: plan.query, Precision: p.cluster.Precision, CountsOnly: p.countsOnly, Batching: batching.merging,
 		Memory: p.memory, Numbers: p.numbers, PartSize: p.partSize,

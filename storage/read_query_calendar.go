@@ -13,8 +13,8 @@ import (
 )
 
 // A calendar changes a plan in two ways. Hours and exceptions remove time from the covers of its passes,
-// and their ends must lie between buckets. Periods and steps begin at local midnight, or at midnight UTC
-// where local midnight would split a bucket that is read.
+// and their ends must lie between buckets, like those of the parts of the week. Periods and steps begin at local
+// midnight, or at midnight UTC where local midnight would split a bucket that is read.
 
 // selects reports whether the query's hours and exceptions leave the second at t.
 func (p *queryPlan) selects(t int64) bool {
@@ -23,12 +23,18 @@ func (p *queryPlan) selects(t int64) bool {
 
 // splitsBucket reports whether a bound of a window at t would cut through a bucket that the query reads.
 func (p *queryPlan) splitsBucket(t int64) bool {
-	return p.grid.splitsBucket(t) && p.selects(t) && p.selects(t-1)
+	return p.grid.splitsBucket(t) && p.selects(t) && p.selects(t-1) && !p.beginsWeekPart(t)
+}
+
+// beginsWeekPart reports whether a part of the week begins at t. Like an end of the hours, such a time never moves.
+func (p *queryPlan) beginsWeekPart(t int64) bool {
+	_, end := p.query.WeekPartAt(t - 1)
+	return p.query.ByWeekPart() && end == t
 }
 
 // selectTime sets selectedTime for all windows that the query can have in a span.
 func (p *queryPlan) selectTime(span window.Span) (err error) {
-	if !p.query.OmitsTime() {
+	if !p.query.OmitsTime() && !p.query.ByWeekPart() {
 		return nil
 	}
 
@@ -155,7 +161,45 @@ func (p *queryPlan) cutAtSteps() (parts []window.Span, _ error) {
 	return append(parts, rest), nil
 }
 
-// checkSelectedTime rejects hours and exceptions that would split a bucket in the span of the results.
+// maxWeekPassDays limits the window of a query by weekday or hour to 100 years. Planning visits each of its hours, so
+// more takes seconds. Much less would reject a window from 1970.
+const maxWeekPassDays = 36_525
+
+// planWeekPass is planPasses for a query by weekday or hour.
+func (p *planner) planWeekPass(plan *queryPlan) error {
+	q := &plan.query
+	plan.resultSpan = plan.span
+	if plan.span.Empty() {
+		return p.checkSelectedTime(plan)
+	}
+
+	if plan.span.Seconds() > maxWeekPassDays*int64(window.Day) {
+		return &window.InputError{
+			Field: "by", Reason: window.ReasonTooMany, Limit: fmt.Sprint(maxWeekPassDays),
+			Message: fmt.Sprintf("the window has more than %d days: ask for a shorter one", maxWeekPassDays),
+		}
+	}
+
+	// No bucket of the cover may straddle two parts. Covering each day alone lets its middle use wider buckets.
+	pass := plan.newPass(evaluate.WeekPass(q, plan.span, p.memory))
+	if q.ByHour {
+		days := window.Query{Step: window.Day.Duration(), Zone: q.Zone}.Steps(nil)
+		pass.tooWide = func(w window.Width) bool { return window.Hour%w != 0 || !days.Fit(w, plan.span) }
+	} else {
+		pass.parts = nil
+		for day := range evaluate.CutAtWeekParts(q, pass.Spans(), plan.span) {
+			pass.parts = append(pass.parts, day)
+		}
+	}
+	plan.passes = []*scanPass{pass}
+
+	if err := p.growPlan(len(pass.parts) * selectedSpanBytes); err != nil {
+		return err
+	}
+	return p.checkSelectedTime(plan)
+}
+
+// checkSelectedTime rejects hours, exceptions and parts of the week that would split a bucket in the span of the results.
 // It tolerates buckets before the first value, as in a young cluster, since any cover of those is empty.
 // A plan without a span needs only its query and grid, and no scanner.
 func (p *planner) checkSelectedTime(plan *queryPlan) error {
@@ -167,13 +211,13 @@ func (p *planner) checkSelectedTime(plan *queryPlan) error {
 			}
 		}
 	}
-	if !p.query.OmitsTime() || plan.resultSpan.Empty() {
+	if len(plan.selectedTime) == 0 || plan.resultSpan.Empty() {
 		return nil
 	}
 
 	var split window.Span // from the first to the last bucket that would be split
 	var firstEnd int64
-	for part := range spanset.Within(plan.selectedTime, plan.resultSpan) {
+	for part := range evaluate.CutAtWeekParts(&plan.query, plan.selectedTime, plan.resultSpan) {
 		for _, end := range [...]int64{part.From, part.To} {
 			if !plan.grid.splitsBucket(end) {
 				continue
@@ -212,8 +256,9 @@ func (v *view) checkTimeWithoutPlan(req queryRequest) error {
 	return p.checkSelectedTime(&queryPlan{queryRequest: req, grid: v.newRowGrid(kind, nil)})
 }
 
-// splitBucketError describes an end of the hours or an exception that splits a bucket. It names ends that work
-// for this window, and the earliest time for which the given ones work, unless that is window.MaxTime.
+// splitBucketError describes an end of the hours, an exception or a part of the week that splits a bucket. It names
+// ends that work for this window, and the earliest time for which the given ones work,
+// unless that is window.MaxTime.
 func (p *queryPlan) splitBucketError(end, earliest int64) error {
 	e := &window.InputError{Field: "hours", Reason: window.ReasonNotAligned}
 	subject := "these hours"
@@ -228,7 +273,17 @@ func (p *queryPlan) splitBucketError(end, earliest int64) error {
 	if width == p.grid.tiers.Base() {
 		finest = "the finest of this cluster"
 	}
-	e.Message = fmt.Sprintf("%s lies inside a bucket of %s, %s; %s instead", zone.FormatTime(end), width, finest, p.adviseOmittedTime())
+	e.Message = fmt.Sprintf("%s lies inside a bucket of %s, %s", zone.FormatTime(end), width, finest)
+	switch {
+	case !p.beginsWeekPart(end):
+		e.Message += "; " + p.adviseOmittedTime() + " instead"
+	case earliest >= window.MaxTime:
+		e.Field = "by"
+		e.Message += "; no window has buckets that fit these parts of the week in this time zone"
+	default:
+		e.Field, subject = "by", "these parts of the week"
+	}
+
 	if earliest >= window.MaxTime {
 		if e.Field == "except" {
 			e.Limit = p.grid.tiers.Base().String()
@@ -343,7 +398,11 @@ func (p *queryPlan) findEarliestStart(end int64) (int64, error) {
 	}
 
 	earliest, tierSpans := end, p.grid.tierSpans()
-	for _, s := range spans {
+	for s, part := range evaluate.CutAtWeekParts(&p.query, spans, later) {
+		if part != 0 && s.To < earliest { // very old data is followed by millions of parts
+			continue
+		}
+
 		for _, t := range [...]int64{s.From, s.To} {
 			if t == later.From || t == later.To || !p.grid.splitsBucket(t) {
 				continue

@@ -32,3 +32,48 @@ func BenchmarkBusinessHours(b *testing.B) {
 		b.Run(shape.name, func(b *testing.B) { benchShape(b, db, shape.query) })
 	}
 }
+
+// BenchmarkWeekParts compares the CPU time of a year by weekday and hour with that of hourly steps, and of one
+// query for each part.
+func BenchmarkWeekParts(b *testing.B) {
+	year := window.Span{From: int64(window.Day), To: 366 * int64(window.Day)}
+	for _, c := range []struct {
+		name, zone   string
+		nodes, every int
+	}{
+		{"20-nodes", "Europe/Berlin", 20, 360},
+		{"1-node", "Europe/Berlin", 1, 360},
+		{"once-a-day", "Europe/Berlin", 1, 8640},
+		{"half-hour-zone", "Asia/Kolkata", 1, 60},
+	} {
+		b.Run(c.name, func(b *testing.B) {
+			zone, err := time.LoadLocation(c.zone)
+			if err != nil {
+				b.Fatal(err)
+			}
+			db := sparseDB(b, c.nodes, year, c.every)
+			run := func(total *time.Duration, q window.Query) []window.Result {
+				q.Metric, q.Span, q.Zone = "latency_us", year, window.ZoneOf(zone)
+				q = checkedQuery(b, q)
+				began := cpuTime()
+				a, err := db.Query(ctx, q)
+				*total += cpuTime() - began
+				if err != nil || len(a.Results) == 0 {
+					b.Fatalf("Query = %d results, %v", len(a.Results), err)
+				}
+				return a.Results
+			}
+
+			var week, steps, singles time.Duration
+			for b.Loop() {
+				run(&steps, window.Query{Step: time.Hour})
+				for _, r := range run(&week, window.Query{ByWeekday: true, ByHour: true}) {
+					run(&singles, window.Query{Hours: []string{r.WeekPart.String()}})
+				}
+			}
+			b.ReportMetric(week.Seconds()*1e3/float64(b.N), "cpu-ms/answer")
+			b.ReportMetric(float64(week)/float64(steps), "of-steps")
+			b.ReportMetric(float64(week)/float64(singles), "of-singles")
+		})
+	}
+}

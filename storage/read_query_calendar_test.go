@@ -323,3 +323,33 @@ func TestQuery_PresenceJoinsUTCDaysAndLocalOnes(t *testing.T) {
 		}
 	}
 }
+
+func TestWeekParts_NeedBucketsThatFit(t *testing.T) {
+	f := newCalendarFixture(t)
+	f.ingest(newDelta("lat", "a", f.at(50, 10), 1), newDelta("lat", "a", f.at(20, 10), 2))
+	f.settle()
+
+	if a := mustQuery(t, f.DB, window.Query{Metric: "lat", ByWeekday: true}); len(a.Results) != 2 {
+		t.Errorf("the weekdays of UTC have %d results, want 2", len(a.Results))
+	}
+	q := window.Query{Metric: "lat", ByHour: true}
+	f.wantRejection(q, f.at(40, 0), "these parts of the week work")
+	if _, err := f.Sketches(ctx, checkedQuery(t, q), func([]Row) error { return nil }); err != nil {
+		t.Errorf("Sketches = %v, want it to ignore the parts", err)
+	}
+
+	q.Span = spanOf(f.at(40, 0), f.today)
+	if a := mustQuery(t, f.DB, q); a.Count() != 1 || a.Completeness != nil {
+		t.Errorf("got %d values and the missing nodes %+v, want 1 and no report", a.Count(), a.Completeness)
+	}
+
+	q.Zone = fixedZone(1)
+	if _, err := f.Query(ctx, checkedQuery(t, q)); err == nil || !strings.Contains(err.Error(), "no window has buckets") {
+		t.Errorf("Query = %v, want a rejection without a time", err)
+	}
+
+	// This day begins in the last daily bucket. Moving its start to midnight UTC would lose an hour.
+	q.Zone, q.Span = fixedZone(3600), window.Span{}
+	q.Period = window.CalendarPeriod(time.Unix(f.at(40, 0), 0).UTC().Format(time.DateOnly))
+	f.wantRejection(q, f.at(40, 0), "a bucket of 1d")
+}

@@ -58,7 +58,7 @@ type queryPlan struct {
 	storedWindows []StoredWindow // one for each listed window
 
 	// selectedTime is the time that hours and exceptions leave, in all windows and somewhat beyond. It is
-	// not set without them.
+	// set only with them, or with parts of the week.
 	selectedTime spanset.Set
 
 	passes []*scanPass
@@ -418,6 +418,10 @@ const maxExaminedWindows = 10 * window.MaxPoints
 // planPasses sets the passes of a plan, and the span of its results.
 func (p *planner) planPasses(plan *queryPlan, maxSubwindows int) error {
 	q := &p.query
+	if q.ByWeekPart() {
+		return p.planWeekPass(plan)
+	}
+
 	windows, err := p.listWindows(plan)
 	if err != nil {
 		return err

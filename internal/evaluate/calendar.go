@@ -11,21 +11,34 @@ import (
 type Coverage struct {
 	query    *window.Query
 	selected spanset.Measure
+
+	secondsByWeekPart []int64 // nil unless the query is by weekday or hour
 }
 
-// NewCoverage returns the coverage of a validated query. If the query omits time, selected must have its
-// spans in all windows.
-func NewCoverage(q *window.Query, selected spanset.Set) Coverage {
-	return Coverage{query: q, selected: spanset.NewMeasure(selected)}
+// NewCoverage returns the coverage of a validated query whose results lie in a span. If the query omits time or has
+// parts of the week, selected must have its spans in all windows.
+func NewCoverage(q *window.Query, selected spanset.Set, span window.Span) Coverage {
+	c := Coverage{query: q, selected: spanset.NewMeasure(selected)}
+	if q.ByWeekPart() {
+		c.secondsByWeekPart = make([]int64, numWeekParts)
+		for s, part := range CutAtWeekParts(q, selected, span) {
+			c.secondsByWeekPart[part] += s.Seconds()
+		}
+	}
+	return c
 }
 
 // SetSeconds sets the CoveredSeconds of results.
 func (c Coverage) SetSeconds(results []window.Result) {
-	if !c.query.OmitsTime() {
-		return
-	}
-	for i := range results {
-		results[i].CoveredSeconds = c.selected.SecondsIn(results[i].Span)
+	switch {
+	case c.query.ByWeekPart():
+		for i := range results {
+			results[i].CoveredSeconds = c.secondsByWeekPart[results[i].WeekPart]
+		}
+	case c.query.OmitsTime():
+		for i := range results {
+			results[i].CoveredSeconds = c.selected.SecondsIn(results[i].Span)
+		}
 	}
 }
 

@@ -44,7 +44,8 @@ type Source interface {
 
 // Sink receives rows and the boundaries between them.
 type Sink interface {
-	// Add receives a row. node is an index into the nodes of the scan, or 0 for a row of all nodes.
+	// Add receives a row. node is an index into the nodes of the scan, or 0 for a row of all nodes. In a query
+	// by weekday or hour, it is the window.WeekPart instead.
 	Add(node int, r Row) error
 	// End follows the last row of a window or subwindow.
 	End(Boundary) error
@@ -57,6 +58,8 @@ type Boundary struct {
 	// Subwindows is the number of subwindows, up to the latest, that make up the window. If it is 0,
 	// the window has the rows since the previous boundary.
 	Subwindows int
+	// WeekPart is the only part whose window ends, in a query by weekday or hour.
+	WeekPart window.WeekPart
 }
 
 func (b Boundary) endsSubwindow() bool { return b == Boundary{} }
@@ -137,7 +140,7 @@ func (e *Evaluator) describeOrExport(r *window.Result, acc *sketch.Accumulator) 
 		return nil
 	}
 	r.Count = acc.Count()
-	return e.collectPartial(Partial{Labels: r.Labels, Node: r.Node, Span: r.Span, Count: r.Count, Nodes: r.Nodes}, acc)
+	return e.collectPartial(Partial{Labels: r.Labels, Node: r.Node, Span: r.Span, WeekPart: r.WeekPart, Count: r.Count, Nodes: r.Nodes}, acc)
 }
 
 func (e *Evaluator) describe(r *window.Result, acc *sketch.Accumulator) {

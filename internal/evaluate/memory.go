@@ -24,6 +24,8 @@ const (
 	sketchBytes = 170 // a decoded sketch without its bins
 	binBytes    = 18
 
+	nodeWordBytes = 48 // 64 consecutive nodes in one part of the week
+
 	voterBytes   = 100 // a node with a vote, without its sketch
 	partialBytes = 250 // a Partial without its sketch
 	rankedBytes  = 200 // a node in the ranking of outliers, without its sketch

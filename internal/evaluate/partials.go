@@ -20,6 +20,8 @@ type Partial struct {
 	Count  uint64
 	Nodes  int
 	Sketch []byte // in the standard encoding; nil if only counts are needed
+
+	WeekPart window.WeekPart
 }
 
 // ComparePartials returns the order of the partials of q: by labels, by node and by time. If q weights
@@ -31,7 +33,7 @@ func ComparePartials(q window.Query) func(a, b Partial) int {
 		if weighs {
 			return cmp.Or(CompareGroups(a.Labels, b.Labels), byTime, byNode)
 		}
-		return cmp.Or(CompareGroups(a.Labels, b.Labels), byNode, byTime)
+		return cmp.Or(CompareGroups(a.Labels, b.Labels), byNode, byTime, cmp.Compare(a.WeekPart, b.WeekPart))
 	}
 }
 

@@ -6,7 +6,7 @@ import (
 
 // OmitsSketches reports whether only the presence of values is needed, and q can do without its sketches.
 func (f Form) OmitsSketches(q window.Query) bool {
-	return f.PresenceOnly && !q.Weighs() && !q.Rolls()
+	return f.PresenceOnly && !q.Weighs() && !q.Rolls() && !q.ByWeekPart()
 }
 
 // Append adds a result without estimates, within the limits on results and memory. It needs Options.CountsOnly.

@@ -28,7 +28,7 @@ type windowResults struct {
 	firstResult int      // index among all results
 	missing     *window.Completeness
 
-	open []part // for each series, the rows since the last boundary
+	open []part // for each series or part of the week, the rows since the last boundary
 
 	// Windows without subwindows that have ended since the last drain.
 	ended     []part
@@ -51,12 +51,15 @@ func newWindowResults(e *Evaluator, labels []window.Label, nodes []string) *wind
 		r.nodes, r.maxRows = []string{window.AllNodes}, e.merger.batching.MergedRows
 	}
 	r.open = make([]part, len(r.nodes))
+	if e.query.ByWeekPart() {
+		r.open = make([]part, numWeekParts)
+	}
 	return r
 }
 
 // Add implements Sink.
 func (r *windowResults) Add(node int, row Row) error {
-	if !r.query.ByNode {
+	if len(r.open) == 1 {
 		node = 0
 	}
 	if n, err := r.merger.add(&r.open[node], row); err != nil || n < r.maxRows {
@@ -74,10 +77,12 @@ func (r *windowResults) End(b Boundary) error {
 	if err := r.slideWindows(); err != nil {
 		return err
 	}
-	for i := range r.open {
-		if r.open[i].hasValues() {
-			r.ended, r.endedKeys = append(r.ended, r.open[i]), append(r.endedKeys, resultKey{i, b})
-			r.open[i] = part{}
+
+	open := r.open[b.WeekPart:] // a query with parts of the week has one series
+	for i := range r.nodes {
+		if open[i].hasValues() {
+			r.ended, r.endedKeys = append(r.ended, open[i]), append(r.endedKeys, resultKey{i, b})
+			open[i] = part{}
 		}
 	}
 	return nil
@@ -216,6 +221,7 @@ func (r *windowResults) fillResult(result *window.Result, key resultKey, acc *sk
 		}
 	}
 	result.Labels, result.Node, result.Span, result.Nodes = r.labels, r.nodes[key.series], key.Window, key.Nodes
+	result.WeekPart = key.WeekPart
 	if r.query.ByNode {
 		result.Nodes = 1
 	}

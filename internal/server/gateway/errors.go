@@ -137,7 +137,7 @@ func earliestUsableTime(err error) string {
 	}
 
 	d, _ := api.FromError(e.wire) // nil if there is no detail
-	if d.GetReason() != window.ReasonNotAligned || d.GetField() != "hours" && d.GetField() != "except" {
+	if d.GetReason() != window.ReasonNotAligned || d.GetField() != "hours" && d.GetField() != "except" && d.GetField() != "by" {
 		return ""
 	}
 	return d.GetLimit()

@@ -89,8 +89,9 @@ func (s *session) startMerge(
 // findCoverage repeats the clusters' computation of the time that hours and exceptions leave.
 func (r *mergeRun) findCoverage() error {
 	q := &r.options.Query
-	selected, err := q.Spans(parts.SpanFromProto(r.plan().GetResultSpan()))
-	r.coverage = evaluate.NewCoverage(q, selected)
+	span := parts.SpanFromProto(r.plan().GetResultSpan())
+	selected, err := q.Spans(span)
+	r.coverage = evaluate.NewCoverage(q, selected, span)
 	return err
 }
 
@@ -112,7 +113,7 @@ func (r *mergeRun) RowError(row evaluate.Row, cause error) error {
 }
 
 func (r *mergeRun) partialOf(st *stream, row *dmtv1.Row) *partial {
-	return &partial{
+	p := &partial{
 		Partial: evaluate.Partial{
 			Labels: st.labelsOf(row, r.options.Query.GroupBy),
 			Node:   row.GetNode(),
@@ -123,6 +124,10 @@ func (r *mergeRun) partialOf(st *stream, row *dmtv1.Row) *partial {
 		},
 		cluster: st.name,
 	}
+	if r.options.Query.ByWeekPart() { // any other evaluation has no room for a part
+		p.WeekPart = window.WeekPart(row.GetWeekPart())
+	}
+	return p
 }
 
 func (p *partial) row() evaluate.Row {
@@ -248,7 +253,7 @@ func (r *mergeRun) mergeSeries(first *partial) error {
 		}
 		clusters := 0
 		inWindow := func(p *partial) bool {
-			return p.Span == sum.Span && inSeries(p)
+			return p.Span == sum.Span && p.WeekPart == next.WeekPart && inSeries(p)
 		}
 		err := r.partials.popWhile(inWindow, func(p *partial) error {
 			sum.Count += p.Count
@@ -258,7 +263,7 @@ func (r *mergeRun) mergeSeries(first *partial) error {
 			if r.options.CountsOnly {
 				return nil
 			}
-			return evaluation.Add(0, p.row())
+			return evaluation.Add(int(p.WeekPart), p.row())
 		})
 		if err != nil {
 			return err
@@ -275,7 +280,7 @@ func (r *mergeRun) mergeSeries(first *partial) error {
 			}
 			continue
 		}
-		boundary := evaluate.Boundary{Window: sum.Span, Nodes: sum.Nodes}
+		boundary := evaluate.Boundary{Window: sum.Span, WeekPart: next.WeekPart, Nodes: sum.Nodes}
 		if err := evaluation.End(boundary); err != nil {
 			return err
 		}

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -53,5 +54,12 @@ func TestMergeSeries_LimitsThePoints(t *testing.T) {
 		if in, ok := errors.AsType[*window.InputError](err); !ok || in.Field != "step" || in.Reason != window.ReasonTooMany {
 			t.Errorf("%d %s give %v, want too many in step", window.MaxPoints+1, name, err)
 		}
+	}
+}
+
+func TestPartialOf_IgnoresAPartThatWasNotRequested(t *testing.T) {
+	st := &stream{participant: &participant{cluster: new(cluster)}}
+	if p := new(mergeRun).partialOf(st, &dmtv1.Row{WeekPart: 1}); p.WeekPart != 0 {
+		t.Errorf("the partial has the part %v, want none", p.WeekPart)
 	}
 }

@@ -179,6 +179,10 @@ func (st *stream) checkCalendarApplied(q *dmtv1.QueryRequest, openErr error) err
 	field := api.CalendarField(q)
 	isTooOld := openErr == nil && field != "" && !st.head.GetAppliedCalendar() && st.head.GetUnknown() == ""
 	if e, ok := errors.AsType[*clusterError](openErr); ok && e.wire != nil {
+		if api.RejectsWeekParts(q, e.wire) {
+			text := st.member.address + " does not support results by hour or weekday: upgrade its members"
+			return &clusterError{name: st.name, state: api.ClusterOutdated, text: text}
+		}
 		if api.RejectsPeriod(q, e.wire) {
 			text := st.member.address + " does not support this kind of period: upgrade its members, or give the window's start and end"
 			return &clusterError{name: st.name, state: api.ClusterOutdated, text: text}

@@ -206,6 +206,8 @@ func partialToProto(p evaluate.Partial) *dmtv1.Row {
 		Count:  p.Count,
 		Nodes:  uint32(p.Nodes),
 		Sketch: p.Sketch,
+
+		WeekPart: uint32(p.WeekPart),
 	}
 }
 
