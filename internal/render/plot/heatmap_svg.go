@@ -174,7 +174,11 @@ func (h Heatmap) SVG(o SVGOptions) []byte {
 	d.drawHeatCells(cells, bounds, h.colourScaleMaxDensity(cells))
 	d.drawMarkedSpan()
 	d.drawTitleAndCaption()
-	d.drawHeatLegend(largestCount)
+	legend := formatCount(largestCount, "value") + " a cell"
+	if largestCount > 1 {
+		legend = "1 to " + legend
+	}
+	d.drawHeatLegend(5, legend)
 	d.drawHoverAreas(h.encodeRowsForScript(bounds), func(i int) (string, string) {
 		return "values " + groupThousands(strconv.FormatUint(h.series.Points[i].Count, 10)), encodeCellsForScript(cells[i])
 	})
@@ -225,11 +229,7 @@ func (d *svgBuilder) drawHeatCells(cells [][]heatCell, bounds []float64, saturat
 			fmt.Fprintf(&paths[level], "M%s %sh%sv%sH%sZ", x, text(y(to)), width, text(max(1, y(from)-y(to))), x)
 		}
 	}
-	d.WriteString("<style>@media (prefers-color-scheme:dark){")
-	for level := 1; level <= heatLevels; level++ {
-		d.printf(".dmt-heat%d{fill:%s}", level, heatColour(darkModeHeatColours, level))
-	}
-	d.WriteString("}</style>\n")
+	d.writeHeatStyle()
 	d.drawStretchedToWidth(func() {
 		for level := range paths {
 			if paths[level].Len() > 0 {
@@ -239,18 +239,22 @@ func (d *svgBuilder) drawHeatCells(cells [][]heatCell, bounds []float64, saturat
 	})
 }
 
-// drawHeatLegend draws the colour scale and the largest count of any cell.
-func (d *svgBuilder) drawHeatLegend(largestCount uint64) {
-	const width = 5
+// writeHeatStyle gives the cells their colours in dark mode.
+func (d *svgBuilder) writeHeatStyle() {
+	d.WriteString("<style>@media (prefers-color-scheme:dark){")
+	for level := 1; level <= heatLevels; level++ {
+		d.printf(".dmt-heat%d{fill:%s}", level, heatColour(darkModeHeatColours, level))
+	}
+	d.WriteString("}</style>\n")
+}
+
+// drawHeatLegend draws the colour scale, with a width in pixels for each level, and a text after it.
+func (d *svgBuilder) drawHeatLegend(width int, text string) {
 	d.drawInLegendCoordinates(func() {
 		for level := 1; level <= heatLevels; level++ {
 			d.printf(`<rect x="%d" y="32" width="%d" height="11" %s/>`+"\n", 12+width*(level-1), width, heatCellAttrs(level))
 		}
-		text := formatCount(largestCount, "value") + " a cell"
-		if largestCount > 1 {
-			text = "1 to " + text
-		}
-		d.drawText(12+width*heatLevels+8, 42, mutedTextAttrs, text)
+		d.drawText(float64(12+width*heatLevels+8), 42, mutedTextAttrs, text)
 	})
 }
 

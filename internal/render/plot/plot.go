@@ -1,7 +1,7 @@
 // Package plot draws query results as SVG and as text for a terminal. A Series shows the median
 // with its certified interval, the interquartile range (p25 to p75) and p99 over time. A Histogram
 // shows one distribution, and a Heatmap shows the distribution over time. Lines compare one quantile
-// or the rate among groups, and a Sparkline fits a table cell.
+// or the rate among groups, a Week shows a quantile by weekday and hour, and a Sparkline fits a table cell.
 //
 // A chart shows exactly the query result. No point is averaged, interpolated or omitted, and gaps
 // in the data are marked. The same input and options always produce the same bytes.
