@@ -107,6 +107,9 @@ type referenceCalendar struct {
 	zone   *time.Location
 	shifts []shift
 	except []window.Span
+
+	byWeekday, byHour bool
+	onlyPart          int // see partAt; 0 selects all
 }
 
 // shift begins on each of several consecutive days.
@@ -123,6 +126,10 @@ func (s shift) String() string {
 
 func (c referenceCalendar) selects(t int64) bool {
 	if slices.ContainsFunc(c.except, func(s window.Span) bool { return s.From <= t && t < s.To }) {
+		return false
+	}
+
+	if c.onlyPart != 0 && c.partAt(t) != c.onlyPart {
 		return false
 	}
 
@@ -236,8 +243,13 @@ func (m *calendarModel) check(q window.Query, c referenceCalendar) {
 
 	m.checkAnswer(q, c, a)
 	m.checkAnswer(q, c, merged)
-	m.checkReport(m.one, q, c)
-	m.checkReport(m.gateway, q, c)
+	if q.ByWeekPart() {
+		m.checkWeekParts(m.one, q, a)
+		m.checkWeekParts(m.gateway, q, merged)
+	} else {
+		m.checkReport(m.one, q, c)
+		m.checkReport(m.gateway, q, c)
+	}
 	if merged.Span != a.Span || merged.UTCUntil != a.UTCUntil || len(merged.Results) != len(a.Results) {
 		m.t.Errorf("the gateway has %d results in %v, and UTC days until %d; want %d, %v and %d",
 			len(merged.Results), merged.Span, merged.UTCUntil, len(a.Results), a.Span, a.UTCUntil)
@@ -248,7 +260,7 @@ func (m *calendarModel) check(q window.Query, c referenceCalendar) {
 func (m *calendarModel) checkRejection(q window.Query, c referenceCalendar, refused *client.RefusedError) {
 	m.outcomes["rejected"]++
 	earliest, err := window.ParseTime(refused.Limit, calendarNow)
-	if err != nil || refused.Reason != window.ReasonNotAligned || !q.OmitsTime() {
+	if err != nil || refused.Reason != window.ReasonNotAligned || !q.OmitsTime() && !q.ByWeekPart() {
 		m.t.Errorf("rejected with %+v", *refused)
 		return
 	}
@@ -257,7 +269,8 @@ func (m *calendarModel) checkRejection(q window.Query, c referenceCalendar, refu
 	isJustified := false
 	end := min(valid.Span.To, calendarNow.Unix()) + 86400
 	for t := max(valid.Span.From-q.Reach(), m.values[0].at) - 86400; t < end && !isJustified; t += 60 {
-		isJustified = c.selects(t) != c.selects(t-1) && m.maySplit(q, t)
+		isEnd := c.selects(t) != c.selects(t-1) || c.partAt(t) != c.partAt(t-1) && c.selects(t)
+		isJustified = isEnd && m.maySplit(q, t)
 	}
 	if !isJustified {
 		m.t.Errorf("rejected with %v, although no bucket is split", refused)
@@ -317,6 +330,11 @@ func (m *calendarModel) checkAnswer(q window.Query, c referenceCalendar, a windo
 	m.checkSpan(q, c, a)
 
 	for i, r := range a.Results {
+		if q.ByWeekPart() && numberOfPart(r.WeekPart) <= c.onlyPart {
+			t.Errorf("the part %q is out of order", r.WeekPart)
+		}
+		c.onlyPart = numberOfPart(r.WeekPart)
+
 		values := m.selectedValues(q, c, r.Node, r.Span)
 		if r.Count != uint64(len(values)) {
 			t.Errorf("%v has %d values, want %d", r.Span, r.Count, len(values))
@@ -329,7 +347,7 @@ func (m *calendarModel) checkAnswer(q window.Query, c referenceCalendar, a windo
 			}
 		}
 
-		if i < 3 && q.OmitsTime() && r.CoveredSeconds != c.selectedSeconds(r.Span) {
+		if i < 3 && (q.OmitsTime() || q.ByWeekPart()) && r.CoveredSeconds != c.selectedSeconds(r.Span) {
 			t.Errorf("%v covers %d s, want %d", r.Span, r.CoveredSeconds, c.selectedSeconds(r.Span))
 		}
 		if q.CalendarStep != 0 && !q.Rolls() {
@@ -421,5 +439,6 @@ func TestCalendar_AgreesWithRawValuesAndClocks(t *testing.T) {
 		if len(m.outcomes) < calendarOutcomes {
 			t.Errorf("the outcomes were only %v", m.outcomes)
 		}
+		m.checkRandomWeeks(testenv.Rounds(10, 40))
 	})
 }

@@ -140,6 +140,9 @@ func TestCalendar_GatewayNamesTheLatestUsableTime(t *testing.T) {
 		q := &dmtv1.QueryRequest{Metric: "lat", Period: "this-week", Hours: []string{"09:30-17:00"}}
 		_, err := gateway.tracker().Query(t.Context(), q)
 		wantReason(t, err, window.ReasonNotAligned, "from 2026-03-04T10:00:00Z on")
+
+		_, err = gateway.tracker().Query(t.Context(), &dmtv1.QueryRequest{Metric: "lat", Period: "this-week", By: "hour", Tz: "+05:30"})
+		wantReason(t, err, window.ReasonNotAligned, "from 2026-03-04T15:30:00+05:30 on")
 	})
 }
 
@@ -223,6 +226,7 @@ func serveWithoutCalendar(t *testing.T, address string) string {
 			} else if q != nil {
 				q.Period, q.Hours, q.Except = "", nil, nil
 				q.Step = strings.Replace(q.Step, "month", "no duration", 1)
+				q.By = strings.Replace(q.By, "hour", "no keyword", 1)
 			}
 		}
 

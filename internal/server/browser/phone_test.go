@@ -50,6 +50,7 @@ func TestPages_FitNarrowScreens(t *testing.T) {
 	f(360, "/changes", "#changes", texts)
 	f(360, "/metric"+metric+"&by=job", "#groups td", texts)
 	f(360, "/metric"+metric+"&node=other"+long, "p.bad", texts)
+	f(360, "/metric"+metric+"&week=on", "#week svg", texts+", #week text")
 	f(360, "/explain"+metric+"&last=1h", "h1", texts)
 
 	// On a tablet the table scrolls sideways, but its advice does not.

@@ -84,6 +84,7 @@ type metricView struct {
 	// before this time, the chart's days begin at midnight UTC, not at local midnight; may be empty
 	UTCUntil    string
 	PictureLink string
+	Week        weekView
 
 	Explain     *pageLink        // link that explains the marked span or else the window; nil if that has no start
 	Explanation *explanationView // set only on the page of that link
@@ -155,6 +156,10 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, e
 	} else {
 		v.Tail = pageLink{Text: "Hide p99", Link: metricLink(form, "p99", "")}
 		v.PictureLink = "./plot.svg?" + withParams(form, "p99", "").Encode()
+	}
+	v.Week.Link = metricLink(form, weekParam, "on")
+	if form.Get(weekParam) != "" {
+		v.Week = weekView{IsShown: true, Link: metricLink(form, weekParam, "")}
 	}
 	err := ui.fillMetricView(ctx, v, form, compare)
 	if v.Lines != nil {
@@ -309,6 +314,7 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 		return err
 	}
 	v.drawGraphs(g, lines, marked)
+	ui.fillWeek(ctx, v, form)
 
 	v.throttleAutoRefresh(time.Since(began))
 	return nil
