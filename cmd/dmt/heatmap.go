@@ -11,13 +11,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 type heatmapArgs struct {
 	histogramArgs
-	step string
+	step     string
+	quantile string // with --by
 }
 
 func newHeatmapCmd(s cli.Streams) *cobra.Command {
@@ -30,14 +32,24 @@ Darker cells have more values, on a square-root scale. Steps without data stay e
 --save FILE.svg or FILE.png writes an image with a colour scale instead.
 
 --bins, --edges and --closed work as in "dmt histogram". --step auto picks the smallest
-round step that fits the width. The exit code is 3 if the window has no data.`,
+round step that fits the width. The exit code is 3 if the window has no data.
+
+--by weekday,hour draws the week instead: 7 by 24 cells, coloured by one quantile. The
+hours are those of --tz, or else local. JSON and CSV are then as in "dmt query".`,
 		Example: `  dmt heatmap latency_us --last 1h
   dmt heatmap latency_us --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --step 1m --bins 10
   dmt heatmap latency_us --last 1d --scale log --save latency.svg
+  dmt heatmap latency_us --last 90d --by weekday,hour -q p99
   dmt heatmap latency_us --last 1h --step 10m -o csv`,
 		Args: cli.ExactArgs("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.request.Metric = args[0]
+			if a.request.By != "" {
+				return runWeekHeatmap(cmd, s, a)
+			}
+			if cmd.Flags().Changed("quantile") {
+				return cli.Usagef("--quantile needs --by weekday,hour")
+			}
 			if err := a.check(s, cmd); err != nil {
 				return err
 			}
@@ -46,6 +58,9 @@ round step that fits the width. The exit code is 3 if the window has no data.`,
 	}
 	a.addFlags(cmd)
 	cmd.Flags().StringVar(&a.step, "step", querycmd.AutoStep, "`duration` of each column, or auto")
+	cli.ChoiceVar(cmd, &a.request.By, "by", "draw a quantile for each hour of the week", "", "weekday,hour")
+	cmd.Flags().StringVarP(&a.quantile, "quantile", "q", "0.5", "with --by: the `quantile`, 0 to 1 or a form like p99")
+	cmd.Flags().Lookup("scale").Usage += ", or of the colours with --by"
 	return cmd
 }
 
@@ -107,4 +122,45 @@ func (a *heatmapArgs) querySteps(ctx context.Context, c *client.Client, q window
 	// all steps.
 	q.Closed = answer.Results[0].Closed
 	return a.Query(ctx, c, q)
+}
+
+func runWeekHeatmap(cmd *cobra.Command, s cli.Streams, a *heatmapArgs) error {
+	for _, name := range []string{"step", "bins", "edges", "closed"} {
+		if cmd.Flags().Changed(name) {
+			return cli.Usagef("--%s cannot be combined with --by, whose cells each show one quantile", name)
+		}
+	}
+	if err := a.checkOutput(s); err != nil {
+		return err
+	}
+
+	quantile, err := display.ParseQuantile(a.quantile)
+	if err != nil {
+		return cli.BadFlagf("quantile", "%v", err)
+	}
+	a.request.Quantiles = []float64{quantile}
+	a.request.Closed = nil
+	q, err := a.ReadQuery(&a.request, time.Now())
+	if err != nil {
+		return err
+	}
+
+	return a.WithClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+		answer, err := c.Query(ctx, q)
+		if err != nil && !errors.Is(err, client.ErrNoData) {
+			return err
+		}
+		if a.Data || err != nil {
+			return showAnswer(s, &a.Output, answer)
+		}
+
+		querycmd.PrintNotes(s.Err, &a.Output, answer)
+		querycmd.ExplainQuantiles(s.Err, &a.Output, answer)
+		week, err := plot.WeekOf(answer, quantile)
+		if err != nil {
+			return err
+		}
+		week.Title = a.Title(answer.Metric)
+		return a.Draw(s, week, a.DrawOptions(s, a.Location()), "")
+	})
 }

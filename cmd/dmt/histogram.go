@@ -51,6 +51,10 @@ func (a *histogramArgs) check(s cli.Streams, cmd *cobra.Command) error {
 	} else if cmd.Flags().Changed("bins") || cmd.Flags().Changed("scale") {
 		return cli.Usagef("--edges cannot be combined with --bins or --scale")
 	}
+	return a.checkOutput(s)
+}
+
+func (a *histogramArgs) checkOutput(s cli.Streams) error {
 	if a.Data = a.Format != "table"; a.Data && a.Save != "" {
 		return cli.Usagef("--save cannot be combined with -o %s", a.Format)
 	}

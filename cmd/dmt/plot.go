@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"os"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -85,9 +84,7 @@ func runPlot(ctx context.Context, s cli.Streams, a *plotArgs) error {
 			return err
 		}
 		series.Zone = q.Zone
-		// A --scale other than linear or log selects plot.Auto.
-		scale := map[string]plot.Scale{"linear": plot.Linear, "log": plot.Log}[a.Scale]
-		o := plot.TerminalOptions{Scale: scale, Zone: a.output.Location(), Colour: s.OutTerminal && os.Getenv("NO_COLOR") == ""}
+		o := a.DrawOptions(s, a.output.Location())
 		return a.Draw(s, series, o, fmt.Sprintf(": %s of %v", cli.Count(uint64(len(series.Points)), "point"), series.Step))
 	})
 }

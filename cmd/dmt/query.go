@@ -42,18 +42,20 @@ func newQueryCmd(s cli.Streams) *cobra.Command {
 true value. Above the last edge of a classic histogram the interval is open, and is
 shown as, for example, "above 10".
 
---sort and --top rank the results of --group-by or --by node. With --step, they rank
+--sort and --top rank the results of --group-by or --by. With --step, they rank
 them over the whole window, and show all steps of the first --top groups.
 
---period, --step week, --step month, --hours and --except follow the calendar of --tz, or
-else of the local zone. With one of them, all times without a zone are in that zone, and
-a note states the time that the result covers. --utc changes only how times are shown.
+--period, --step week, --step month, --hours, --except, --by hour and --by weekday follow
+the calendar of --tz, or else of the local zone. With one of them, all times without a
+zone are in that zone, and a note states the time that the result covers. --utc changes
+only how times are shown.
 
 docs/querying.md describes results, selectors such as 'name{*}', steps, counts and
 votes.`,
 		Example: `  dmt query latency_us --last 1h -q 0.5,0.9,0.99
   dmt query latency_us --node 'web-*' --by node --json
   dmt query latency_us --by node --sort p99 --top 3
+  dmt query latency_us --last 90d --by hour
   dmt query latency_us --from 2026-01-01 --step month -q p99
   dmt query latency_us --period 2026-11 --hours 'Mon-Fri 09:00-17:00'`,
 		SuggestFor: []string{"quantile", "percentile", "median", "top", "promql"},
@@ -65,6 +67,7 @@ votes.`,
 	}
 	a.OffersValue = true
 	a.addFlags(cmd)
+	querycmd.ByNodeOrWeekFlag(cmd, &a.request.By)
 	a.ranking.Flags(cmd)
 	a.PartialFlag(cmd, &a.Output)
 	cmd.Flags().StringVar(&a.backupFile, "file", "", "query this `backup` file instead of a cluster")
@@ -80,7 +83,6 @@ func (a *queryArgs) addFlags(cmd *cobra.Command) {
 	querycmd.AlignFlag(cmd, &a.request.Align, "outward", "strict")
 	f.StringSliceVarP(&a.quantiles, "quantile", "q", []string{"0.5"}, "`quantiles`: 0 to 1, or forms like p99 or 99%")
 	cli.AliasFlag(cmd, "quantiles", "quantile")
-	querycmd.ByFlag(cmd, &a.request.By, "one result")
 	f.StringSliceVar(&a.request.GroupBy, "group-by", nil, "return one result per combination of values of these `labels`")
 	f.StringVar(&a.request.Step, "step", "", "return one result per step of this `duration`, or per calendar week or month")
 	f.StringVar(&a.request.Range, "range", "", "with --step: compute each result over this `duration`, ending with the step")
@@ -145,22 +147,22 @@ func (a *queryArgs) queryAndShow(s cli.Streams, q window.Query, source querycmd.
 		return err
 	}
 
-	err = a.show(s, answer)
+	err = showAnswer(s, &a.Output, answer)
 	if note := a.ranking.Note(q, groups); note != "" {
 		cli.Notef(s.Err, "%s", note)
 	}
 	return err
 }
 
-// show prints a query result to stdout and its notes to stderr.
-func (a *queryArgs) show(s cli.Streams, answer window.Answer) error {
-	if err := a.Write(s.Out, querycmd.Table(&a.Output, answer), api.AnswerToProto(answer)); err != nil {
+// showAnswer prints a query result to stdout and its notes to stderr.
+func showAnswer(s cli.Streams, o *cli.Output, answer window.Answer) error {
+	if err := o.Write(s.Out, querycmd.Table(o, answer), api.AnswerToProto(answer)); err != nil {
 		return err
 	}
-	querycmd.PrintNotes(s.Err, &a.Output, answer)
+	querycmd.PrintNotes(s.Err, o, answer)
 	var coarse querycmd.CoarseNotes
 	coarse.Add(answer.Results)
-	coarse.Write(s.Err, &a.Output)
+	coarse.Write(s.Err, o)
 	if len(answer.Results) == 0 {
 		return querycmd.NoData(answer)
 	}

@@ -112,6 +112,7 @@ func (s readSizer) queries() []largeRead {
 		rpcRead("votes in a calendar", "Query", s.last(s.near(8760)*hourSeconds),
 			fields{"metric": "alert", "step": "1h", "range": fmt.Sprint(s.scaled(180), "d"), "hours": halfHours, "vote": "node"}),
 		rpcRead("long calendar", "Query", s.last(s.near(4100)*daySeconds), fields{"metric": "alert", "hours": halfHours}),
+		rpcRead("parts of the week", "Query", routes, s.last(s.near(4100)*daySeconds), fields{"by": "weekday,hour"}),
 		rpcRead("past label sets", "Query", s.last(s.near(60*daySeconds)+daySeconds), fields{"metric": `pods{shard!="0",pod!="",*}`, "step": "1d"}),
 	}
 }

@@ -43,6 +43,7 @@ docs/querying.md describes the machine-readable output.`,
 		},
 	}
 	a.addFlags(cmd)
+	querycmd.ByFlag(cmd, &a.request.By, "one result")
 	cli.DurationVar(cmd.Flags(), &a.interval, "every", api.WatchEveryDefault, "minimum interval between results, 100ms to 1h")
 	cmd.Flags().IntVar(&a.maxResults, "answers", 0, "exit after this many results; 0 runs until Ctrl-C")
 	return cmd

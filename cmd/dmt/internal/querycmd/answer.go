@@ -48,6 +48,10 @@ func NoData(answer window.Answer) error {
 // Table returns a table with one row for each quantile, count and statistic of each result.
 func Table(o *cli.Output, answer window.Answer) cli.Table {
 	t := cli.Table{Header: []string{"from", "to", "node", "nodes", "count", "min", "max", "q", "value", "lower", "upper", "bound"}}
+	if len(answer.Results) > 0 {
+		names, _ := weekColumns(answer.Results[0].WeekPart)
+		t.Header = slices.Insert(t.Header, 2, names...)
+	}
 	grouped := len(answer.Results) > 0 && len(answer.Results[0].Labels) > 0
 	if grouped {
 		t.Header = slices.Insert(t.Header, 2, "labels")
@@ -59,6 +63,8 @@ func Table(o *cli.Output, answer window.Answer) cli.Table {
 		least, greatest := o.Extremes(r.Min, r.Max, r.Extremes)
 		nodes := o.NodeCount(r.Nodes, r.NodesUpperBound)
 		head := []string{o.Time(r.Span.From), o.Time(r.Span.To), r.Node, nodes, strconv.FormatUint(r.Count, 10), least, greatest}
+		_, week := weekColumns(r.WeekPart)
+		head = slices.Insert(head, 2, week...)
 		if grouped {
 			head = slices.Insert(head, 2, display.Labels(r.Labels))
 		}
@@ -73,6 +79,17 @@ func Table(o *cli.Output, answer window.Answer) cli.Table {
 		addCountAndStatRows(&t, o, r, head)
 	}
 	return t
+}
+
+// weekColumns returns the names and the cells of the columns for a part of the week.
+func weekColumns(p window.WeekPart) (names, cells []string) {
+	if day, ok := p.Weekday(); ok {
+		names, cells = append(names, "weekday"), append(cells, day.String()[:3])
+	}
+	if hour, ok := p.Hour(); ok {
+		names, cells = append(names, "hour"), append(cells, strconv.Itoa(hour))
+	}
+	return names, cells
 }
 
 // OpenBound is the text in the "bound" column for an interval with an open end.

@@ -210,6 +210,13 @@ type Drawing interface {
 	SVG(o plot.SVGOptions) []byte
 }
 
+// DrawOptions returns the options of Draw for a plot of quantiles.
+func (p *Picture) DrawOptions(s cli.Streams, zone *time.Location) plot.TerminalOptions {
+	// A --scale other than linear or log selects plot.Auto.
+	scale := map[string]plot.Scale{"linear": plot.Linear, "log": plot.Log}[p.Scale]
+	return plot.TerminalOptions{Scale: scale, Zone: zone, Colour: s.OutTerminal && os.Getenv("NO_COLOR") == ""}
+}
+
 // Draw renders the plot to stdout or to the --save file. The options o supply the scale, the time
 // zone and the colour. After writing a file, Draw prints its name to stderr, followed by
 // noteSuffix.

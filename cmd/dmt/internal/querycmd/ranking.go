@@ -45,7 +45,7 @@ func (r *Ranking) Apply(q *window.Query) error {
 	switch {
 	case r.cmd.Flags().Changed("top") && r.top < 1:
 		return cli.Usagef("--top: %d is less than 1", r.top)
-	case !q.ByNode && len(q.GroupBy) == 0:
+	case !q.ByNode && !q.ByWeekPart() && len(q.GroupBy) == 0:
 		return cli.Usagef("--sort and --top rank groups: add --group-by LABEL or --by node")
 	case q.HasSteps() && r.top == 0:
 		return cli.Usagef("--sort with --step needs --top")
@@ -192,7 +192,7 @@ func (r *Ranking) Note(q window.Query, groups int) string {
 	}
 
 	noun := "group"
-	if len(q.GroupBy) == 0 {
+	if q.ByNode && len(q.GroupBy) == 0 {
 		noun = "node"
 	}
 	return fmt.Sprintf("showing the top %d of %s; %d left out", r.top, cli.Count(uint64(groups), noun), groups-r.top)

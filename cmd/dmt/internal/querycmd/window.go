@@ -1,7 +1,10 @@
 package querycmd
 
 import (
+	"fmt"
+
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -60,4 +63,21 @@ func OffsetFlags(cmd *cobra.Command, exclude *[]string, offset *string) {
 // node".
 func ByFlag(cmd *cobra.Command, by *string, output string) {
 	cli.ChoiceVar(cmd, by, "by", output+" per node", "", "node")
+}
+
+// ByNodeOrWeekFlag declares the --by of "dmt query".
+func ByNodeOrWeekFlag(cmd *cobra.Command, by *string) {
+	cli.ChoiceVar(cmd, by, "by", "one result per node, or per part of the week", "", "node", "hour", "weekday", "weekday,hour")
+	flag := cmd.Flags().Lookup("by")
+	flag.Value = singleChoice{flag.Value}
+}
+
+// singleChoice rejects a second choice, so that --by weekday --by hour does not silently drop the days.
+type singleChoice struct{ pflag.Value }
+
+func (c singleChoice) Set(choice string) error {
+	if earlier := c.String(); earlier != "" && choice != "" && choice != earlier {
+		return fmt.Errorf("%q is given too; choose one of %s", earlier, c.Type())
+	}
+	return c.Value.Set(choice)
 }

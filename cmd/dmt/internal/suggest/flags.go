@@ -51,7 +51,7 @@ func (l *commandLine) correctFlags() {
 		}
 
 		switch {
-		case !f.hasValue || !l.isReadOnly():
+		case !f.hasValue || !l.isReadOnly() || groupsByTime(f):
 			l.flags = append(l.flags, f)
 		case f.name == "by" || f.name == "group-by":
 			l.addGroups(f)
@@ -123,6 +123,12 @@ var timeGroup = lazy.Regexp(`(?i)(^|,)(hour|weekday)s?(,|$)`)
 
 // groupsByTime reports whether f is a flag such as --by hour, which probably names no label.
 func groupsByTime(f flagArg) bool { return f.name == "by" && timeGroup().MatchString(f.value) }
+
+// rejectsTimeGroup reports whether f groups by time, but is none of the command's choices.
+func (l *commandLine) rejectsTimeGroup(f flagArg) bool {
+	by := l.cmd.Flags().Lookup("by")
+	return groupsByTime(f) && (by == nil || !slices.Contains(strings.Split(by.Value.Type(), "|"), f.value))
+}
 
 // addGroups divides the value of --by or --group-by between these two flags. In --group-by, "node" and
 // "instance" may be labels.

@@ -21,6 +21,7 @@ type commandLine struct {
 	omitted     []string // the parts of the user's request that are left out
 
 	isSourceGuessed bool // a flag that chooses the cluster or the credentials was misspelt
+	isByTime        bool // the user has given a flag such as --by hour
 }
 
 // flagArg is one occurrence of a flag.
@@ -61,6 +62,7 @@ func parseLine(cmd *cobra.Command, words []string) *commandLine {
 	if i := slices.Index(l.args, cmd.Name()); i >= 0 {
 		l.args = slices.Delete(l.args, i, i+1)
 	}
+	l.isByTime = slices.ContainsFunc(l.flags, groupsByTime)
 	return l
 }
 
@@ -84,6 +86,10 @@ func (l *commandLine) parseFlag(word string) (arg flagArg, flag *pflag.Flag) {
 
 // accepts reports whether the command has a flag of this name, and not only an alias.
 func (l *commandLine) accepts(name string) bool {
+	if l.cmd.Name() == "heatmap" && !l.isByTime && (name == "by" || name == "quantile") { // these serve only its week
+		return false
+	}
+
 	flag := l.cmd.Flags().Lookup(name)
 	return flag != nil && flag.Name == name
 }

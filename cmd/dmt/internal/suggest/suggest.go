@@ -38,9 +38,9 @@ func Report(ctx context.Context, w io.Writer, cmd *cobra.Command, words []string
 	case cli.KindOf(cmd) == cli.Runs:
 	case l.takesSelector() && isHinted:
 		l.applyHints(hinted)
-	case l.accepts("last") && isUsage && slices.ContainsFunc(l.flags, groupsByTime):
-		l.reason = `in "dmt query", --hours 09:00-10:00 or --hours Mon selects times of the week, ` +
-			`--step 1h gives a result for each hour, and --group-by takes a label`
+	case l.accepts("last") && isUsage && slices.ContainsFunc(l.flags, l.rejectsTimeGroup):
+		l.reason = `"dmt query" takes --by hour, --by weekday or --by weekday,hour, and "dmt heatmap" the last; ` +
+			`--hours 09:00-10:00 or --hours Mon selects times of the week, and --group-by takes a label`
 	case l.takesSelector() && isUsage:
 		l.correctUsage(ctx)
 	case takesPatterns().MatchString(cmd.Use) && l.accepts("last") && isUsage:
