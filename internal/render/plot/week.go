@@ -65,7 +65,7 @@ func WeekOf(a window.Answer, quantile float64) (*Week, error) {
 		e, hasQuantile := r.Quantile(quantile)
 		c := &w.cells[(day+6)%7][hour]
 		if !hasDay || !hasHour || !hasQuantile || c.count > 0 {
-			return nil, fmt.Errorf("plot %s: want one result with the quantile %v per weekday and hour", escapeUnprintable(string(a.Metric)), quantile)
+			return nil, fmt.Errorf("plot %s: want one result with the quantile %v per weekday and hour", display.EscapeUnprintable(string(a.Metric)), quantile)
 		}
 
 		*c = weekCell{e, r.WeekPart, r.Count}
@@ -114,7 +114,7 @@ func (w *Week) caption(zone *time.Location) []string {
 	a := &w.answer
 	format := func(t int64) string { return time.Unix(t, 0).In(zone).Format("2006-01-02 15:04 -0700") }
 	return []string{
-		"hours in " + escapeUnprintable(a.Zone) + ", " + formatCount(a.Count(), "value"),
+		"hours in " + display.EscapeUnprintable(a.Zone) + ", " + formatCount(a.Count(), "value"),
 		format(a.Span.From) + " to " + format(a.Span.To),
 	}
 }
@@ -134,7 +134,7 @@ func (w *Week) Terminal(o TerminalOptions) string {
 	levelOf, legend := w.colourScale(o.Scale, len(weekBars))
 
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s  %s %s  · no values\n", escapeUnprintable(string(w.Title)), string(weekBars), legend)
+	fmt.Fprintf(&b, "%s  %s %s  · no values\n", display.EscapeUnprintable(string(w.Title)), string(weekBars), legend)
 	for row := range w.cells {
 		line := weekdayLabel(row) + " "
 		for _, c := range w.cells[row] {
