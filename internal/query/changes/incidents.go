@@ -28,7 +28,7 @@ func (s Shift) beginsWith(other Shift) bool {
 	return max(distance, -distance) <= 2*min(s.stepSeconds, other.stepSeconds)
 }
 
-// Escalates reports whether s is a sudden outage on top of an earlier rise of the same statistic and series.
+// Escalates reports whether s is a sudden surge on top of an earlier rise of the same statistic and series.
 func (s Shift) Escalates(rise Shift) bool {
 	from := s.segment.from
 	if s.track != rise.track || !s.IsSevere() || from < rise.segment.from+minBefore || from >= rise.segment.to {
@@ -44,7 +44,7 @@ func (s Shift) undoes(rise Shift) bool {
 }
 
 // Beyond returns the part of a fall that goes below the level before a rise, if that has raised its base. Otherwise the
-// end of an outage could look like a collapse. Other shifts are returned as they are.
+// end of a surge could look like a collapse. Other shifts are returned as they are.
 func (s Shift) Beyond(rise Shift) Shift {
 	if s.Kind != LastingFall || rise.Kind == LastingFall || !s.Before.Overlaps(rise.After) {
 		return s

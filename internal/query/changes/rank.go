@@ -14,7 +14,7 @@ const (
 	halfDelay = 100 * time.Millisecond
 
 	// minUrgentDelay is the added time from which a lasting rise or a collapse precedes all other changes. With a
-	// shorter one, a large factor of a tiny duration could push an outage off the first page.
+	// shorter one, a large factor of a tiny duration could push a surge off the first page.
 	minUrgentDelay = time.Millisecond
 
 	// These stand for the added time of values that are not known to be durations. Those without a unit may be, so they

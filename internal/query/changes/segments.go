@@ -35,7 +35,7 @@ const (
 type segment struct {
 	base, from, to int
 	similarFrom    int // since this step, the level has been about that of the base
-	easedFrom      int // since this step, it has been below that of an outage
+	easedFrom      int // since this step, it has been below that of a surge
 	kind           Kind
 	size           float64 // the positive change of the level, in the direction of the kind
 }

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// LongStep is the shortest step that can hide an outage: a rise of minEnded steps of a minute.
+	// LongStep is the shortest step that can hide a surge: a rise of minEnded steps of a minute.
 	LongStep = minEnded * window.Minute
 
 	// A spike is spikeContrast times as high as a typical step is high or low, which is two standard deviations of
@@ -18,11 +18,11 @@ const (
 	spikeContrast = 3
 
 	// A step that is maxSpikeThreshold times as high as its neighbours needs no such contrast. A lower value costs reads
-	// of noisy series, and a higher one misses outages.
+	// of noisy series, and a higher one misses surges.
 	maxSpikeThreshold = 8
 
 	// A spike that exceeds the usual one by the factor minExcess is unusual, however large the usual one is. With a
-	// higher one, a slow nightly job would hide an outage, and with a lower one, its slower runs would be listed.
+	// higher one, a slow nightly job would hide a surge, and with a lower one, its slower runs would be listed.
 	minExcess = 1.75
 
 	// spikeNeighbours is the number of steps on each side with which a step is compared.
@@ -30,7 +30,7 @@ const (
 )
 
 // FindSpikes returns the runs of long steps in the window that stand out from their neighbours, the clearest first.
-// Each may hold an outage that is too short for Detect. A spike has no Before if it starts with one of the first steps.
+// Each may hold a surge that is too short for Detect. A spike has no Before if it starts with one of the first steps.
 func (search Search) FindSpikes(steps []Step) []Shift {
 	var spikes []Shift
 	for _, statistic := range statistics {
@@ -90,7 +90,7 @@ func (t *track) spikeHeights() []float64 {
 // findHighSteps returns the runs of long steps in the window that are high enough to be spikes. The size of a run is its
 // largest height.
 func (t *track) findHighSteps(heights []float64) (runs []segment) {
-	// A daily cycle makes every step high or low, which must not rule out an outage.
+	// A daily cycle makes every step high or low, which must not rule out a surge.
 	least := min(spikeContrast*median(lists.Map(heights, math.Abs)), math.Log(maxSpikeThreshold))
 	least = max(least, math.Log(minFactor))
 

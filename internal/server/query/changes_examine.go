@@ -65,7 +65,7 @@ func (e examiner) judge(ctx context.Context, s stepSeries) (rows []changeRow, is
 		e.bridgePause(&s)
 
 		shifts := e.keepFocused(search.Detect(s.steps))
-		if rows, err = e.confirmShifts(ctx, s, e.isolateOutages(s, shifts)); err != nil {
+		if rows, err = e.confirmShifts(ctx, s, e.isolateSurges(s, shifts)); err != nil {
 			return nil, false, err
 		}
 		spikes = search.FindSpikes(s.steps)
@@ -77,11 +77,11 @@ func (e examiner) judge(ctx context.Context, s stepSeries) (rows []changeRow, is
 		spikes = append(spikes, changes.Shift{After: lifetime.Intersect(e.searched)})
 	}
 
-	outages, err := e.findOutages(ctx, s, rows, e.keepFocused(spikes))
+	surges, err := e.findSurges(ctx, s, rows, e.keepFocused(spikes))
 	if err != nil {
 		return nil, false, err
 	}
-	if rows, err = e.mergeOutages(ctx, s, rows, outages); err != nil {
+	if rows, err = e.mergeSurges(ctx, s, rows, surges); err != nil {
 		return nil, false, err
 	}
 
@@ -107,7 +107,7 @@ func (e examiner) addHistory(ctx context.Context, s *stepSeries) error {
 	return err
 }
 
-// confirmShifts returns the first shift of each kind that the merged values confirm, and further outages. It leaves out
+// confirmShifts returns the first shift of each kind that the merged values confirm, and further surges. It leaves out
 // those that are part of an earlier one.
 func (e examiner) confirmShifts(ctx context.Context, s stepSeries, shifts []changes.Shift) (rows []changeRow, _ error) {
 	for _, detected := range shifts {
@@ -117,15 +117,15 @@ func (e examiner) confirmShifts(ctx context.Context, s stepSeries, shifts []chan
 
 		shift := detected
 		hasKind := false
-		isFurtherOutage := shift.Kind == changes.EndedRise && shift.IsSevere()
+		isFurtherSurge := shift.Kind == changes.EndedRise && shift.IsSevere()
 		for _, row := range rows {
 			hasKind = hasKind || !row.isHidden && row.shift.Kind == shift.Kind
-			isFurtherOutage = isFurtherOutage || shift.Escalates(row.shift)
+			isFurtherSurge = isFurtherSurge || shift.Escalates(row.shift)
 			if part := detected.Beyond(row.shift); part.Score < shift.Score {
 				shift = part
 			}
 		}
-		if hasKind && !isFurtherOutage {
+		if hasKind && !isFurtherSurge {
 			rows = append(rows, changeRow{shift: shift, isHidden: true})
 			continue
 		}

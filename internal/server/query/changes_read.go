@@ -111,7 +111,7 @@ func (e examiner) readSteps(ctx context.Context, selector window.Selector, group
 	q := windowsQuery(selector, windows...)
 	q.Query.GroupBy = groupBy
 
-	// The mean shows an outage within a long step whatever the usual tail is, and there it adds little to the cost.
+	// The mean shows a surge within a long step whatever the usual tail is, and there it adds little to the cost.
 	numbers := evaluate.Numbers{SumIfWide: e.step < changes.LongStep}
 	hasFineBins := !numbers.SumIfWide
 	numbers.OnResult = func(r []sketch.Resolution) { hasFineBins = hasFineBins && len(r) == 0 }

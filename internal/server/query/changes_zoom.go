@@ -13,19 +13,19 @@ import (
 
 const (
 	// maxSpikes limits the spikes of a series that are searched in shorter steps. Each costs as much as a name, and
-	// with fewer, the bursts of a month could crowd out its outage.
+	// with fewer, the bursts of a month could crowd out its surge.
 	maxSpikes = 8
 
-	// maxBlurredSteps is the longest rise that may only be the blur of shorter outages. A longer one would gain
+	// maxBlurredSteps is the longest rise that may only be the blur of shorter surges. A longer one would gain
 	// little from the shorter steps.
 	maxBlurredSteps = 8
 )
 
-func (r changeRow) isOutage() bool { return r.shift.IsSevere() }
+func (r changeRow) isSurge() bool { return r.shift.IsSevere() }
 
-// findOutages returns the outages that shorter steps show within the short rises and the first spikes of a series. The
-// remainder of an outage has a row too if it lasts.
-func (e examiner) findOutages(ctx context.Context, s stepSeries, coarse []changeRow, spikes []changes.Shift) (outages []changeRow, _ error) {
+// findSurges returns the surges that shorter steps show within the short rises and the first spikes of a series. The
+// remainder of a surge has a row too if it lasts.
+func (e examiner) findSurges(ctx context.Context, s stepSeries, coarse []changeRow, spikes []changes.Shift) (surges []changeRow, _ error) {
 	if e.step < changes.LongStep && len(spikes) == 0 {
 		return nil, nil
 	}
@@ -50,28 +50,28 @@ func (e examiner) findOutages(ctx context.Context, s stepSeries, coarse []change
 			examined = append(examined, shift.After)
 			found, err = closer.judgeAgain(ctx, s)
 		} else if !shift.Before.Empty() && !isIncluded(coarse, shift) { // no shorter steps are kept
-			found, err = e.confirmShifts(ctx, s, e.isolateOutages(s, []changes.Shift{shift}))
+			found, err = e.confirmShifts(ctx, s, e.isolateSurges(s, []changes.Shift{shift}))
 		}
 		if err != nil {
 			return nil, err
 		}
-		if !slices.ContainsFunc(found, changeRow.isOutage) {
+		if !slices.ContainsFunc(found, changeRow.isSurge) {
 			continue
 		}
 
 		for _, row := range found {
-			if (row.isOutage() || row.shift.Kind == changes.LastingRise) && !isIncluded(outages, row.shift) {
-				outages = append(outages, row)
+			if (row.isSurge() || row.shift.Kind == changes.LastingRise) && !isIncluded(surges, row.shift) {
+				surges = append(surges, row)
 			}
 		}
 	}
-	return outages, nil
+	return surges, nil
 }
 
-// mergeOutages returns the rows of a series in long steps together with its outages, so that none repeats another.
-func (e examiner) mergeOutages(ctx context.Context, s stepSeries, coarse, outages []changeRow) ([]changeRow, error) {
-	all := lists.Map(slices.Concat(outages, s.groupRows), func(r changeRow) changes.Shift { return r.shift })
-	own := all[:len(outages)]
+// mergeSurges returns the rows of a series in long steps together with its surges, so that none repeats another.
+func (e examiner) mergeSurges(ctx context.Context, s stepSeries, coarse, surges []changeRow) ([]changeRow, error) {
+	all := lists.Map(slices.Concat(surges, s.groupRows), func(r changeRow) changes.Shift { return r.shift })
+	own := all[:len(surges)]
 
 	var kept []changeRow
 	for _, row := range coarse {
@@ -80,7 +80,7 @@ func (e examiner) mergeOutages(ctx context.Context, s stepSeries, coarse, outage
 			causes = own
 		}
 
-		// A row that is gone without the time of the outages is only their blur.
+		// A row that is gone without the time of the surges is only their blur.
 		base, changed := row.shift.SpansWithout(causes)
 		if changed.Empty() {
 			continue
@@ -98,10 +98,10 @@ func (e examiner) mergeOutages(ctx context.Context, s stepSeries, coarse, outage
 		}
 
 		// Shorter steps see only a part of a long rise.
-		outages = slices.DeleteFunc(outages, func(o changeRow) bool { return row.shift.Includes(o.shift) && !o.shift.StandsOutFrom(row.shift) })
+		surges = slices.DeleteFunc(surges, func(o changeRow) bool { return row.shift.Includes(o.shift) && !o.shift.StandsOutFrom(row.shift) })
 		kept = append(kept, row)
 	}
-	return append(outages, kept...), nil
+	return append(surges, kept...), nil
 }
 
 // zoomTo returns an examiner for some steps and their neighbours. Its steps are at least a minute, as in the default window,
@@ -153,33 +153,33 @@ func (e examiner) keepFocused(shifts []changes.Shift) []changes.Shift {
 	})
 }
 
-// isolateOutages replaces the rises in a part of the window by their outages. These come first, so that a milder view of
-// one does not take its row. The other rises follow, with those that outlast their outage until the end of the window.
-func (e examiner) isolateOutages(s stepSeries, rises []changes.Shift) []changes.Shift {
+// isolateSurges replaces the rises in a part of the window by their surges. These come first, so that a milder view of
+// one does not take its row. The other rises follow, with those that outlast their surge until the end of the window.
+func (e examiner) isolateSurges(s stepSeries, rises []changes.Shift) []changes.Shift {
 	if e.focus.Empty() {
 		return rises
 	}
 
-	var outages, others []changes.Shift
+	var surges, others []changes.Shift
 	for _, rise := range rises {
-		outage, hasOutage := changes.Search{Span: e.searched}.OutageIn(rise)
+		surge, hasSurge := changes.Search{Span: e.searched}.SurgeIn(rise)
 
 		// The end of the part is not the present. A mild rise that goes on is left to the longer steps.
 		if e.searched.To < e.end {
 			rise.Kind = changes.EndedRise
-			if outage.Kind == changes.LastingRise {
-				outage = outage.ContinueIn(s.longerSteps, e.end)
+			if surge.Kind == changes.LastingRise {
+				surge = surge.ContinueIn(s.longerSteps, e.end)
 			}
 		}
 
-		if hasOutage {
-			outages = append(outages, outage)
+		if hasSurge {
+			surges = append(surges, surge)
 		}
-		if !hasOutage || rise.Kind == changes.LastingRise && outage.Kind == changes.EndedRise {
+		if !hasSurge || rise.Kind == changes.LastingRise && surge.Kind == changes.EndedRise {
 			others = append(others, rise)
 		}
 	}
 
-	slices.SortStableFunc(outages, changes.Compare)
-	return append(outages, others...)
+	slices.SortStableFunc(surges, changes.Compare)
+	return append(surges, others...)
 }

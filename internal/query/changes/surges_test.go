@@ -7,7 +7,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-func TestOutageIn_LeavesOutAMildRemainder(t *testing.T) {
+func TestSurgeIn_LeavesOutAMildRemainder(t *testing.T) {
 	// The rise has one factor from minute 20 on, and another one after some minutes.
 	f := func(first float64, minutes int, remainder float64, want window.Span) {
 		t.Helper()
@@ -15,9 +15,9 @@ func TestOutageIn_LeavesOutAMildRemainder(t *testing.T) {
 			return during(m, 20, 20+minutes, first) * during(m, 20+minutes, 60, remainder)
 		})
 
-		got, ok := hour.OutageIn(rise)
+		got, ok := hour.SurgeIn(rise)
 		if ok == want.Empty() || ok && (got.After != want || (got.Kind == LastingRise) != (want == rise.After)) {
-			t.Errorf("%v for %d minutes, then %v: OutageIn = %+v, %v; want %v", first, minutes, remainder, got, ok, want)
+			t.Errorf("%v for %d minutes, then %v: SurgeIn = %+v, %v; want %v", first, minutes, remainder, got, ok, want)
 		}
 	}
 	f(50, 5, 2, minuteSpan(20, 25))

@@ -7,16 +7,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// minSevere is the least factor of an outage. With a lower one, a long window would list every burst that the short
+// minSevere is the least factor of a surge. With a lower one, a long window would list every burst that the short
 // windows within it have.
 const minSevere = 4
 
-// IsSevere reports whether a shift is a rise that is large enough to be called an outage.
+// IsSevere reports whether a shift is a rise that is large enough to be called a surge.
 func (s Shift) IsSevere() bool { return s.Kind != LastingFall && s.size >= math.Log(minSevere) }
 
-// OutageIn returns the outage with which a rise begins, if there is one. It leaves out a milder remainder, such as the
+// SurgeIn returns the surge with which a rise begins, if there is one. It leaves out a milder remainder, such as the
 // time in which a queue drains, because the average of both can be small.
-func (search Search) OutageIn(rise Shift) (Shift, bool) {
+func (search Search) SurgeIn(rise Shift) (Shift, bool) {
 	t, s := rise.track, rise.segment
 	if s.easedFrom == s.to || s.easedFrom-s.from < minEnded {
 		return rise, rise.IsSevere()
@@ -26,12 +26,12 @@ func (search Search) OutageIn(rise Shift) (Shift, bool) {
 	s.to = s.easedFrom
 	s.size = t.mean(s.from, s.to) - t.mean(s.base, s.from)
 
-	outage := t.shiftOf(s, t.score(s), search.Span)
-	outage.Score = max(outage.Score, rise.Score)
-	return outage, outage.IsSevere()
+	surge := t.shiftOf(s, t.score(s), search.Span)
+	surge.Score = max(surge.Score, rise.Score)
+	return surge, surge.IsSevere()
 }
 
-// ContinueIn extends an outage that lasts until the end of its steps over longer ones, which must not be empty. It has
+// ContinueIn extends a surge that lasts until the end of its steps over longer ones, which must not be empty. It has
 // ended unless it comes within a step of end.
 func (s Shift) ContinueIn(longer []Step, end int64) Shift {
 	s.Kind = EndedRise
@@ -67,18 +67,18 @@ func (s Shift) ContinueIn(longer []Step, end int64) Shift {
 	return s
 }
 
-// SpansWithout returns the spans in which s must still show if it is more than some outages that shorter steps have found.
+// SpansWithout returns the spans in which s must still show if it is more than some surges that shorter steps have found.
 // For a rise, after is the longest part of its time without them, or the last part if it lasts; it may be empty. For a
-// fall, before precedes the outages that have raised its base.
-func (s Shift) SpansWithout(outages []Shift) (before, after window.Span) {
+// fall, before precedes the surges that have raised its base.
+func (s Shift) SpansWithout(surges []Shift) (before, after window.Span) {
 	before = s.Before
 	rest := spanset.Set{s.After}
 
-	for _, o := range outages {
+	for _, o := range surges {
 		switch {
 		case o.Kind == LastingFall || o.stepSeconds >= s.stepSeconds:
 		case s.Kind != LastingFall:
-			// The step on each side of an outage may have some of its values.
+			// The step on each side of a surge may have some of its values.
 			rest = spanset.Subtract(rest, spanset.Set{{From: o.After.From - o.stepSeconds, To: o.After.To + o.stepSeconds}})
 		case o.After.Overlaps(s.Before) && o.Before.To < before.To:
 			before = o.Before
