@@ -66,8 +66,8 @@ func TestFollower_LeavesDecisionsToTheLeader(t *testing.T) {
 		f("checkAlreadyRemoved", func(n *Node) error {
 			return n.checkAlreadyRemoved(t.Context(), "unknown")
 		})
-		f("resolveDeletion", func(n *Node) error {
-			_, _, err := n.resolveDeletion(t.Context(), Delete{Metric: "m", Nodes: []string{"worker[1]"}, NodeSyntax: window.AutoNodes})
+		f("beginRemoval", func(n *Node) error {
+			_, _, err := n.beginRemoval(t.Context(), Delete{Metric: "m", Nodes: []string{"worker[1]"}, NodeSyntax: window.AutoNodes})
 			return err
 		})
 	})
