@@ -7,8 +7,8 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
-	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/internal/query/usage"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -23,9 +23,18 @@ func (db *DB) Metrics(ctx context.Context) ([]MetricInfo, uint64, error) {
 // MetricsOf returns the metrics that match a selector and have an unexpired row, sorted by name,
 // and the applied index of the list. The list is empty if nothing matches.
 func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo, uint64, error) {
-	f := Filter{Names: []string{sel.Name()}}
-	if !isOpen(sel) {
-		return db.listMetrics(ctx, f, &sel)
+	return db.SelectMetrics(ctx, &sel, Filter{})
+}
+
+// SelectMetrics is MetricsOf for this module's server, or Metrics if sel is nil. f may have only Awaits and Grid.
+func (db *DB) SelectMetrics(ctx context.Context, sel *window.Selector, f Filter) ([]MetricInfo, uint64, error) {
+	if sel == nil {
+		return db.listMetrics(ctx, f, nil)
+	}
+
+	f.Names = []string{sel.Name()}
+	if !isOpen(*sel) {
+		return db.listMetrics(ctx, f, sel)
 	}
 
 	for _, c := range sel.Conditions() {
@@ -57,16 +66,16 @@ func (db *DB) listMetrics(ctx context.Context, f Filter, closed *window.Selector
 // number. It also returns the total number of metrics per name. It reads only the counters of the
 // returned metrics, so it is fast enough for search-as-you-type with 100,000 metrics.
 func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, all map[string]int, err error) {
-	return db.firstMetrics(ctx, most, nil)
+	return db.firstMetrics(ctx, most, Filter{})
 }
 
-// SearchMetrics is FirstMetrics with Filter.Awaits, for this module's server. A limit of 0 lists all metrics.
-func (db *DB) SearchMetrics(ctx context.Context, limit int, awaits removalwait.Func) ([]MetricInfo, map[string]int, error) {
+// SearchMetrics is FirstMetrics for this module's server. A limit of 0 lists all metrics. f is as in SelectMetrics.
+func (db *DB) SearchMetrics(ctx context.Context, limit int, f Filter) ([]MetricInfo, map[string]int, error) {
 	if limit > 0 {
-		return db.firstMetrics(ctx, limit, awaits)
+		return db.firstMetrics(ctx, limit, f)
 	}
 
-	list, _, err := db.listMetrics(ctx, Filter{Awaits: awaits}, nil)
+	list, _, err := db.listMetrics(ctx, f, nil)
 	counts := make(map[string]int)
 	for _, m := range list {
 		counts[m.Metric.Name()]++
@@ -74,9 +83,9 @@ func (db *DB) SearchMetrics(ctx context.Context, limit int, awaits removalwait.F
 	return list, counts, err
 }
 
-func (db *DB) firstMetrics(ctx context.Context, most int, awaits removalwait.Func) (first []MetricInfo, all map[string]int, err error) {
+func (db *DB) firstMetrics(ctx context.Context, most int, f Filter) (first []MetricInfo, all map[string]int, err error) {
 	all = make(map[string]int)
-	err = db.withListingEvaluator(ctx, Filter{Awaits: awaits}, func(l *listingEvaluator) (err error) {
+	err = db.withListingEvaluator(ctx, f, func(l *listingEvaluator) (err error) {
 		first, err = l.listFirstMetrics(most, all)
 		return err
 	})
@@ -90,6 +99,11 @@ func (db *DB) firstMetrics(ctx context.Context, most int, awaits removalwait.Fun
 // counters over them. NodeInfo.Buckets may therefore count a bucket more than once. It is capped at
 // the number of buckets in the node's span.
 func (db *DB) Nodes(ctx context.Context, name window.Metric) ([]NodeInfo, uint64, error) {
+	return db.NodesOnGrid(ctx, name, federation.Grid{})
+}
+
+// NodesOnGrid is Nodes for this module's gateway; see Filter.Grid.
+func (db *DB) NodesOnGrid(ctx context.Context, name window.Metric, grid federation.Grid) ([]NodeInfo, uint64, error) {
 	sel, err := window.ParseSelector(string(name))
 	if err != nil {
 		return nil, 0, err
@@ -99,6 +113,8 @@ func (db *DB) Nodes(ctx context.Context, name window.Metric) ([]NodeInfo, uint64
 		return nil, 0, err
 	}
 	defer v.close()
+
+	v.restrictTo(grid)
 	return v.listNodes(ctx, name)
 }
 
@@ -164,13 +180,12 @@ func (db *DB) FirstValue(ctx context.Context, f Filter) (int64, error) {
 // ExpiredNames returns the sorted names that may have lost values of an absolute span, because their fleet rows have
 // expired. Unlike other listings, it includes names without any values left.
 func (db *DB) ExpiredNames(ctx context.Context, span window.Span) ([]string, error) {
-	return db.SearchExpiredNames(ctx, span, nil)
+	return db.SearchExpiredNames(ctx, Filter{Span: span})
 }
 
-// SearchExpiredNames is ExpiredNames with Filter.Awaits, for this module's server.
-func (db *DB) SearchExpiredNames(ctx context.Context, span window.Span, awaits removalwait.Func) ([]string, error) {
-	f := Filter{Span: span, Awaits: awaits}
-	return runListing(ctx, db, f, func(l *listingEvaluator) ([]string, error) { return l.listExpiredNames(span) })
+// SearchExpiredNames is ExpiredNames with a filter, for this module's server.
+func (db *DB) SearchExpiredNames(ctx context.Context, f Filter) ([]string, error) {
+	return runListing(ctx, db, f, func(l *listingEvaluator) ([]string, error) { return l.listExpiredNames(f.Span) })
 }
 
 // BucketEdges calls fn for each selected series, with the ascending edges of the explicit buckets
@@ -226,6 +241,7 @@ func (db *DB) withListingEvaluator(ctx context.Context, f Filter, fn func(*listi
 	}
 	defer v.close()
 
+	v.restrictTo(f.Grid)
 	l := newListingEvaluator(ctx, v, f, db.queryLimits, omitted)
 	return v.guard(func() error { return fn(l) })
 }

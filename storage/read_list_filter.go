@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
@@ -51,6 +52,8 @@ type Filter struct {
 	// times their spans may be incomplete, and a group without a needed span may be absent. It must not block or
 	// retain the labels.
 	LiveNeed func(labels []window.Label) window.Span
+	// Grid, if not zero, hides the values that have expired for this module's gateway; see federation.Options.Grid.
+	Grid federation.Grid
 }
 
 // appendIDsWithValues appends the IDs of the candidate nodes that have values of a matching metric,

@@ -1,6 +1,7 @@
 package server_test
 
 import (
+	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -45,6 +46,42 @@ func TestRetentionRules_GatewayTellsOfTheRuleOfOneCluster(t *testing.T) {
 		wantPage(t, gateway, "/plot.svg?metric=lat&last=7d", http.StatusOK, "expired before ")
 		wantPage(t, gateway, "/changes?last=7d", http.StatusOK, "beyond the retention of lat")
 		wantPage(t, gateway, instantQuery("sum(increase(lat_count[7d]))"), http.StatusOK, "have expired", note)
+	})
+}
+
+// A series that is listed although its values are hidden would have a false rate of 0.
+func TestGateway_ListsWithTheShortestRetention(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		short, long := startCluster(t, 1), startCluster(t, 1)
+		then := time.Now().Add(-20 * 24 * time.Hour).Unix()
+		addAt(t, long, "bygone", "gone", then, 1)
+		addAt(t, long, "lat", "gone", then, 1)
+		addAt(t, long, "lat", "here", time.Now().Unix()-60, 1)
+
+		tiers := window.ForeverTiers()
+		for i := range tiers {
+			tiers[i].KeepNode, tiers[i].KeepFleet = 7*int64(window.Day), 7*int64(window.Day)
+		}
+		if err := short.Server(0).Node().SetRetention(t.Context(), tiers); err != nil {
+			t.Fatal(err)
+		}
+		gateway := dial(t, startGateway(t, nil, short, long).Addr())
+
+		for selector, want := range map[string]int{"": 1, "bygone": 0, "bygone{*}": 0} {
+			res, err := gateway.tracker().Metrics(t.Context(), &dmtv1.MetricsRequest{Selector: selector})
+			if err != nil || len(res.GetMetrics()) != want {
+				t.Errorf("Metrics(%q) = %v, %v; want %d metrics", selector, res, err, want)
+			}
+		}
+		res, err := gateway.tracker().Nodes(t.Context(), &dmtv1.NodesRequest{Metric: "lat"})
+		if err != nil || len(res.GetNodes()) != 1 {
+			t.Errorf("Nodes = %v, %v; want only here", res, err)
+		}
+
+		wantPage(t, gateway, "/api/v1/label/instance/values?start=0", http.StatusOK, `["here"]`)
+		wantPage(t, gateway, fmt.Sprint(instantQuery("increase(lat_count[5m])"), "&time=", then+60), http.StatusOK, `"result":[]`)
+		wantPage(t, gateway, "/changes?last=30d", http.StatusOK, "beyond the retention of bygone, lat")
 	})
 }
 

@@ -219,10 +219,10 @@ func (s *Service) prepare(ctx context.Context, req *dmtv1.ReadRequest) error {
 	return s.Reader.Await(ctx, fresh)
 }
 
-// notesOn returns the problems of the senders of some metric names, their exclusions and their retention.
-func (s *Service) notesOn(ctx context.Context, withExclusions bool, awaits removalwait.Func, names ...string) map[string]*dmtv1.NameNotes {
+// notesOn returns the problems of the senders of a filter's names, their exclusions and their retention.
+func (s *Service) notesOn(ctx context.Context, withExclusions bool, of storage.Filter) map[string]*dmtv1.NameNotes {
 	notes := make(map[string]*dmtv1.NameNotes)
-	for _, name := range names {
+	for _, name := range of.Names {
 		if name == "" { // it would stand for all names
 			continue
 		}
@@ -232,7 +232,7 @@ func (s *Service) notesOn(ctx context.Context, withExclusions bool, awaits remov
 		}
 
 		// After an error, the read itself fails too.
-		f := storage.Filter{Names: []string{name}, Awaits: awaits}
+		f := storage.Filter{Names: []string{name}, Awaits: of.Awaits, Grid: of.Grid}
 		values, _ := s.Node.Store().LabelValues(ctx, f, api.ClusterLabel)
 		if len(values) > 0 {
 			warning := name + " has a stored label " + api.ClusterLabel +
@@ -300,8 +300,10 @@ func (s *Service) readQuery(ctx context.Context, req *dmtv1.ReadRequest, w *resp
 	if err != nil {
 		return err
 	}
+
+	grid := GridFromProto(req.GetGrid())
 	w.head.Unmatched = api.NodeMatchesToProto(unmatched)
-	w.head.Notes = s.notesOn(ctx, false, nil, q.Metric.Name())
+	w.head.Notes = s.notesOn(ctx, false, storage.Filter{Names: []string{q.Metric.Name()}, Grid: grid})
 	w.head.AppliedCalendar = q.UsesCalendar()
 
 	switch req.GetKind() {
@@ -312,7 +314,6 @@ func (s *Service) readQuery(ctx context.Context, req *dmtv1.ReadRequest, w *resp
 		err = s.readPartials(ctx, req, q, w)
 
 	case dmtv1.ReadRequest_SKETCHES:
-		grid := GridFromProto(req.GetGrid())
 		w.head.ExpiredBefore = new(int64)
 		if *w.head.ExpiredBefore, w.head.Widening, err = query.DescribeExport(ctx, store, q, grid); err != nil {
 			break
@@ -332,7 +333,7 @@ func (s *Service) readQuery(ctx context.Context, req *dmtv1.ReadRequest, w *resp
 
 	case dmtv1.ReadRequest_NODES:
 		var nodes []storage.NodeInfo
-		nodes, w.end.AppliedIndex, err = store.Nodes(ctx, q.Metric)
+		nodes, w.end.AppliedIndex, err = store.NodesOnGrid(ctx, q.Metric, grid)
 		addRows(w, nodes, func(n storage.NodeInfo) *dmtv1.Row {
 			return &dmtv1.Row{
 				Node:    n.Node,
@@ -445,7 +446,7 @@ const maxWindows = 1 << 18
 
 func (s *Service) listMetrics(ctx context.Context, req *dmtv1.ReadRequest, w *responseWriter) (err error) {
 	m := req.GetSearch()
-	search := query.Search{Name: m.GetName(), Words: m.GetWords(), Awaits: awaitedBy(req, w.head)}
+	search := query.Search{Name: m.GetName(), Words: m.GetWords(), Awaits: awaitedBy(req, w.head), Grid: GridFromProto(req.GetGrid())}
 	if m.GetSelector() != "" {
 		sel, err := api.SelectorFromProto(m.GetSelector())
 		if err != nil {
@@ -456,8 +457,8 @@ func (s *Service) listMetrics(ctx context.Context, req *dmtv1.ReadRequest, w *re
 
 	var list []query.MetricInfo
 	var counts map[string]int
-	if search.Name == "" && len(search.Words) == 0 && req.GetLimit() == 0 && req.GetAwaitedNames() == nil {
-		list, w.head.AppliedIndex, err = s.Reader.Metrics(ctx, query.Stale, search.Selector)
+	if search.Name == "" && len(search.Words) == 0 && req.GetLimit() == 0 {
+		list, w.head.AppliedIndex, err = s.Reader.SelectMetrics(ctx, query.Stale, search)
 	} else {
 		list, counts, err = s.Reader.SearchMetrics(ctx, search, int(req.GetLimit()))
 	}
@@ -486,6 +487,7 @@ func (s *Service) list(ctx context.Context, req *dmtv1.ReadRequest, w *responseW
 	}
 
 	f.Awaits = awaitedBy(req, w.head)
+	f.Grid = GridFromProto(req.GetGrid())
 
 	switch req.GetKind() {
 	case dmtv1.ReadRequest_NAMES:
@@ -539,7 +541,7 @@ func (s *Service) list(ctx context.Context, req *dmtv1.ReadRequest, w *responseW
 
 func (s *Service) listNames(ctx context.Context, f storage.Filter, w *responseWriter) error {
 	withExclusions := !auth.CallerOf(ctx).Scoped
-	w.head.Notes = s.notesOn(ctx, withExclusions, f.Awaits, f.Names...)
+	w.head.Notes = s.notesOn(ctx, withExclusions, f)
 
 	units, err := s.Node.Store().Names(ctx, f)
 	names := slices.Collect(maps.Keys(units))
@@ -550,7 +552,7 @@ func (s *Service) listNames(ctx context.Context, f storage.Filter, w *responseWr
 }
 
 func (s *Service) listExpiredNames(ctx context.Context, f storage.Filter, w *responseWriter) error {
-	names, err := s.Node.Store().SearchExpiredNames(ctx, f.Span, f.Awaits)
+	names, err := s.Node.Store().SearchExpiredNames(ctx, f)
 	addRows(w, names, func(name string) *dmtv1.Row {
 		return &dmtv1.Row{Text: name, Expired: true}
 	})

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -40,11 +41,16 @@ func runListRead[T any](ctx context.Context, r *Reader, f Freshness, list func(c
 // Metrics lists the metrics that sel selects, or all metrics if sel is nil. It also returns the log
 // index of the state that it has read.
 func (r *Reader) Metrics(ctx context.Context, f Freshness, sel *window.Selector) ([]MetricInfo, uint64, error) {
+	return r.SelectMetrics(ctx, f, Search{Selector: sel})
+}
+
+// SelectMetrics is Metrics for a search without a name and words.
+func (r *Reader) SelectMetrics(ctx context.Context, f Freshness, s Search) ([]MetricInfo, uint64, error) {
 	list, index, err := runListRead(ctx, r, f, func(ctx context.Context, level window.Read) ([]storage.MetricInfo, uint64, error) {
-		if sel == nil {
-			return r.raftNode.Metrics(ctx, level)
+		if err := r.raftNode.CatchUp(ctx, level); err != nil {
+			return nil, 0, err
 		}
-		return r.raftNode.MetricsOf(ctx, level, *sel)
+		return r.raftNode.Store().SelectMetrics(ctx, s.Selector, storage.Filter{Awaits: s.Awaits, Grid: s.Grid})
 	})
 	return lists.Map(list, ofOneCluster), index, err
 }
@@ -58,6 +64,7 @@ type Search struct {
 	Words    []string // in lower case; the metric with its labels contains each, ignoring case
 
 	Awaits removalwait.Func // as in storage.Filter; it is asked only for names that may match
+	Grid   federation.Grid  // as in storage.Filter
 }
 
 func (s *Search) matches(m window.Metric) bool {
@@ -100,7 +107,7 @@ func (r *Reader) SearchMetrics(ctx context.Context, s Search, limit int) (list [
 				return nil, err
 			}
 		}
-		found, names, err = r.raftNode.Store().SearchMetrics(ctx, limit, awaits)
+		found, names, err = r.raftNode.Store().SearchMetrics(ctx, limit, storage.Filter{Awaits: awaits, Grid: s.Grid})
 		return found, err
 	})
 	return lists.Map(found, ofOneCluster), names, err
