@@ -353,3 +353,15 @@ func TestWeekParts_NeedBucketsThatFit(t *testing.T) {
 	q.Period = window.CalendarPeriod(time.Unix(f.at(40, 0), 0).UTC().Format(time.DateOnly))
 	f.wantRejection(q, f.at(40, 0), "a bucket of 1d")
 }
+
+// In UTC, daily buckets fit the days, but still cannot tell their hours apart.
+func TestWeekParts_ReadNoDailyBucketForHours(t *testing.T) {
+	f := newCalendarFixture(t)
+	f.ingest(newDelta("lat", "a", f.at(20, 10), 1))
+	f.settle()
+
+	a := mustQuery(t, f.DB, window.Query{Metric: "lat", ByHour: true, Span: spanOf(f.at(30, 0), f.today)})
+	if len(a.Results) != 1 || a.Results[0].WeekPart.String() != "10:00-11:00" {
+		t.Errorf("got %+v, want only the hour 10", a.Results)
+	}
+}
