@@ -3,6 +3,7 @@ package upstream
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -28,18 +29,20 @@ const (
 
 const partialWarning = "the upstream has marked its response as partial: check that all its storage nodes are available"
 
-func badDataError(message string) *Error { return &Error{http.StatusBadRequest, "bad_data", message} }
+func badDataError(message string) *Error {
+	return &Error{Status: http.StatusBadRequest, Type: "bad_data", Message: message}
+}
 
 func executionError(message string) *Error {
-	return &Error{http.StatusUnprocessableEntity, "execution", message}
+	return &Error{Status: http.StatusUnprocessableEntity, Type: "execution", Message: message}
 }
 
 func unavailableError(message string) *Error {
-	return &Error{http.StatusServiceUnavailable, errorTypeUnavailable, message}
+	return &Error{Status: http.StatusServiceUnavailable, Type: errorTypeUnavailable, Message: message}
 }
 
 func timeoutError(message string) *Error {
-	return &Error{http.StatusServiceUnavailable, errorTypeTimeout, message}
+	return &Error{Status: http.StatusServiceUnavailable, Type: errorTypeTimeout, Message: message}
 }
 
 // responseEnvelope is the JSON body of every response of the Prometheus API.
@@ -57,7 +60,13 @@ type responseEnvelope struct {
 
 // decodeResponse converts an HTTP response from the upstream to a Response or an *Error. It calls
 // redact to hide secrets in error messages, warnings and infos, but not in the data.
-func decodeResponse(status int, header http.Header, body []byte, redact func(string) string) (Response, error) {
+func decodeResponse(status int, header http.Header, body []byte, redact func(string) string) (_ Response, err error) {
+	defer func() {
+		if e, ok := errors.AsType[*Error](err); ok {
+			e.ReceivedStatus = status
+		}
+	}()
+
 	statusText := strings.TrimSpace(fmt.Sprintf("HTTP %d %s", status, http.StatusText(status)))
 	switch {
 	case status/100 == 3:

@@ -70,6 +70,9 @@ type Error struct {
 	Status  int
 	Type    string
 	Message string
+
+	// ReceivedStatus is the HTTP status that the upstream sent, or 0 if the connection failed.
+	ReceivedStatus int
 }
 
 func (e *Error) Error() string { return e.Message }

@@ -19,7 +19,7 @@ import (
 
 // lookBackSeconds lists how far the successive searches reach. The last equals the life of a checkpoint.
 // Fewer steps read more samples that are not needed.
-var lookBackSeconds = [...]int64{2 * 3600, 24 * 3600, 7 * 24 * 3600}
+var lookBackSeconds = [...]int64{2 * 3600, 4 * 3600, 8 * 3600, 16 * 3600, 32 * 3600, 72 * 3600, 7 * 24 * 3600}
 
 const (
 	// These bound the size of a request to the source. Smaller numbers need more requests.
@@ -45,13 +45,27 @@ func (s *slice) lookBack(ctx context.Context, from Source) error {
 		}
 
 		for selectors := range slices.Chunk(s.selectStreams(step == 0), selectorsPerRequest) {
-			if err := from.Read(ctx, selectors, span, visit); err != nil {
+			if err := readInParts(ctx, from, selectors, span, visit); err != nil {
 				return err
 			}
 		}
 		span.To = span.From
 	}
 	return nil
+}
+
+// readInParts reads a span, and halves it for as long as the source times out.
+func readInParts(ctx context.Context, from Source, selectors []source.Selector, span window.Span, visit func(source.Series) error) error {
+	err := from.Read(ctx, selectors, span, visit)
+	if !isSourceTimeout(err) || span.Seconds() <= minSliceSeconds {
+		return err
+	}
+
+	middle := (span.From + span.To) / 2
+	if err := readInParts(ctx, from, selectors, window.Span{From: span.From, To: middle}, visit); err != nil {
+		return err
+	}
+	return readInParts(ctx, from, selectors, window.Span{From: middle, To: span.To}, visit)
 }
 
 // selectStreams returns selectors for the streams whose first known point is within the slice.

@@ -30,7 +30,7 @@ const (
 	chunkHeaderBytes = 2 // the number of samples
 )
 
-var errBrokenStream = errors.New("the response to a remote read is cut short or damaged; check the log of the source")
+var errBrokenStream = errors.New("the response is cut short or damaged; check the log of the source")
 
 // readChunks reads by the remote read protocol, in streamed chunks. Unlike the other ways to read, it has
 // the stale markers and the native histograms of all versions, and no limit on samples.

@@ -4,10 +4,13 @@ package source
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"net/http"
 	"net/url"
 	"slices"
-	"strconv"
+	"sync"
+	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
 	"go.yaml.in/yaml/v3"
@@ -15,6 +18,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
 	"github.com/distributed-median-tracker/dmt/window"
 )
+
+// maxRetryPause is about half of the time for which a request is retried. A longer one outlasts a slower restart
+// of the source, and reports a lasting failure later.
+const maxRetryPause = 32 * time.Second
 
 // Selector selects the series that meet all its matchers.
 type Selector []*labels.Matcher
@@ -30,11 +37,14 @@ type Series struct {
 	Chunks []Chunk
 }
 
-// Source is a database of samples. It is not safe for concurrent use.
+// Source is a database of samples. It is safe for concurrent use.
 type Source struct {
 	client         *upstream.Client
 	isPrometheus   bool
 	externalLabels map[string]string
+
+	mu     sync.Mutex // held during each request and its retries
+	isDown bool       // the last request has used up its retries
 }
 
 // Open finds out which program a client talks to.
@@ -45,7 +55,12 @@ func Open(ctx context.Context, client *upstream.Client) (*Source, error) {
 	nothing := []Selector{{labels.MustNewMatcher(labels.MatchEqual, "__name__", "dmt_import_probe")}}
 	span := window.Span{From: 1, To: 2}
 	ignore := func(Series) error { return nil }
-	if err := s.readChunks(ctx, nothing, span, ignore); err != nil {
+	probe := func() error { return s.readChunks(ctx, nothing, span, ignore) }
+	err := probe()
+	if statusOf(err) == http.StatusServiceUnavailable { // a wrong address should fail at once
+		err = s.retry(ctx, probe)
+	}
+	if err != nil {
 		if s.export(ctx, nothing, span, ignore) != nil {
 			return nil, fmt.Errorf("neither the remote read of Prometheus nor the export of VictoriaMetrics works: %w", err)
 		}
@@ -58,7 +73,9 @@ func Open(ctx context.Context, client *upstream.Client) (*Source, error) {
 			ExternalLabels map[string]string `yaml:"external_labels"`
 		}
 	}
-	if err := s.call(ctx, "status/config", nil, &status); err != nil {
+
+	// Mimir serves this page outside its prefix, and adds no labels.
+	if err := s.call(ctx, "status/config", nil, &status); err != nil && statusOf(err) != http.StatusNotFound {
 		return nil, err
 	}
 	if err := yaml.Unmarshal([]byte(status.YAML), &config); err != nil {
@@ -70,8 +87,44 @@ func Open(ctx context.Context, client *upstream.Client) (*Source, error) {
 	return s, nil
 }
 
+// statusOf returns the HTTP status of a failed request, 0 for a failed connection, and -1 for any other error.
+func statusOf(err error) int {
+	if e, ok := errors.AsType[*upstream.Error](err); ok && !e.IsTimeout() {
+		return e.ReceivedStatus
+	}
+	return -1
+}
+
+// retry repeats a request while its error may be temporary. Timeouts are left to the caller, which can ask for less.
+func (s *Source) retry(ctx context.Context, request func() error) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	for pause := time.Second; ; pause *= 2 {
+		err := request()
+		status := statusOf(err)
+		isTemporary := status == 0 || status == http.StatusTooManyRequests || status >= http.StatusInternalServerError || errors.Is(err, errBrokenStream)
+
+		// A source that stays down must not cost each further name the whole wait.
+		if !isTemporary || pause > maxRetryPause || s.isDown && pause > time.Second {
+			s.isDown = isTemporary
+			return err
+		}
+
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
 func (s *Source) call(ctx context.Context, path string, form url.Values, data any) error {
-	res, err := s.client.Call(ctx, path, form)
+	var res upstream.Response
+	err := s.retry(ctx, func() (err error) {
+		res, err = s.client.Call(ctx, path, form)
+		return err
+	})
 	if err == nil && len(res.Warnings) > 0 {
 		err = fmt.Errorf("the response may be incomplete: %s", res.Warnings[0])
 	}
@@ -89,8 +142,7 @@ func (s *Source) HasNativeHistograms() bool { return s.isPrometheus }
 
 // Names returns the names of the series in a span, and maybe others.
 func (s *Source) Names(ctx context.Context, span window.Span) (names []string, err error) {
-	form := url.Values{"start": {strconv.FormatInt(span.From, 10)}, "end": {strconv.FormatInt(span.To, 10)}}
-	err = s.call(ctx, "label/__name__/values", form, &names)
+	err = s.call(ctx, "label/__name__/values", selectionForm(nil, span), &names)
 	return names, err
 }
 
@@ -117,18 +169,18 @@ func (s *Source) Types(ctx context.Context) (map[string][]string, error) {
 // It may visit a series several times, with chunks in any order that may overlap. It may also visit series
 // that differ from the selected ones in an external label. An error of visit ends the request.
 func (s *Source) Read(ctx context.Context, selectors []Selector, span window.Span, visit func(Series) error) error {
-	read := s.export
-	if s.isPrometheus {
-		read = s.readChunks
-	}
-
 	// A chunk may reach beyond the span.
-	return read(ctx, selectors, span, func(series Series) error {
+	clip := func(series Series) error {
 		for i := range series.Chunks {
 			c := &series.Chunks[i]
 			c.MinMs = max(c.MinMs, span.From*1000+1)
 			c.MaxMs = min(c.MaxMs, span.To*1000)
 		}
 		return visit(series)
-	})
+	}
+
+	if !s.isPrometheus {
+		return s.exportInParts(ctx, selectors, span, clip)
+	}
+	return s.retry(ctx, func() error { return s.readChunks(ctx, selectors, span, clip) })
 }

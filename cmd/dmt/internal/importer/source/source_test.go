@@ -10,7 +10,9 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/klauspost/compress/snappy"
 	"github.com/prometheus/prometheus/model/labels"
@@ -188,4 +190,77 @@ func checkTimes(t *testing.T, c Chunk) (n int) {
 		return true
 	})
 	return n
+}
+
+func TestSource_RetriesTemporaryErrors(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var s Source
+		f := func(failure error, want int) {
+			t.Helper()
+			calls := 0
+			if err := s.retry(t.Context(), func() error { calls++; return failure }); !errors.Is(err, failure) || calls != want {
+				t.Errorf("retry of %#v = %v after %d calls, want %d", failure, err, calls, want)
+			}
+		}
+		for _, temporary := range []error{errBrokenStream, &upstream.Error{}, &upstream.Error{ReceivedStatus: 429}, &upstream.Error{ReceivedStatus: 503}} {
+			f(temporary, 7)
+			f(temporary, 2)
+			f(nil, 1)
+		}
+		f(&upstream.Error{ReceivedStatus: 401}, 1)
+		f(&upstream.Error{Type: "timeout"}, 1)
+	})
+}
+
+func openHandler(t *testing.T, respond http.HandlerFunc) *Source {
+	server := httptest.NewServer(respond)
+	t.Cleanup(server.Close)
+	client, err := upstream.New(upstream.Config{URL: server.URL, IsSource: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(client.Close)
+
+	s, err := Open(t.Context(), client)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
+func TestOpen_NeedsNoStatusPage(t *testing.T) {
+	var calls atomic.Int32
+	openHandler(t, func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "application/x-streamed-protobuf")
+		if calls.Add(1) == 1 {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		} else if r.URL.Path != "/api/v1/read" {
+			http.NotFound(w, r)
+		}
+	})
+}
+
+func TestSource_DividesARefusedExport(t *testing.T) {
+	s := openHandler(t, func(w http.ResponseWriter, r *http.Request) {
+		switch match := r.FormValue("match[]"); {
+		case strings.Contains(r.URL.Path, "/label/"):
+			fmt.Fprint(w, `{"status":"success","data":["1","2"]}`)
+		case match == `{job="a",le=~"1"}`, match == `{job="a",le!~"1"}`:
+			fmt.Fprintln(w, exportLine)
+		case !strings.Contains(match, "probe"):
+			w.WriteHeader(http.StatusBadRequest)
+		}
+	})
+
+	parts := 0
+	read := func(job string) error {
+		selector := Selector{labels.MustNewMatcher(labels.MatchEqual, "job", job)}
+		return s.Read(t.Context(), []Selector{selector}, window.Span{To: 9}, func(Series) error { parts++; return nil })
+	}
+	if err := read("a"); err != nil || parts != 2 {
+		t.Errorf("Read = %v in %d parts, want 2", err, parts)
+	}
+	if err := read("b"); !strings.Contains(fmt.Sprint(err), "maxSamplesPerQuery") {
+		t.Errorf("Read that is always refused = %v, want the name of the limit", err)
+	}
 }

@@ -10,6 +10,8 @@ import (
 	"math"
 	"net/http"
 	"net/url"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -25,17 +27,54 @@ import (
 // samplesPerChunk is the size of Prometheus' chunks, which those of an export get too.
 const samplesPerChunk = 120
 
-// export reads the JSON export of VictoriaMetrics.
-func (s *Source) export(ctx context.Context, selectors []Selector, span window.Span, visit func(Series) error) error {
-	form := url.Values{
-		"start":                 {strconv.FormatInt(span.From, 10)},
-		"end":                   {strconv.FormatInt(span.To, 10)},
-		"max_rows_per_line":     {"12000"},
-		"deny_partial_response": {"1"},
+// maxMatchers ends the division of an export that is refused for another reason than its size.
+const maxMatchers = 32
+
+// exportInParts divides the series in two for as long as their export is refused. A shorter span would not
+// help, because VictoriaMetrics counts whole blocks against its limit on samples. Its option reduce_mem_usage
+// has no limit, but can return wrong values.
+func (s *Source) exportInParts(ctx context.Context, selectors []Selector, span window.Span, visit func(Series) error) error {
+	refusal := s.retry(ctx, func() error { return s.export(ctx, selectors, span, visit) })
+	if status := statusOf(refusal); status != http.StatusBadRequest && status != http.StatusUnprocessableEntity {
+		return refusal
 	}
+	refusal = fmt.Errorf("VictoriaMetrics refuses the export; its log names the limit, such as -search.maxSamplesPerQuery: %w", refusal)
+
+	for _, label := range []string{"le", "instance"} {
+		var values []string
+		if err := s.call(ctx, "label/"+label+"/values", selectionForm(selectors, span), &values); err != nil {
+			return errors.Join(refusal, err)
+		}
+		if len(values) < 2 || len(selectors[0]) >= maxMatchers {
+			continue
+		}
+
+		half := strings.Join(lists.Map(values[:len(values)/2], regexp.QuoteMeta), "|")
+		for _, kind := range []labels.MatchType{labels.MatchRegexp, labels.MatchNotRegexp} {
+			m := labels.MustNewMatcher(kind, label, half)
+			part := lists.Map(selectors, func(x Selector) Selector { return append(slices.Clip(x), m) })
+			if err := s.exportInParts(ctx, part, span, visit); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	return refusal
+}
+
+func selectionForm(selectors []Selector, span window.Span) url.Values {
+	form := url.Values{"start": {strconv.FormatInt(span.From, 10)}, "end": {strconv.FormatInt(span.To, 10)}}
 	for _, selector := range selectors {
 		form.Add("match[]", "{"+strings.Join(lists.Map(selector, formatMatcher), ",")+"}")
 	}
+	return form
+}
+
+// export reads the JSON export of VictoriaMetrics.
+func (s *Source) export(ctx context.Context, selectors []Selector, span window.Span, visit func(Series) error) error {
+	form := selectionForm(selectors, span)
+	form.Set("max_rows_per_line", "12000")
+	form.Set("deny_partial_response", "1")
 
 	header := http.Header{"Content-Type": {"application/x-www-form-urlencoded"}}
 	return s.client.Stream(ctx, "export", header, []byte(form.Encode()), func(_ string, r io.Reader) error {
@@ -62,7 +101,7 @@ func decodeExport(r io.Reader, visit func(Series) error) error {
 	for lines.Scan() {
 		series, err := decodeExportLine(lines.Text())
 		if err != nil {
-			return fmt.Errorf("the export is cut short or damaged; check the log of the source: %w", err)
+			return fmt.Errorf("%w: %w", errBrokenStream, err)
 		}
 		if err := visit(series); err != nil {
 			return err
