@@ -35,7 +35,11 @@ func TestPast_ImportedSeriesLeaveMemoryAndKeepTheirSeams(t *testing.T) {
 		}
 
 		got, err := past.Seams(ctx, series[:3])
-		want := []storagehook.Seam{{At: at, HasValues: true}, {At: at - 60}, {At: window.MaxTime}}
+		want := []storagehook.Seam{
+			{At: at, HasValues: true, Stored: []window.Span{{From: at, To: at + 10}}},
+			{At: at - 60, Stored: []window.Span{{From: at - 60, To: at + 10}}},
+			{At: window.MaxTime},
+		}
 		if err != nil || fmt.Sprint(got) != fmt.Sprint(want) {
 			t.Errorf("%s: Seams = %v, %v; want %v", state, got, err, want)
 		}
@@ -87,11 +91,34 @@ func TestPast_EachSeriesOmitsAbsentOnes(t *testing.T) {
 	f.apply(marked(0, 0, w))
 
 	var got []string
-	err := storagehook.PastOf(f.db).EachSeries(ctx, "x", window.Span{From: at, To: at + 600}, func(s storagehook.Series, first int64) {
+	err := storagehook.PastOf(f.db).EachSeries(ctx, "x", window.Span{From: at, To: at + 600}, nil, func(s storagehook.Series, first int64) {
 		got = append(got, fmt.Sprint(s.Node, " ", first-at))
 	})
 	slices.Sort(got)
 	if want := []string{"begins 0", "idle -900"}; err != nil || !slices.Equal(got, want) {
 		t.Errorf("EachSeries = %q, %v; want %q", got, err, want)
+	}
+}
+
+func TestPast_RunsEncloseValuesWithoutALiveSpan(t *testing.T) {
+	f := newAgedFleet(t, window.ForeverTiers(), 1)
+	const hidden = `x{code="500"}`
+	at := f.now - day
+	f.apply(marked(0, 0, Marked{Deltas: []Delta{newDelta("x", "a", f.now, 1)}}))
+	f.apply(&Entry{Kind: KindQuarantine, Quarantine: &Quarantine{Deletion: Deletion{Metric: "x{*}", Nodes: []string{"a"}, Span: allTime}}})
+	f.apply(marked(0, 0, Marked{Deltas: []Delta{newDelta(hidden, "a", at+1000, 1)}}))
+	f.apply(marked(0, 0, Marked{Reports: []SeriesReport{{hidden, "a", at, false}, {hidden, "a", at + 2000, false}, {hidden, "a", at + 3000, false}}}))
+	f.apply(marked(0, 0, Marked{Deltas: []Delta{newDelta(hidden, "a", at+3060, 1)}}))
+
+	for _, state := range []string{"in the head", "flushed"} {
+		runs, err := storagehook.PastOf(f.db).Runs(ctx, []storagehook.Series{{Metric: hidden, Node: "a"}})
+		var got [][3]int64
+		for _, r := range runs[0] {
+			got = append(got, [3]int64{r.From - at, r.To - at, int64(r.FirstValues)})
+		}
+		if want := [][3]int64{{0, 2010, 0}, {3000, 3070, 1}}; err != nil || !slices.Equal(got, want) {
+			t.Errorf("%s: Runs = %v, %v; want %v", state, got, err, want)
+		}
+		mustFlush(t, f.db)
 	}
 }

@@ -7,9 +7,11 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/base/storagehook"
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 func (v *view) readSeams(ctx context.Context, series []storagehook.Series) ([]storagehook.Seam, error) {
@@ -39,14 +41,17 @@ func (v *view) readSeams(ctx context.Context, series []storagehook.Series) ([]st
 	}
 	for i, spans := range live {
 		seams[i].At = spans[0].First
+		for _, s := range spans {
+			seams[i].Stored = spanset.Add(seams[i].Stored, window.Span{From: s.First, To: s.Last + int64(v.cluster.Tiers.Base())})
+		}
 	}
 
 	// Values have no live span if they are older than cluster format 2, or were quarantined from the start.
 	for name, indexByNode := range indexByNodeByMetric {
 		choice := seriesChoice{listed: slices.Sorted(maps.Keys(indexByNode))}
 		lowerSeam := func(node uint32, values window.Span) {
-			if i, ok := indexByNode[node]; ok && values.From <= seams[i].At {
-				seams[i] = storagehook.Seam{At: values.From, HasValues: true}
+			if i, ok := indexByNode[node]; ok {
+				extendSeam(&seams[i], values)
 			}
 		}
 
@@ -61,6 +66,83 @@ func (v *view) readSeams(ctx context.Context, series []storagehook.Series) ([]st
 		}
 	}
 	return seams, nil
+}
+
+// extendSeam makes the stored time of a series reach its first and last value.
+func extendSeam(seam *storagehook.Seam, values window.Span) {
+	if len(seam.Stored) == 0 {
+		seam.Stored = spanset.Set{values}
+	}
+	first, last := &seam.Stored[0], &seam.Stored[len(seam.Stored)-1]
+	first.From = min(first.From, values.From)
+	last.To = max(last.To, values.To)
+
+	if values.From <= seam.At {
+		seam.At, seam.HasValues = values.From, true
+	}
+}
+
+// readRuns implements storagehook.Past.Runs for one series.
+func (s *scanner) readRuns(series storagehook.Series, seam storagehook.Seam) (runs []storagehook.Run, err error) {
+	s.restrictToName(series.Metric.Name())
+	grid := s.newRowGrid(nodeRows, nil)
+	for i, span := range seam.Stored {
+		// Values without a live span may lie between two.
+		if i > 0 {
+			hole := window.Span{From: seam.Stored[i-1].To, To: span.From}
+			n, err := s.countValues(series, grid.cover(grid.alignInward(hole, grid.alignOutward(hole))))
+			if err != nil {
+				return nil, err
+			}
+			if n > 0 {
+				runs[len(runs)-1].To = span.To
+				continue
+			}
+		}
+
+		// The first points after a silence may be incomplete or held, and leave their values to a later one.
+		first := grid.alignOutward(window.Span{From: span.From, To: min(span.To, span.From+maxLiveGapSeconds)})
+		run := storagehook.Run{Span: span, FirstRows: slices.Collect(spanset.Within(seam.Stored[i:], first))}
+		if i > 0 || seam.HasValues {
+			if run.FirstValues, err = s.countValues(series, grid.cover(first)); err != nil {
+				return nil, err
+			}
+		}
+		runs = append(runs, run)
+	}
+	return runs, nil
+}
+
+// countValues returns the number of a series' values in some buckets, including the quarantined ones.
+func (s *scanner) countValues(series storagehook.Series, cover []window.Run) (n uint64, _ error) {
+	nodes, err := s.lookUpNodes(series.Node)
+	if err != nil {
+		return 0, err
+	}
+	reader := s.newNodeRowReader(nodes, nodeRows)
+	add := func(_ int, r evaluate.Row) error {
+		h, err := sketch.ReadCompactHeader(r.Sketch)
+		if err != nil {
+			return s.RowError(r, err)
+		}
+		n += h.Count
+		return nil
+	}
+
+	for _, prefix := range []string{"", rows.ShadowMark} {
+		var t *metricSnapshot
+		m, err := s.findMetric(prefix + string(series.Metric))
+		if m != nil {
+			t, err = s.readMetric(m)
+		}
+		if m != nil && err == nil {
+			err = s.eachBucketOf(t, cover, func(b bucketRows) error { return reader.read(b, add) })
+		}
+		if err != nil {
+			return 0, err
+		}
+	}
+	return n, nil
 }
 
 func addDeletedSpans(seams []storagehook.Seam, series []storagehook.Series, history deleteHistory) error {

@@ -18,6 +18,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/importer/source"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/member"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/replay"
 	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
@@ -43,12 +44,12 @@ func newImportCmd(s cli.Streams) *cobra.Command {
 		Long: `Import copies the history of a running Prometheus or VictoriaMetrics, as if remote write
 had sent it. It takes all histograms, or those that a PromQL SELECTOR matches.
 
-It fills only the time before the first data of each series, so it may be interrupted,
-repeated, or run again with a longer window. Later holes are never filled: start remote
-write first, and import once its data has arrived.
+It fills only the time that each series lacks, so it may be interrupted, repeated, or run
+with other windows in any order. Start remote write first, and import once its data has
+arrived.
 
-Values that dmt already has under other labels or nodes would count twice. Import warns
-of them, also with --dry-run, and --to ends the import before them.
+It skips the time that dmt seems to have under other labels or nodes. Where it cannot
+tell, it warns, also with --dry-run, and --to ends the import before those values.
 
 The --prometheus-upstream flags apply to the URL. See docs/import.md.`,
 		Example: `  dmt import http://prometheus:9090 --last 30d --dry-run
@@ -68,6 +69,8 @@ The --prometheus-upstream flags apply to the URL. See docs/import.md.`,
 	f := cmd.Flags()
 	f.BoolVar(&a.options.DryRun, "dry-run", false, "read everything and list what would be stored, but store nothing")
 	f.BoolVar(&a.options.IncludeDeleted, "include-deleted", false, `also fill the spans that "dmt delete" has emptied`)
+	f.BoolVar(&a.options.AllowOverlap, "allow-overlap", false, "also fill the time that dmt seems to have under other labels")
+	cli.DurationVar(f, &a.options.Resolution, "resolution", 0, "keep about one scrape per `duration`, up to 2m, which is faster")
 	a.WindowVars(cmd, &a.last, &a.from, &a.to)
 	f.Lookup("last").Usage = "begin this `duration` before now, even with --to"
 	a.source.AccessFlags(cmd)
@@ -92,6 +95,9 @@ func (a *importArgs) parse(selectors []string, now time.Time) error {
 		a.options.Selectors = append(a.options.Selectors, selector)
 	}
 
+	if r := a.options.Resolution; r < 0 || r > importer.MaxResolution || r%time.Second != 0 {
+		return cli.Usagef("--resolution must be whole seconds up to 2m; graphs would have gaps with more")
+	}
 	if a.last == "" && a.from == "" {
 		return cli.Usagef("say how far back to import, with --last 30d or --from")
 	}
@@ -198,14 +204,26 @@ func (a *importArgs) summarise(s cli.Streams, r importer.Result, failure error) 
 		t.Header = append(t.Header, "disk")
 	}
 	var values, diskBytes uint64
+	var span window.Span
+	var notLive []string
 	for _, n := range r.Names {
 		row := []string{n.Name, cli.WithThousands(n.Series), cli.WithThousands(n.Points), cli.WithThousands(n.Values), cli.Size(int64(n.DiskBytes))}
 		t.Add(row[:len(t.Header)]...)
 		values += n.Values
 		diskBytes += n.DiskBytes
+		span = spanset.Enclosing(span, n.Span)
+		if n.LacksLiveData && n.Points > 0 {
+			notLive = append(notLive, cli.Cell(n.Name))
+		}
 	}
 	failure = errors.Join(failure, t.WriteText(s.Out))
 	hasRejections := noteImportOutcomes(s.Err, r.Names)
+	if len(notLive) > 0 {
+		cli.Notef(s.Err, "no live data: %s\n  reports show these as stopped; send them by remote write, then import again to fill the time between", listFirstNames(notLive))
+	}
+	if !span.Empty() {
+		cli.Notef(s.Err, "span: %s to %s", window.FormatTime(span.From), window.FormatTime(span.To))
+	}
 
 	switch {
 	case len(r.Names) == 0, failure != nil && a.options.DryRun:
@@ -232,7 +250,6 @@ func (a *importArgs) summarise(s cli.Streams, r importer.Result, failure error) 
 
 // noteImportOutcomes prints a line for each reason why points were left out or are in doubt.
 func noteImportOutcomes(w io.Writer, results []*importer.NameResult) (hasRejections bool) {
-	const maxNames = 5
 	type group struct {
 		names  []string
 		points uint64
@@ -257,14 +274,20 @@ func noteImportOutcomes(w io.Writer, results []*importer.NameResult) (hasRejecti
 
 	for _, title := range slices.Sorted(maps.Keys(groups)) {
 		g := groups[title]
-		subject := strings.Join(g.names[:min(len(g.names), maxNames)], ", ")
-		if more := len(g.names) - maxNames; more > 0 {
-			subject += fmt.Sprintf(" and %d more", more)
-		}
+		subject := listFirstNames(g.names)
 		if g.points > 0 {
 			subject = cli.Count(g.points, "point") + " of " + subject
 		}
 		cli.Notef(w, "%s: %s\n  %s", title, subject, g.remedy)
 	}
 	return hasRejections
+}
+
+func listFirstNames(names []string) string {
+	const maxNames = 5
+	text := strings.Join(names[:min(len(names), maxNames)], ", ")
+	if more := len(names) - maxNames; more > 0 {
+		text += fmt.Sprintf(" and %d more", more)
+	}
+	return text
 }

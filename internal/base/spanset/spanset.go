@@ -68,6 +68,9 @@ func Overlaps(set Set, s window.Span) bool {
 	return i < len(set) && set[i].Overlaps(s)
 }
 
+// Contains reports whether a time is in the set.
+func Contains(set Set, t int64) bool { return Overlaps(set, window.Span{From: t, To: t + 1}) }
+
 // Within yields the parts of a set that lie in s.
 func Within(set Set, s window.Span) iter.Seq[window.Span] {
 	return func(yield func(window.Span) bool) {

@@ -10,9 +10,12 @@ import (
 	"slices"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/base/storagehook"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -34,7 +37,7 @@ const (
 // These are the reasons for leaving out a point, besides those of the counting rules.
 var (
 	ReasonPresent = outcome.Reason{Kind: outcome.Duplicate, Code: "after_first_data",
-		Remedy: "the series has earlier data, from its sender or from an import; later holes are not filled"}
+		Remedy: "dmt has these values, from their sender or from an import, or expects them with the sender's next point"}
 	ReasonRecent = outcome.Reason{Kind: outcome.Ignored, Code: "too_recent",
 		Remedy: "the last 5 minutes of a series that dmt does not know are left to remote write"}
 	ReasonDeleted = outcome.Reason{Kind: outcome.Ignored, Code: "deleted",
@@ -62,12 +65,26 @@ type Series struct {
 	// The caller sets these before Slice.Replay.
 	Seam     storagehook.Seam
 	KeptFrom int64 // retention cutoff
+	// If IsExamined is set, the series is filled wherever it is neither stored nor Taken. Otherwise it is filled
+	// only before its first data.
+	IsExamined bool
+	Taken      spanset.Set
 
 	// Events must be committed atomically. LeadIn holds earlier events, which only show the gaps.
 	LeadIn, Events []Event
 
-	end    int64 // the slice adds nothing to the series from this time on
+	wanted spanset.Set // the time that the slice fills
 	points []*intake.Point
+}
+
+// StreamKeys returns the keys of the series' streams.
+func (s *Series) StreamKeys() []stream.Key {
+	return slices.Compact(lists.Map(s.points, func(p *intake.Point) stream.Key { return p.Stream.Key }))
+}
+
+// TakeFrom leaves out all time from t on.
+func (s *Series) TakeFrom(t int64) {
+	s.Taken = spanset.Add(s.Taken, window.Span{From: t, To: window.MaxTime})
 }
 
 // Slice holds scraped points in and around a span of time.
@@ -107,10 +124,17 @@ func (s *Slice) Replay(ctx context.Context, now time.Time, outcomes *outcome.Tal
 	pointsBySender := make(map[uint64][]scrapedPoint)
 	var senders []uint64
 	for _, series := range s.Series {
-		series.end = min(s.span.To, series.Seam.At)
-		if series.Seam.At == window.MaxTime {
-			series.end = min(s.span.To, s.base.Floor(now.Add(-QueueDelay).Unix()))
+		series.Taken = spanset.AddAll(series.Taken, series.Seam.Stored)
+		if !series.IsExamined {
+			series.TakeFrom(series.Seam.At)
 		}
+
+		// Points after the last stored one may still be queued.
+		end := s.base.Floor(now.Add(-QueueDelay).Unix())
+		if n := len(series.Seam.Stored); n > 0 {
+			end = max(end, series.Seam.Stored[n-1].To)
+		}
+		series.wanted = spanset.Subtract(spanset.Add(nil, window.Span{From: s.span.From, To: min(s.span.To, end)}), series.Taken)
 
 		// The rules hold pointers into Events, so it must not grow afterwards.
 		series.Events = make([]Event, len(series.points))
@@ -120,14 +144,14 @@ func (s *Slice) Replay(ctx context.Context, now time.Time, outcomes *outcome.Tal
 			if pointsBySender[id] == nil {
 				senders = append(senders, id)
 			}
-			pointsBySender[id] = append(pointsBySender[id], scrapedPoint{&series.Events[i], window.Span{From: s.span.From, To: series.end}})
+			pointsBySender[id] = append(pointsBySender[id], scrapedPoint{&series.Events[i], spanset.Contains(series.wanted, series.Events[i].Start)})
 		}
 	}
 
 	for _, id := range senders {
 		// A repeated import mostly finds nothing to fill.
 		points := pointsBySender[id]
-		if !slices.ContainsFunc(points, func(p scrapedPoint) bool { return p.wanted.Contains(p.Start) }) {
+		if !slices.ContainsFunc(points, func(p scrapedPoint) bool { return p.isWanted }) {
 			continue
 		}
 		if err := replaySender(ctx, points, now); err != nil {
@@ -146,10 +170,11 @@ func (s *Slice) Replay(ctx context.Context, now time.Time, outcomes *outcome.Tal
 // trimCountedBirth moves the end of a series back if its first stored values include earlier scrapes.
 // Remote write begins a series with values only if it counts a point in full, and that need not have been
 // the source's first one. An import begins a series with values too, but only right after a cut.
+// This guess serves the command of 0.7.0, which does not examine the stored runs.
 func (s *Slice) trimCountedBirth(series *Series) {
 	seam := series.Seam.At
 	n, _ := slices.BinarySearchFunc(series.Events, seam, func(e Event, t int64) int { return cmp.Compare(e.Start, t) })
-	if !series.Seam.HasValues || n == 0 {
+	if series.IsExamined || !series.Seam.HasValues || n == 0 {
 		return
 	}
 
@@ -163,7 +188,7 @@ func (s *Slice) trimCountedBirth(series *Series) {
 			return
 		}
 		if e.isFromZero {
-			series.end = min(series.end, e.Start)
+			series.TakeFrom(e.Start)
 			return
 		}
 	}
@@ -185,7 +210,7 @@ func (s *Slice) selectEvents(series *Series) {
 
 		// Storage ignores the end of an unknown series, so an end belongs to the slice of the point before it.
 		if e.Point.End {
-			if isSignal && followsKept && e.Start < series.Seam.At {
+			if isSignal && followsKept && !spanset.Contains(series.Taken, e.Start) {
 				series.Events = append(series.Events, e)
 			}
 			continue
@@ -197,6 +222,11 @@ func (s *Slice) selectEvents(series *Series) {
 		reason, isExcluded := series.excludes(e.Start)
 		if !isExcluded {
 			reason = e.reason
+		}
+
+		// The first point after a stored run may repeat values that the run has from another scrape.
+		if !isExcluded && e.Values != nil && spanset.Overlaps(series.Taken, window.Span{From: s.bucketOf(e.Since), To: e.Start + 1}) {
+			e.Values, reason = nil, ReasonPresent
 		}
 		s.outcomes.Add(reason, e.Point.Describe(0))
 
@@ -210,10 +240,10 @@ func (s *Slice) selectEvents(series *Series) {
 // excludes reports whether, and why, the series gets nothing in a base bucket of the slice.
 func (s *Series) excludes(start int64) (outcome.Reason, bool) {
 	switch {
-	case start >= s.end && s.Seam.At == window.MaxTime:
-		return ReasonRecent, true
-	case start >= s.end:
+	case spanset.Contains(s.Taken, start):
 		return ReasonPresent, true
+	case !spanset.Contains(s.wanted, start):
+		return ReasonRecent, true
 	case start < s.KeptFrom:
 		return ReasonExpired, true
 	}

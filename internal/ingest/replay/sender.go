@@ -9,18 +9,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // scrapedPoint is the event of a point, which the replay fills in.
 type scrapedPoint struct {
 	*Event
-	wanted window.Span // the time that the slice fills in the point's series
-}
-
-// isCutFrom reports whether the slice stores only one of two points of a stream.
-func (p scrapedPoint) isCutFrom(other scrapedPoint) bool {
-	return p.wanted.Contains(p.Start) != p.wanted.Contains(other.Start)
+	isWanted bool // the slice fills this time of the series
 }
 
 // sender holds the state that a cluster and its leader would have of one target. It implements stream.Store.
@@ -122,7 +116,7 @@ func (s *sender) applyPoint(session *stream.Session, e scrapedPoint) error {
 	// A held step that joins this one would carry its values across a cut, where the neighbouring slice may
 	// count them too. So it is settled first.
 	if r.IsHeld && r.Confirmed == nil {
-		if last, ok := s.lastHeld[p.Stream.Key]; ok && e.isCutFrom(last) {
+		if last, ok := s.lastHeld[p.Stream.Key]; ok && e.isWanted != last.isWanted {
 			if err := s.recheck(&st, last.Point); err != nil {
 				return err
 			}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -14,6 +15,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/base/storagehook"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
@@ -157,15 +159,22 @@ func (im *Importer) importAtLeader(ctx context.Context, req *dmtv1.ImportRequest
 	if err := im.findSeams(ctx, slice.Series, validator.OldestStart, req.GetIncludeDeleted()); err != nil {
 		return nil, err
 	}
+	layouts, err := im.applyExamined(ctx, slice.Series, req.GetSeries())
+	if err != nil {
+		return nil, err
+	}
 	if err := slice.Replay(ctx, im.in.raftNode.Now(), outcomes); err != nil {
 		return nil, err
 	}
 
-	w := importWrite{in: im.in, limits: entryLimits{&validator, im.in.cardinalityLimiter.SpareValues()}, outcomes: outcomes}
+	w := importWrite{in: im.in, limits: entryLimits{&validator, im.in.cardinalityLimiter.SpareValues()}, outcomes: outcomes, classicLayouts: layouts}
 	if err := w.prepare(ctx, slice.Series); err != nil {
 		return nil, err
 	}
 	res := &dmtv1.ImportResponse{Points: w.points, Values: w.values, Outcomes: listImportOutcomes(outcomes)}
+	if w.points > 0 {
+		res.Span = api.ImportSpanToProto(w.span)
+	}
 	if req.GetDryRun() {
 		res.DiskBytes = estimateDiskBytes(w.series, span, validator.Tiers, im.in.raftNode.Now().Unix())
 		return res, nil
@@ -224,6 +233,48 @@ func (im *Importer) findSeams(ctx context.Context, series []*replay.Series, olde
 		}
 	}
 	return nil
+}
+
+// applyExamined gives the series the findings of the command, and returns the edges of their classic forms.
+func (im *Importer) applyExamined(ctx context.Context, series []*replay.Series, examined []*dmtv1.ImportSeries) (map[*replay.Series][]*dmtv1.ImportLayout, error) {
+	byHash := make(map[uint64]*dmtv1.ImportSeries)
+	for _, x := range examined {
+		byHash[x.GetHash()] = x
+		if slices.ContainsFunc(x.GetLayouts(), hasBadEdges) {
+			return nil, api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, "series", ""), "edges must be finite and ascending")
+		}
+	}
+
+	layouts := make(map[*replay.Series][]*dmtv1.ImportLayout)
+	for _, s := range series {
+		x := byHash[api.HashSeries(s.Metric, s.Node)]
+		s.IsExamined = x != nil
+		layouts[s] = x.GetLayouts()
+		for _, span := range x.GetTaken() {
+			s.Taken = spanset.Add(s.Taken, api.ImportSpanFromProto(span))
+		}
+
+		// The next point of a stream will bring all values since its checkpoint.
+		if n := len(s.Seam.Stored); n > 0 {
+			checkpoints, err := im.in.raftNode.Store().Marks(ctx, s.StreamKeys())
+			if err != nil {
+				return nil, err
+			}
+			if slices.ContainsFunc(checkpoints, func(c []byte) bool { return len(c) > 0 }) {
+				s.TakeFrom(s.Seam.Stored[n-1].To)
+			}
+		}
+	}
+	return layouts, nil
+}
+
+func hasBadEdges(l *dmtv1.ImportLayout) bool {
+	for i, e := range l.GetEdges() {
+		if math.IsNaN(e) || math.IsInf(e, 0) || i > 0 && e <= l.Edges[i-1] {
+			return true
+		}
+	}
+	return false
 }
 
 // listImportOutcomes returns the outcomes that a user should know of, summed over all names.

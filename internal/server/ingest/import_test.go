@@ -21,6 +21,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite/writetest"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/replay"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
+	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
@@ -354,5 +355,46 @@ func TestImportPacer_FollowsTheSlowestMember(t *testing.T) {
 		wantAdmitted(-1, 1, false)
 		time.Sleep(residentTime)
 		wantAdmitted(-1, 1, true)
+	})
+}
+
+func TestImport_StoresTheEdgesOfTheClassicForm(t *testing.T) {
+	withImporter(t, validate.Limits{}, func(f *importFixture) {
+		req := f.request(0, 600, f.scrapes("200", 0, 0, 1))
+		layout := &dmtv1.ImportLayout{Span: &dmtv1.ImportSpan{To: req.To}}
+		req.Series = []*dmtv1.ImportSeries{{Hash: api.HashSeries(`x{code="200"}`, "a"), Layouts: []*dmtv1.ImportLayout{layout}}}
+		for _, layout.Edges = range [][]float64{{7, 7}, {math.NaN()}, {math.Inf(1)}} {
+			if _, err := f.Import(f.t.Context(), req); connect.CodeOf(err) != connect.CodeInvalidArgument {
+				f.t.Errorf("Import with the edges %v = %v, want invalid_argument", layout.Edges, err)
+			}
+		}
+
+		layout.Edges = []float64{7}
+		f.wantImport(req, "1")
+		var got []float64
+		f.must(f.in.raftNode.Store().BucketEdges(f.t.Context(), storage.Filter{}, func(_ storage.Series, edges []float64) { got = append(got, edges...) }))
+		if !slices.Contains(got, 7) {
+			f.t.Errorf("the edges are %v, want 7 among them", got)
+		}
+	})
+}
+
+func TestImport_ListsOnlyRunsThatTheCallerMayWrite(t *testing.T) {
+	withImporter(t, validate.Limits{}, func(f *importFixture) {
+		f.sendLive(f.scrapes("200", 0, 0, 1))
+		f.in.callerByName = func(string) *auth.Caller { return nil }
+		req := &dmtv1.PlanImportRequest{Name: "x", To: 10, Series: []*dmtv1.SourceSeries{{Metric: `x{code="200"}`, Node: "a"}}}
+		for _, req.Token = range []string{"", "other"} {
+			isOther, err := f.matchOtherSeries(req)
+			f.must(err)
+			if runs, err := f.listRuns(f.t.Context(), req, "x", isOther); err != nil || (len(runs) > 0) != (req.Token == "") {
+				f.t.Errorf("listRuns for the token %q = %v, %v", req.Token, runs, err)
+			}
+		}
+
+		req.Name, req.Token = "y", ""
+		if _, err := f.Plan(f.t.Context(), req); connect.CodeOf(err) != connect.CodeInvalidArgument {
+			f.t.Errorf("Plan with a series of another name = %v, want invalid_argument", err)
+		}
 	})
 }

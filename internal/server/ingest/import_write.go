@@ -4,10 +4,13 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"time"
 
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
@@ -17,6 +20,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 const (
@@ -31,13 +35,15 @@ const (
 
 // importWrite turns replayed series into writes without checkpoints, and commits them.
 type importWrite struct {
-	in       *Ingester
-	limits   entryLimits
-	outcomes *outcome.Tally
+	in             *Ingester
+	limits         entryLimits
+	outcomes       *outcome.Tally
+	classicLayouts map[*replay.Series][]*dmtv1.ImportLayout
 
 	series         []importedSeries
 	layouts        map[storage.MarkKey][]*intake.Point
 	points, values uint64
+	span           window.Span // of the points
 }
 
 // importedSeries holds the deltas and the reports of a series, each in time order.
@@ -73,7 +79,7 @@ func (w *importWrite) prepare(ctx context.Context, replayed []*replay.Series) er
 		w.addLayouts(s)
 	}
 
-	// The stored live spans are all later, and say nothing about these gaps. So the deltas are named only afterwards.
+	// The stored live spans lie outside this time, and say nothing about these gaps. So the deltas are named only afterwards.
 	if err := w.in.raftNode.Store().ConfirmGaps(ctx, withLeadIn); err != nil {
 		return err
 	}
@@ -92,6 +98,7 @@ func (w *importWrite) appendEvents(m *storage.Marked, s *replay.Series) error {
 	for _, e := range s.Events {
 		if !e.Point.End {
 			w.points++
+			w.span = spanset.Enclosing(w.span, window.Span{From: e.Start, To: e.Start + base})
 		}
 		if e.Values != nil && !w.limits.admitValues(e.Values.Count()) {
 			w.outcomes.Add(reasonValueRate, e.Point.Describe(e.Values.Count()))
@@ -129,6 +136,19 @@ func (w *importWrite) addLayouts(s *replay.Series) {
 			ends[last] = e.Point
 		default:
 			ends = append(ends, e.Point, e.Point)
+		}
+	}
+
+	stored := window.Span{From: s.Events[0].Start, To: s.Events[len(s.Events)-1].Start + int64(w.limits.Tiers.Base())}
+	for _, l := range w.classicLayouts[s] {
+		span := stored.Intersect(api.ImportSpanFromProto(l.GetSpan()))
+		for _, at := range []int64{span.From, span.To} {
+			p := *s.Events[0].Point
+			p.At = at * int64(time.Second)
+			p.Explicit = &sketch.Explicit{Edges: l.GetEdges()}
+			if !span.Empty() && hasLayout(&p) {
+				ends = append(ends, &p)
+			}
 		}
 	}
 

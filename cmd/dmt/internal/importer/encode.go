@@ -35,7 +35,7 @@ func encodeClassic(e *sketch.Explicit, atMs int64) point {
 		h.PositiveBuckets[i] = int64(n - previous)
 		previous = n
 	}
-	return encodeNative(&source.Sample{AtMs: atMs, Histogram: &h})
+	return encodeNative(&source.Sample{AtMs: atMs, Value: float64(h.Count), Histogram: &h})
 }
 
 func encodeNative(s *source.Sample) point {
@@ -45,7 +45,7 @@ func encodeNative(s *source.Sample) point {
 		m = appendSpans(m, 8, h.NegativeSpans).Signeds(9, h.NegativeBuckets)
 		m = appendSpans(m, 11, h.PositiveSpans).Signeds(12, h.PositiveBuckets)
 		m = m.Varint(14, uint64(h.CounterResetHint)).Doubles(16, h.CustomValues)
-		return point{s.AtMs, m, len(h.NegativeBuckets) + len(h.PositiveBuckets) + len(h.CustomValues)}
+		return point{atMs: s.AtMs, total: s.Value, encoded: m, buckets: len(h.NegativeBuckets) + len(h.PositiveBuckets) + len(h.CustomValues)}
 	}
 
 	h := s.FloatHistogram
@@ -53,12 +53,13 @@ func encodeNative(s *source.Sample) point {
 	m = appendSpans(m, 8, h.NegativeSpans).Doubles(10, h.NegativeBuckets)
 	m = appendSpans(m, 11, h.PositiveSpans).Doubles(13, h.PositiveBuckets)
 	m = m.Varint(14, uint64(h.CounterResetHint)).Doubles(16, h.CustomValues)
-	return point{s.AtMs, m, len(h.NegativeBuckets) + len(h.PositiveBuckets) + len(h.CustomValues)}
+	return point{atMs: s.AtMs, total: s.Value, encoded: m, buckets: len(h.NegativeBuckets) + len(h.PositiveBuckets) + len(h.CustomValues)}
 }
 
 // withTime returns a copy of a scrape at another time. In protobuf, the last value of a field wins.
 func (p point) withTime(atMs int64) point {
-	return point{atMs, wire.Message(slices.Clone(p.encoded)).Varint(15, uint64(atMs)), p.buckets}
+	p.atMs, p.encoded = atMs, wire.Message(slices.Clone(p.encoded)).Varint(15, uint64(atMs))
+	return p
 }
 
 func appendSpans(m wire.Message, field protowire.Number, spans []histogram.Span) wire.Message {
@@ -76,6 +77,9 @@ func appendTrack(request wire.Message, t track) wire.Message {
 		series = series.Bytes(1, make(wire.Message, 0, 128).Text(1, l.Name).Text(2, l.Value))
 	})
 	labelBytes := len(series)
+	if n := len(t.points); n > 0 {
+		series = slices.Grow(series, n*(len(t.points[n/2].encoded)+8))
+	}
 
 	for i, p := range t.points {
 		if p.isEnd() {

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -128,12 +129,18 @@ func (f *fakeSource) Read(_ context.Context, selectors []source.Selector, span w
 
 // countingCluster replays each request, and knows no seams. It fails unless each series moves backwards in time.
 type countingCluster struct {
-	plan     dmtv1.PlanImportResponse
-	filledTo map[string]int64
-	requests int
+	mu           sync.Mutex
+	plan         dmtv1.PlanImportResponse
+	filledTo     map[string]int64
+	requests     int
+	isDowngraded bool
+	series       []*dmtv1.ImportSeries // of the last request
 }
 
 func (c *countingCluster) PlanImport(context.Context, *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.plan.HasRuns = !c.isDowngraded
 	c.plan.NodeLabel = remotewrite.DefaultNodeLabel
 	c.plan.ReplicaLabels = remotewrite.DefaultReplicaLabels()
 	c.plan.BaseWidthS = cmp.Or(c.plan.BaseWidthS, 10)
@@ -141,7 +148,10 @@ func (c *countingCluster) PlanImport(context.Context, *dmtv1.PlanImportRequest) 
 }
 
 func (c *countingCluster) Import(ctx context.Context, r *dmtv1.ImportRequest) (*dmtv1.ImportResponse, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.requests++
+	c.series = r.Series
 	body, err := remotewrite.Decompress(nil, r.WriteRequest, api.MaxRequestBytes)
 	if err != nil {
 		return nil, err
@@ -169,6 +179,7 @@ func (c *countingCluster) Import(ctx context.Context, r *dmtv1.ImportRequest) (*
 		}
 		c.filledTo[key] = r.From
 
+		res.Points += uint64(len(series.Events))
 		for _, e := range series.Events {
 			if e.Values != nil {
 				res.Values += e.Values.Count()

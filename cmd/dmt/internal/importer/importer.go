@@ -6,14 +6,15 @@ package importer
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/klauspost/compress/snappy"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/importer/source"
 	"github.com/distributed-median-tracker/dmt/internal/api"
@@ -37,9 +38,12 @@ const (
 	// defaultRequestWeight is that of about 6,000 points. Heavier requests delay live writes for longer, and
 	// lighter ones cost more round trips.
 	defaultRequestWeight = 16 << 20
+
+	// queuedRequests keeps the leader busy while the next node is decoded. Each takes about 200 KiB.
+	queuedRequests = 32
 )
 
-// Source is the part of a source.Source that an import uses.
+// Source is the part of a source.Source that an import uses. It must be safe for concurrent use.
 type Source interface {
 	HasNativeHistograms() bool
 	Names(context.Context, window.Span) ([]string, error)
@@ -55,6 +59,10 @@ type Options struct {
 	Selectors []Selector  // none selects all histograms
 
 	DryRun, IncludeDeleted bool
+	// AllowOverlap also fills the time that the cluster seems to have under other labels or nodes.
+	AllowOverlap bool
+	// Resolution is the time of which one scrape suffices, up to MaxResolution, even if the retention keeps more.
+	Resolution time.Duration
 
 	// OnProgress receives the finished share of the import, from 0 to 1.
 	OnProgress func(share float64)
@@ -68,6 +76,11 @@ type importer struct {
 	Options
 	isMatched map[*Selector]bool
 }
+
+// sourceError is a failure to read or decode one name, which need not affect the next.
+type sourceError struct{ error }
+
+func (e sourceError) Unwrap() error { return e.error }
 
 // Run imports. The result is valid even after an error, and running it again continues the import.
 func Run(ctx context.Context, o Options) (r Result, _ error) {
@@ -87,6 +100,7 @@ func Run(ctx context.Context, o Options) (r Result, _ error) {
 		return r, err
 	}
 
+	var failures []error
 	for i := range names {
 		n := &nameImport{importer: im, histogram: &names[i], result: &NameResult{Name: names[i].name}}
 		err := n.run(ctx, func(share float64) { o.OnProgress((float64(i) + share) / float64(len(names))) })
@@ -96,8 +110,14 @@ func Run(ctx context.Context, o Options) (r Result, _ error) {
 			r.Names = append(r.Names, n.result)
 		}
 		if err != nil {
-			return r, fmt.Errorf("import %s: %w", names[i].name, err)
+			failures = append(failures, fmt.Errorf("import %s: %w", names[i].name, err))
+			if !errors.As(err, new(sourceError)) || ctx.Err() != nil {
+				break
+			}
 		}
+	}
+	if len(failures) > 0 {
+		return r, errors.Join(failures...)
 	}
 
 	for i := range o.Selectors {
@@ -115,19 +135,84 @@ type nameImport struct {
 	result    *NameResult
 	series    distinctCounter
 
-	base       window.Width
-	identifier remotewrite.Identifier
+	span            window.Span
+	base            window.Width
+	options         remotewrite.Options
+	keptFromByWidth map[int64]int64
+
+	// isPlanned has the hash of each series that the source has shown. It is true once runs has those of the series.
+	isPlanned map[uint64]bool
+	runs      map[uint64][]*storedRun
+	samples   []source.Sample // reused
+	requests  chan *dmtv1.ImportRequest
 }
 
-func (n *nameImport) run(ctx context.Context, onProgress func(share float64)) error {
-	span, err := n.plan(ctx)
-	if err != nil {
+// fillsHoles reports whether the leader lists stored runs. That of 0.7.0 only fills the time before them.
+func (n *nameImport) fillsHoles() bool { return len(n.keptFromByWidth) > 0 }
+
+// run reads, converts and sends at the same time. After an error of the source, the finished requests are still sent.
+func (n *nameImport) run(ctx context.Context, onProgress func(share float64)) (err error) {
+	if err := n.histogram.probeErr; err != nil {
+		return sourceError{fmt.Errorf("find its type: %w", err)}
+	}
+	if n.span, err = n.plan(ctx); err != nil {
 		return err
 	}
+	n.isPlanned = make(map[uint64]bool)
+	n.runs = make(map[uint64][]*storedRun)
 
+	var sent NameResult
+	n.requests = make(chan *dmtv1.ImportRequest, queuedRequests)
+	sender, ctx := errgroup.WithContext(ctx)
+	sender.Go(func() error {
+		for r := range n.requests {
+			res, err := n.Cluster.Import(ctx, r)
+			if err != nil {
+				return err
+			}
+			sent.addResponse(res)
+		}
+		return nil
+	})
+
+	readCtx, stopReading := context.WithCancel(ctx)
+	defer stopReading()
+	read := make(chan *slice)
+	var reader errgroup.Group
+	reader.Go(func() error {
+		defer close(read)
+		return n.readSlices(readCtx, read)
+	})
+
+	for s := range read {
+		err = n.store(ctx, s, func(share float64) {
+			onProgress((float64(n.span.To-s.span.To) + share*float64(s.span.Seconds())) / float64(n.span.Seconds()))
+		})
+		if err != nil {
+			stopReading()
+			break
+		}
+	}
+	if readErr := reader.Wait(); readErr != nil && err == nil {
+		err = sourceError{readErr}
+	}
+
+	close(n.requests)
+	err = cmp.Or(sender.Wait(), err)
+	n.result.addResponse(&dmtv1.ImportResponse{
+		Points: sent.Points, Values: sent.Values, DiskBytes: sent.DiskBytes, Outcomes: sent.Outcomes, Span: api.ImportSpanToProto(sent.Span),
+	})
+	if err == nil {
+		onProgress(1)
+	}
+	return err
+}
+
+// readSlices reads the span from the newest slice to the oldest.
+func (n *nameImport) readSlices(ctx context.Context, out chan<- *slice) error {
 	seconds, longest := firstSliceSeconds, maxSliceSeconds
-	for to := span.To; to > span.From; {
-		s := newSlice(n.histogram, window.Span{From: max(span.From, floorToCut(to-seconds, n.base)), To: to}, &n.identifier)
+	for to := n.span.To; to > n.span.From; {
+		s := newSlice(n.histogram, window.Span{From: max(n.span.From, floorToCut(to-seconds, n.base)), To: to}, n.options)
 		limitBytes := n.sliceBytes
 		if seconds == minSliceSeconds {
 			limitBytes = math.MaxInt
@@ -144,11 +229,7 @@ func (n *nameImport) run(ctx context.Context, onProgress func(share float64)) er
 		if err != nil {
 			return err
 		}
-
-		err = n.store(ctx, s, func(share float64) {
-			onProgress((float64(span.To-to) + share*float64(s.span.Seconds())) / float64(span.Seconds()))
-		})
-		if err != nil {
+		if err := s.lookBack(ctx, n.Source); err != nil {
 			return err
 		}
 
@@ -156,9 +237,13 @@ func (n *nameImport) run(ctx context.Context, onProgress func(share float64)) er
 		if s.sizeBytes() < n.sliceBytes/2 {
 			seconds = min(2*seconds, longest)
 		}
-	}
 
-	onProgress(1)
+		select {
+		case out <- s:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
 	return nil
 }
 
@@ -180,7 +265,9 @@ func (n *nameImport) plan(ctx context.Context) (span window.Span, _ error) {
 	if err != nil {
 		return span, err
 	}
-	n.identifier.Options = remotewrite.Options{
+	n.keptFromByWidth = plan.GetKeptFromByWidth()
+	n.result.LacksLiveData = plan.GetLacksLiveData()
+	n.options = remotewrite.Options{
 		NodeLabel: plan.GetNodeLabel(), ReplicaLabels: plan.GetReplicaLabels(), MergeRules: rules, IgnoreClassic: plan.GetIgnoresClassic(),
 	}
 
@@ -207,16 +294,11 @@ func (n *nameImport) store(ctx context.Context, s *slice, onProgress func(share 
 	if len(s.streams) == 0 {
 		return nil
 	}
-	if err := s.lookBack(ctx, n.Source); err != nil {
-		return err
-	}
-	if err := n.checkOverlap(ctx, s); err != nil {
+	if err := n.planSlice(ctx, s); err != nil {
 		return err
 	}
 
-	byNode := make(map[string][]*stream)
 	for _, st := range s.streams {
-		byNode[st.Node] = append(byNode[st.Node], st)
 		for _, selector := range s.selectors {
 			isHistogram := st.firstMs != math.MaxInt64 || st.otherReason != nil
 			n.isMatched[selector] = n.isMatched[selector] || isHistogram && selector.others.Matches(st.labels)
@@ -225,55 +307,42 @@ func (n *nameImport) store(ctx context.Context, s *slice, onProgress func(share 
 
 	b := batcher{span: s.span, base: n.base, targetWeight: n.requestWeight, send: n.send}
 	d := decoder{fromMs: s.span.From * 1000, skip: func(reason outcome.Reason, atMs int64) {
-		if s.span.Contains((atMs - 1) / 1000) {
+		if s.span.Contains(secondOf(atMs)) {
 			n.result.skip(reason, 1)
 		}
 	}}
-	for i, node := range slices.Sorted(maps.Keys(byNode)) {
-		tracks, err := d.decodeNode(byNode[node])
+	d.thinner = thinner{s.span, n.base, window.Width(n.Resolution / time.Second), n.keptFromByWidth}
+	for i, node := range slices.Sorted(maps.Keys(s.byNode)) {
+		tracks, err := n.examineNode(ctx, s, node, &d)
 		if err != nil {
-			return err
+			return sourceError{err}
 		}
 		for _, t := range tracks {
 			if _, within, _ := t.split(s.span, 0); len(within) > 0 {
-				n.series.add(api.HashSeries(t.Metric, t.Node))
+				n.series.add(t.hash)
 			}
 		}
 
 		if err := b.addNode(ctx, tracks); err != nil {
 			return err
 		}
-		onProgress(float64(i) / float64(len(byNode)))
+		for _, st := range s.byNode[node] { // makes room for the next slice
+			st.native, st.classic = nil, nil
+		}
+		onProgress(float64(i) / float64(len(s.byNode)))
 	}
 	return b.flush(ctx)
 }
 
-// checkOverlap asks for stored series that the slice lacks. They may hold the same values under other labels.
-func (n *nameImport) checkOverlap(ctx context.Context, s *slice) error {
-	request := &dmtv1.PlanImportRequest{Name: s.name, From: s.span.From, To: s.span.To}
-	for _, st := range s.streams {
-		request.SeriesHashes = binary.BigEndian.AppendUint64(request.SeriesHashes, api.HashSeries(st.Metric, st.Node))
+// send queues a request.
+func (n *nameImport) send(ctx context.Context, span window.Span, request []byte, series []*dmtv1.ImportSeries) error {
+	r := &dmtv1.ImportRequest{
+		From: span.From, To: span.To, WriteRequest: snappy.Encode(nil, request), Series: series, DryRun: n.DryRun, IncludeDeleted: n.IncludeDeleted,
 	}
-	plan, err := n.Cluster.PlanImport(ctx, request)
-	if err != nil || !plan.GetHasOtherSeries() {
-		return err
-	}
-
-	if n.result.HasOverlap {
-		n.result.OverlapFrom = min(n.result.OverlapFrom, plan.GetOtherSeriesFrom())
+	select {
+	case n.requests <- r:
 		return nil
+	case <-ctx.Done():
+		return ctx.Err()
 	}
-	n.result.HasOverlap, n.result.OverlapFrom = true, plan.GetOtherSeriesFrom()
-	n.OnOverlap(n.result)
-	return nil
-}
-
-func (n *nameImport) send(ctx context.Context, span window.Span, request []byte) error {
-	res, err := n.Cluster.Import(ctx, &dmtv1.ImportRequest{
-		From: span.From, To: span.To, WriteRequest: snappy.Encode(nil, request), DryRun: n.DryRun, IncludeDeleted: n.IncludeDeleted,
-	})
-	if err == nil {
-		n.result.addResponse(res)
-	}
-	return err
 }

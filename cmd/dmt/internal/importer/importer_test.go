@@ -228,7 +228,7 @@ func TestBatcher_KeepsLargeNodesWithinTheLimits(t *testing.T) {
 		}
 
 		b := batcher{span: window.Span{From: began, To: began + 10*int64(points)}, base: 10, targetWeight: defaultRequestWeight}
-		b.send = func(_ context.Context, span window.Span, request []byte) error {
+		b.send = func(_ context.Context, span window.Span, request []byte, _ []*dmtv1.ImportSeries) error {
 			const bytesPerPoint, maxHistograms = 3, 50_000
 			if n := (len(request) - 2*streams) / bytesPerPoint; span.To != b.span.To-sent || n > maxHistograms {
 				t.Errorf("%d streams: after %d s, a request has %v and %d points", streams, sent, span, n)
@@ -336,4 +336,58 @@ func TestCluster_BusyIsNoSuccess(t *testing.T) {
 			t.Errorf("Import = %v, want a timeout with its cause", err)
 		}
 	})
+}
+
+func TestRun_GoesOnAfterAnErrorOfTheSource(t *testing.T) {
+	from := new(fakeSource)
+	from.addSteady("b", minute, 2*minute)
+	from.addSteady("c", minute, 2*minute)
+	from.add("a", minute, 1, nil)
+	broken, reads := errors.New("broken"), 0
+	from.onRead = func(window.Span) error {
+		if reads++; reads <= 2 {
+			return broken
+		}
+		return nil
+	}
+
+	r, err := Run(t.Context(), optionsFor(t, from))
+	if want := "import a: find its type: broken\nimport b: broken"; fmt.Sprint(err) != want || len(r.Names) != 1 || r.Names[0].Values != 60 {
+		t.Errorf("Run = %+v, %v; want the values of c, and %q", r.Names, err, want)
+	}
+
+	o := optionsFor(t, from)
+	o.Cluster = &countingCluster{plan: dmtv1.PlanImportResponse{KeptFromByWidth: map[int64]int64{10: 0}}, isDowngraded: true}
+	if _, err := Run(t.Context(), o); strings.Count(fmt.Sprint(err), "older release") != 1 {
+		t.Errorf("Run after a downgrade = %v, want one error", err)
+	}
+}
+
+func TestRun_LooksBackInPartsIfTheSourceIsSlow(t *testing.T) {
+	from := new(fakeSource)
+	from.addSteady("x", minute, hour, "instance", "a")
+	from.addSteady("x", 5*hour+minute, 6*hour, "instance", "a")
+	from.onRead = func(span window.Span) error {
+		if span.Seconds() > 1000 {
+			return &upstream.Error{Type: "timeout"}
+		}
+		return nil
+	}
+
+	o := optionsFor(t, from)
+	o.Span = spanOf(5*hour, 6*hour)
+	wantResult(t, o, "x 18000")
+}
+
+func TestRun_SendsTheEdgesOfBothForms(t *testing.T) {
+	from := new(fakeSource)
+	from.addClassic("x", minute, 1)
+	from.addNative("x", minute, 1.5, []uint64{1})
+
+	o, c := optionsFor(t, from), &countingCluster{plan: dmtv1.PlanImportResponse{KeptFromByWidth: map[int64]int64{10: 0}}}
+	o.Cluster = c
+	mustRun(t, o)
+	if l := c.series[0].Layouts; len(l) != 1 || fmt.Sprint(l[0].Edges) != "[2]" {
+		t.Errorf("the layouts are %v, want the edge 2", l)
+	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/importer/source"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -52,6 +53,27 @@ func (s *slice) lookBack(ctx context.Context, from Source) error {
 		span.To = span.From
 	}
 	return nil
+}
+
+// lookAhead adds the samples that a node has in some spans after the slice.
+func (s *slice) lookAhead(ctx context.Context, from Source, node string, spans spanset.Set) error {
+	for span := range spanset.Within(spans, window.Span{From: s.span.To + leadOutSeconds, To: window.MaxTime}) {
+		selector := selectAll(s.byNode[node], s.matchSeriesNames(), s.isTargetLabel)
+		err := readInParts(ctx, from, []source.Selector{selector}, span, func(series source.Series) (err error) {
+			if st := s.streamOf(series.Labels); st != nil && st.Node == node {
+				_, err = s.add(st, series)
+			}
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *slice) isTargetLabel(name string) bool {
+	return name == s.identifier.Options.NodeLabel || remotewrite.IsTargetLabel(name)
 }
 
 // readInParts reads a span, and halves it for as long as the source times out.
@@ -101,11 +123,8 @@ func (s *slice) selectStreams(includesFallen bool) (selectors []source.Selector)
 		}
 	}
 
-	isTargetLabel := func(name string) bool {
-		return name == s.identifier.Options.NodeLabel || remotewrite.IsTargetLabel(name)
-	}
 	for group := range slices.Chunk(targets, targetsPerSelector) {
-		selectors = append(selectors, selectAll(group, names, isTargetLabel))
+		selectors = append(selectors, selectAll(group, names, s.isTargetLabel))
 	}
 	return selectors
 }

@@ -77,7 +77,8 @@ func matchAny(label string, values ...string) *labels.Matcher {
 type histogramName struct {
 	name      string
 	selectors []*Selector
-	isGauge   bool // a target declares it as a gauge histogram
+	isGauge   bool  // a target declares it as a gauge histogram
+	probeErr  error // why its type is unknown
 }
 
 // findNames returns the names to import, sorted.
@@ -114,11 +115,9 @@ func (im *importer) findNames(ctx context.Context) (found []histogramName, _ err
 		isHistogram := isClassic[name] || n.isGauge || slices.Contains(types[name], "histogram") || n.isSpelledOut()
 		isPart := isClassic[strings.TrimSuffix(name, "_sum")] || isClassic[strings.TrimSuffix(name, "_count")]
 		if !isHistogram && !isPart && len(types[name]) == 0 {
-			if isHistogram, err = im.probeNative(ctx, name); err != nil {
-				return nil, fmt.Errorf("find the type of %s: %w", name, err)
-			}
+			isHistogram, n.probeErr = im.probeNative(ctx, name)
 		}
-		if isHistogram {
+		if isHistogram || n.probeErr != nil {
 			found = append(found, n)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/importer/source"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
 	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
@@ -20,7 +21,13 @@ type point struct {
 	atMs    int64
 	encoded []byte // a Histogram of remote write; nil for an end
 	buckets int
+
+	total     float64
+	hasFallen bool // a count is lower than in the previous scrape
 }
+
+// secondOf returns the second in which the last values of a scrape were measured.
+func secondOf(atMs int64) int64 { return (atMs - 1) / 1000 }
 
 func (p point) isEnd() bool { return p.encoded == nil }
 
@@ -38,6 +45,7 @@ func (t *track) indexAfter(ms int64) int {
 
 // decoder turns the chunks of streams into tracks.
 type decoder struct {
+	thinner thinner
 	fromMs  int64                                   // start of the slice
 	skip    func(reason outcome.Reason, atMs int64) // receives each scrape that is left out
 	columns [][]source.Sample                       // reused
@@ -51,8 +59,11 @@ func (d *decoder) decodeNode(streams []*stream) (tracks []track, _ error) {
 	slices.SortStableFunc(streams, func(a, b *stream) int { return cmp.Compare(a.Replica, b.Replica) })
 	replicas := make(map[metricstream.Key][]track)
 	var keys []metricstream.Key
+
+	// The choice between replicas needs all their scrapes.
+	mayThin := streams[0].Replica == streams[len(streams)-1].Replica
 	for _, st := range streams {
-		points, err := d.decodeStream(st)
+		points, err := d.decodeStream(st, mayThin)
 		if err != nil {
 			return nil, err
 		}
@@ -114,7 +125,7 @@ func hasScrapeNear(tracks []track, ms int64) bool {
 }
 
 // decodeStream returns one point for each time: a native histogram, or else a classic one, or else an end.
-func (d *decoder) decodeStream(st *stream) (points []point, _ error) {
+func (d *decoder) decodeStream(st *stream, mayThin bool) (points []point, _ error) {
 	others, err := decodeChunks(nil, st.otherBuckets)
 	if err != nil {
 		return nil, err
@@ -125,21 +136,27 @@ func (d *decoder) decodeStream(st *stream) (points []point, _ error) {
 		}
 	}
 
-	for _, c := range st.native {
-		err := c.Each(func(v source.Sample) bool {
-			if v.IsStale() {
-				points = append(points, point{atMs: v.AtMs})
-			} else if v.IsHistogram() {
-				points = append(points, encodeNative(&v))
-			}
-			return true
-		})
-		if err != nil {
-			return nil, err
-		}
+	columns, fellAt, err := d.decodeColumns(st)
+	if err != nil {
+		return nil, err
+	}
+	if mayThin && st.Rejection == nil && st.IgnoredClassic == nil {
+		d.thinner.thin(st, columns)
 	}
 
-	points, err = d.appendClassic(points, st)
+	points = make([]point, 0, len(columns[0]))
+	for _, v := range columns[len(st.classic)] {
+		if v.IsStale() {
+			points = append(points, point{atMs: v.AtMs})
+		} else {
+			points = append(points, encodeNative(&v))
+		}
+	}
+	points = d.appendClassic(points, st, columns[:len(st.classic)])
+	for i := range points {
+		points[i].hasFallen = fellAt[points[i].atMs]
+	}
+
 	rank := func(p point) int64 {
 		if p.isEnd() {
 			return 2*p.atMs + 1
@@ -147,21 +164,31 @@ func (d *decoder) decodeStream(st *stream) (points []point, _ error) {
 		return 2 * p.atMs
 	}
 	slices.SortStableFunc(points, func(a, b point) int { return cmp.Compare(rank(a), rank(b)) })
-	return slices.CompactFunc(points, func(a, b point) bool { return a.atMs == b.atMs }), err
+	return slices.CompactFunc(points, func(a, b point) bool { return a.atMs == b.atMs }), nil
 }
 
-// appendClassic joins the columns of a stream by time.
-func (d *decoder) appendClassic(points []point, st *stream) (_ []point, err error) {
-	for i, c := range st.classic {
+// decodeColumns returns the samples of the classic series and then the native ones, and the times of their falls.
+func (d *decoder) decodeColumns(st *stream) (columns [][]source.Sample, fellAt map[int64]bool, err error) {
+	fellAt = make(map[int64]bool)
+	for i, c := range append(slices.Clip(st.classic), column{part: assembly.Bucket, chunks: st.native}) {
 		if i == len(d.columns) {
 			d.columns = append(d.columns, nil)
 		}
 		if d.columns[i], err = decodeChunks(d.columns[i][:0], c.chunks); err != nil {
-			return nil, err
+			return nil, nil, err
 		}
-	}
 
-	rest := slices.Clone(d.columns[:len(st.classic)])
+		// Only the series with the bare name has native histograms, and it has no part of a classic one.
+		isNative := i == len(st.classic)
+		d.columns[i] = slices.DeleteFunc(d.columns[i], func(v source.Sample) bool { return v.IsHistogram() != isNative && !v.IsStale() })
+		st.findIrregular(d.columns[i], c.part == assembly.Bucket, fellAt)
+	}
+	return d.columns[:len(st.classic)+1], fellAt, nil
+}
+
+// appendClassic joins the columns of a stream by time.
+func (d *decoder) appendClassic(points []point, st *stream, columns [][]source.Sample) []point {
+	rest := slices.Clone(columns)
 	scrape := make([]assembly.Sample, 0, len(rest))
 	for {
 		atMs := int64(math.MaxInt64)
@@ -171,7 +198,7 @@ func (d *decoder) appendClassic(points []point, st *stream) (_ []point, err erro
 			}
 		}
 		if atMs == math.MaxInt64 {
-			return points, nil
+			return points
 		}
 
 		scrape = scrape[:0]
@@ -188,22 +215,40 @@ func (d *decoder) appendClassic(points []point, st *stream) (_ []point, err erro
 			points = append(points, point{atMs: atMs})
 		case whole.Histogram != nil && st.IgnoredClassic == nil:
 			points = append(points, encodeClassic(whole.Histogram, atMs))
+			if len(st.native) > 0 {
+				st.addLayout(whole.Histogram.Edges, secondOf(atMs))
+			}
 		case whole.Histogram != nil, whole.Discarded != nil:
 			d.skip(*cmp.Or(st.IgnoredClassic, whole.Discarded), atMs)
 		}
 	}
 }
 
+// addLayout notes the edges of a classic scrape, which a native one may replace.
+func (st *stream) addLayout(edges []float64, at int64) {
+	i := slices.IndexFunc(st.layouts, func(l *dmtv1.ImportLayout) bool { return slices.Equal(l.Edges, edges) })
+	if i < 0 {
+		i = len(st.layouts)
+		st.layouts = append(st.layouts, &dmtv1.ImportLayout{Span: &dmtv1.ImportSpan{From: at}, Edges: edges})
+	}
+	st.layouts[i].Span.To = at + 1
+}
+
 // decodeChunks fills an empty buffer with one sample for each time, in order.
 func decodeChunks(samples []source.Sample, chunks []source.Chunk) ([]source.Sample, error) {
+	isAscending := true
 	for _, c := range chunks {
 		err := c.Each(func(v source.Sample) bool {
+			isAscending = isAscending && (len(samples) == 0 || samples[len(samples)-1].AtMs < v.AtMs)
 			samples = append(samples, v)
 			return true
 		})
 		if err != nil {
 			return nil, err
 		}
+	}
+	if isAscending {
+		return samples, nil
 	}
 
 	slices.SortStableFunc(samples, func(a, b source.Sample) int { return cmp.Compare(a.AtMs, b.AtMs) })

@@ -6,6 +6,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/importer/wire"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -31,9 +32,10 @@ type batcher struct {
 	span         window.Span
 	base         window.Width
 	targetWeight int
-	send         func(ctx context.Context, span window.Span, request []byte) error
+	send         func(ctx context.Context, span window.Span, request []byte, series []*dmtv1.ImportSeries) error
 
 	pending       wire.Message // has the whole span
+	pendingSeries []*dmtv1.ImportSeries
 	pendingWeight int
 }
 
@@ -51,17 +53,19 @@ func (b *batcher) addNode(ctx context.Context, tracks []track) error {
 	for _, t := range cut {
 		b.pending = appendTrack(b.pending, t)
 	}
+	b.pendingSeries = appendExamined(b.pendingSeries, cut)
 	b.pendingWeight += weight
 	return nil
 }
 
 func (b *batcher) flush(ctx context.Context) error {
-	request := b.pending
+	request, series := b.pending, b.pendingSeries
+	b.pendingSeries = nil
 	b.pending, b.pendingWeight = b.pending[:0], 0
 	if len(request) == 0 {
 		return nil
 	}
-	return b.send(ctx, b.span, request)
+	return b.send(ctx, b.span, request, series)
 }
 
 // sendAlone sends a large node in parts of time, the newest first.
@@ -97,7 +101,18 @@ func (b *batcher) sendAlone(ctx context.Context, tracks []track, span window.Spa
 	for _, t := range cut {
 		request = appendTrack(request, t)
 	}
-	return b.send(ctx, span, request)
+	return b.send(ctx, span, request, appendExamined(nil, cut))
+}
+
+func appendExamined(series []*dmtv1.ImportSeries, tracks []track) []*dmtv1.ImportSeries {
+	isListed := map[*dmtv1.ImportSeries]bool{nil: true}
+	for _, t := range tracks {
+		if !isListed[t.examined] {
+			isListed[t.examined] = true
+			series = append(series, t.examined)
+		}
+	}
+	return series
 }
 
 // cutTracks returns the points of a span with their margins, and their weight. It returns nothing if the span

@@ -5,8 +5,11 @@ import (
 	"math/bits"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // Result describes an import as far as it has come. For a dry run, its figures are forecasts.
@@ -21,6 +24,8 @@ type NameResult struct {
 	Name                      string // as the source spells it
 	Series                    uint64 // in the source; estimated above maxExactSeries
 	Points, Values, DiskBytes uint64
+	Span                      window.Span // of the stored points; empty with a leader of 0.7.0
+	LacksLiveData             bool
 
 	// Outcomes lists the points that were left out or are in doubt. Points is 0 for those that were not read.
 	Outcomes []*dmtv1.ImportOutcome
@@ -45,6 +50,7 @@ func (r *NameResult) addOutcome(kind, reason, remedy string, points uint64) {
 }
 
 func (r *NameResult) addResponse(res *dmtv1.ImportResponse) {
+	r.Span = spanset.Enclosing(r.Span, api.ImportSpanFromProto(res.GetSpan()))
 	r.Points += res.GetPoints()
 	r.Values += res.GetValues()
 	r.DiskBytes += res.GetDiskBytes()

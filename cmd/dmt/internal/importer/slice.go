@@ -11,6 +11,9 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/importer/source"
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
@@ -38,10 +41,12 @@ var errFull = errors.New("the response is too large")
 type slice struct {
 	*histogramName
 	span       window.Span
-	identifier *remotewrite.Identifier
+	identifier remotewrite.Identifier
+	doubt      window.Span // other series may have the values of this time
 
 	streams     []*stream
 	byLabels    map[string]*stream
+	byNode      map[string][]*stream
 	keyBuffer   []byte
 	storedBytes int
 
@@ -54,6 +59,7 @@ type slice struct {
 type stream struct {
 	remotewrite.Identified
 	labels labels.Labels // with the name of the histogram
+	hash   uint64        // of its metric and node
 
 	native  []source.Chunk
 	classic []column
@@ -67,6 +73,21 @@ type stream struct {
 	// hasFallen is true if the count falls, or returns after an end. The rules learn nothing in the midst of a
 	// crash loop or a conflict, so such a stream needs a long lead-in.
 	hasFallen bool
+
+	unthinned spanset.Set // all scrapes of this time are kept
+	layouts   []*dmtv1.ImportLayout
+	examined  *dmtv1.ImportSeries // shared by the streams of a series; nil with a leader of 0.7.0
+}
+
+// totals returns the chunks that have the total of each scrape.
+func (st *stream) totals() []source.Chunk {
+	chunks := slices.Clip(st.native)
+	for _, c := range st.classic {
+		if c.part == assembly.Bucket && math.IsInf(c.edge, 1) {
+			chunks = append(chunks, c.chunks...)
+		}
+	}
+	return chunks
 }
 
 // column is one series of a classic histogram.
@@ -77,10 +98,10 @@ type column struct {
 	chunks []source.Chunk
 }
 
-func newSlice(name *histogramName, span window.Span, identifier *remotewrite.Identifier) *slice {
+func newSlice(name *histogramName, span window.Span, options remotewrite.Options) *slice {
 	return &slice{
-		histogramName: name, span: span, identifier: identifier,
-		byLabels: make(map[string]*stream), decodedBytesByNode: make(map[string]int),
+		histogramName: name, span: span, identifier: remotewrite.Identifier{Options: options},
+		byLabels: make(map[string]*stream), byNode: make(map[string][]*stream), decodedBytesByNode: make(map[string]int),
 	}
 }
 
@@ -98,7 +119,7 @@ func (s *slice) read(ctx context.Context, from Source, limitBytes int) error {
 	}
 
 	span := window.Span{From: s.span.From - leadInSeconds, To: s.span.To + leadOutSeconds}
-	return from.Read(ctx, selectors, span, func(series source.Series) error {
+	visit := func(series source.Series) error {
 		st := s.streamOf(series.Labels)
 		if st == nil {
 			return nil
@@ -112,7 +133,11 @@ func (s *slice) read(ctx context.Context, from Source, limitBytes int) error {
 			return errFull
 		}
 		return nil
-	})
+	}
+	if limitBytes == math.MaxInt { // the slice cannot be shortened
+		return readInParts(ctx, from, selectors, span, visit)
+	}
+	return from.Read(ctx, selectors, span, visit)
 }
 
 // streamOf returns the stream of a series, which it adds if necessary. It returns nil unless the series is selected.
@@ -130,12 +155,14 @@ func (s *slice) streamOf(series labels.Labels) *stream {
 	list := make([]window.Label, 0, st.labels.Len())
 	st.labels.Range(func(l labels.Label) { list = append(list, window.Label(l)) })
 	st.Identified = s.identifier.Identify(list)
+	st.hash = api.HashSeries(st.Metric, st.Node)
 	if s.isGauge {
 		st.IgnoredClassic = &assembly.ReasonGauge
 	}
 
 	s.byLabels[string(s.keyBuffer)] = st
 	s.streams = append(s.streams, st)
+	s.byNode[st.Node] = append(s.byNode[st.Node], st)
 	s.storedBytes += streamOverheadBytes + 3*len(s.keyBuffer)
 	return st
 }

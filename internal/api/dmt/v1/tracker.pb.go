@@ -1660,7 +1660,15 @@ type PlanImportRequest struct {
 	// metric, a zero byte and its node.
 	SeriesHashes []byte `protobuf:"bytes,4,opt,name=series_hashes,json=seriesHashes,proto3" json:"series_hashes,omitempty"`
 	// As in ImportRequest.
-	Token         string `protobuf:"bytes,5,opt,name=token,proto3" json:"token,omitempty"`
+	Token string `protobuf:"bytes,5,opt,name=token,proto3" json:"token,omitempty"`
+	// If set, the response has only the stored runs of these series, and of their partners since from.
+	// The series in series_hashes are no partners.
+	Series []*SourceSeries `protobuf:"bytes,6,rep,name=series,proto3" json:"series,omitempty"`
+	// The labels of the source's series in the span, hashed like a series with the name as metric and the
+	// value as node. Each name also comes with an empty value, and each possible node with an empty name.
+	LabelHashes []uint64 `protobuf:"fixed64,7,rep,packed,name=label_hashes,json=labelHashes,proto3" json:"label_hashes,omitempty"`
+	// The names of the labels that all these series have.
+	CommonLabels  []string `protobuf:"bytes,8,rep,name=common_labels,json=commonLabels,proto3" json:"common_labels,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1730,6 +1738,352 @@ func (x *PlanImportRequest) GetToken() string {
 	return ""
 }
 
+func (x *PlanImportRequest) GetSeries() []*SourceSeries {
+	if x != nil {
+		return x.Series
+	}
+	return nil
+}
+
+func (x *PlanImportRequest) GetLabelHashes() []uint64 {
+	if x != nil {
+		return x.LabelHashes
+	}
+	return nil
+}
+
+func (x *PlanImportRequest) GetCommonLabels() []string {
+	if x != nil {
+		return x.CommonLabels
+	}
+	return nil
+}
+
+type SourceSeries struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Metric string                 `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
+	Node   string                 `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	// The values of the label instance, which the metric lacks.
+	Instances     []string `protobuf:"bytes,3,rep,name=instances,proto3" json:"instances,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SourceSeries) Reset() {
+	*x = SourceSeries{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SourceSeries) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SourceSeries) ProtoMessage() {}
+
+func (x *SourceSeries) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SourceSeries.ProtoReflect.Descriptor instead.
+func (*SourceSeries) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *SourceSeries) GetMetric() string {
+	if x != nil {
+		return x.Metric
+	}
+	return ""
+}
+
+func (x *SourceSeries) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *SourceSeries) GetInstances() []string {
+	if x != nil {
+		return x.Instances
+	}
+	return nil
+}
+
+// StoredRun is a time in which a series has data.
+type StoredRun struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The index in PlanImportRequest.series.
+	Series uint32 `protobuf:"varint,1,opt,name=series,proto3" json:"series,omitempty"`
+	// The hash of the partner that has the data, or 0 for the series itself.
+	Partner uint64 `protobuf:"fixed64,2,opt,name=partner,proto3" json:"partner,omitempty"`
+	From    int64  `protobuf:"varint,3,opt,name=from,proto3" json:"from,omitempty"`
+	To      int64  `protobuf:"varint,4,opt,name=to,proto3" json:"to,omitempty"`
+	// The number of values in the first rows, and the stored time that these rows cover. The values may have been
+	// measured before the run, but not before previous_to, which is 0 for the first run.
+	FirstValues   uint64        `protobuf:"varint,5,opt,name=first_values,json=firstValues,proto3" json:"first_values,omitempty"`
+	FirstRows     []*ImportSpan `protobuf:"bytes,6,rep,name=first_rows,json=firstRows,proto3" json:"first_rows,omitempty"`
+	PreviousTo    int64         `protobuf:"varint,7,opt,name=previous_to,json=previousTo,proto3" json:"previous_to,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoredRun) Reset() {
+	*x = StoredRun{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoredRun) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoredRun) ProtoMessage() {}
+
+func (x *StoredRun) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoredRun.ProtoReflect.Descriptor instead.
+func (*StoredRun) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *StoredRun) GetSeries() uint32 {
+	if x != nil {
+		return x.Series
+	}
+	return 0
+}
+
+func (x *StoredRun) GetPartner() uint64 {
+	if x != nil {
+		return x.Partner
+	}
+	return 0
+}
+
+func (x *StoredRun) GetFrom() int64 {
+	if x != nil {
+		return x.From
+	}
+	return 0
+}
+
+func (x *StoredRun) GetTo() int64 {
+	if x != nil {
+		return x.To
+	}
+	return 0
+}
+
+func (x *StoredRun) GetFirstValues() uint64 {
+	if x != nil {
+		return x.FirstValues
+	}
+	return 0
+}
+
+func (x *StoredRun) GetFirstRows() []*ImportSpan {
+	if x != nil {
+		return x.FirstRows
+	}
+	return nil
+}
+
+func (x *StoredRun) GetPreviousTo() int64 {
+	if x != nil {
+		return x.PreviousTo
+	}
+	return 0
+}
+
+// ImportSpan is a span in Unix seconds.
+type ImportSpan struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	From          int64                  `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`
+	To            int64                  `protobuf:"varint,2,opt,name=to,proto3" json:"to,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImportSpan) Reset() {
+	*x = ImportSpan{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImportSpan) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImportSpan) ProtoMessage() {}
+
+func (x *ImportSpan) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportSpan.ProtoReflect.Descriptor instead.
+func (*ImportSpan) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *ImportSpan) GetFrom() int64 {
+	if x != nil {
+		return x.From
+	}
+	return 0
+}
+
+func (x *ImportSpan) GetTo() int64 {
+	if x != nil {
+		return x.To
+	}
+	return 0
+}
+
+type ImportLayout struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Span          *ImportSpan            `protobuf:"bytes,1,opt,name=span,proto3" json:"span,omitempty"`
+	Edges         []float64              `protobuf:"fixed64,2,rep,packed,name=edges,proto3" json:"edges,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImportLayout) Reset() {
+	*x = ImportLayout{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImportLayout) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImportLayout) ProtoMessage() {}
+
+func (x *ImportLayout) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportLayout.ProtoReflect.Descriptor instead.
+func (*ImportLayout) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *ImportLayout) GetSpan() *ImportSpan {
+	if x != nil {
+		return x.Span
+	}
+	return nil
+}
+
+func (x *ImportLayout) GetEdges() []float64 {
+	if x != nil {
+		return x.Edges
+	}
+	return nil
+}
+
+type ImportSeries struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Hash  uint64                 `protobuf:"fixed64,1,opt,name=hash,proto3" json:"hash,omitempty"`
+	// The time whose values are or may be stored already.
+	Taken []*ImportSpan `protobuf:"bytes,2,rep,name=taken,proto3" json:"taken,omitempty"`
+	// The edges of the classic form, where the points are native.
+	Layouts       []*ImportLayout `protobuf:"bytes,3,rep,name=layouts,proto3" json:"layouts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImportSeries) Reset() {
+	*x = ImportSeries{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImportSeries) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImportSeries) ProtoMessage() {}
+
+func (x *ImportSeries) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportSeries.ProtoReflect.Descriptor instead.
+func (*ImportSeries) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *ImportSeries) GetHash() uint64 {
+	if x != nil {
+		return x.Hash
+	}
+	return 0
+}
+
+func (x *ImportSeries) GetTaken() []*ImportSpan {
+	if x != nil {
+		return x.Taken
+	}
+	return nil
+}
+
+func (x *ImportSeries) GetLayouts() []*ImportLayout {
+	if x != nil {
+		return x.Layouts
+	}
+	return nil
+}
+
 type PlanImportResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The leader's settings for remote write.
@@ -1745,13 +2099,22 @@ type PlanImportResponse struct {
 	// Whether series that the source lacks have values in the span, and the time of their first value.
 	HasOtherSeries  bool  `protobuf:"varint,8,opt,name=has_other_series,json=hasOtherSeries,proto3" json:"has_other_series,omitempty"`
 	OtherSeriesFrom int64 `protobuf:"varint,9,opt,name=other_series_from,json=otherSeriesFrom,proto3" json:"other_series_from,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// If not 0, the first value of other series whose labels cannot be compared with those of the source.
+	DoubtFrom int64        `protobuf:"varint,10,opt,name=doubt_from,json=doubtFrom,proto3" json:"doubt_from,omitempty"`
+	Runs      []*StoredRun `protobuf:"bytes,11,rep,name=runs,proto3" json:"runs,omitempty"`
+	// The time from which each tier is kept, by its width in seconds. A leader without it lists no runs.
+	KeptFromByWidth map[int64]int64 `protobuf:"bytes,12,rep,name=kept_from_by_width,json=keptFromByWidth,proto3" json:"kept_from_by_width,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	// No sender has delivered the name in the last minutes.
+	LacksLiveData bool `protobuf:"varint,13,opt,name=lacks_live_data,json=lacksLiveData,proto3" json:"lacks_live_data,omitempty"`
+	// The leader has listed the runs, of which there may be none.
+	HasRuns       bool `protobuf:"varint,14,opt,name=has_runs,json=hasRuns,proto3" json:"has_runs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PlanImportResponse) Reset() {
 	*x = PlanImportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1763,7 +2126,7 @@ func (x *PlanImportResponse) String() string {
 func (*PlanImportResponse) ProtoMessage() {}
 
 func (x *PlanImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1776,7 +2139,7 @@ func (x *PlanImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanImportResponse.ProtoReflect.Descriptor instead.
 func (*PlanImportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{24}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *PlanImportResponse) GetNodeLabel() string {
@@ -1842,6 +2205,41 @@ func (x *PlanImportResponse) GetOtherSeriesFrom() int64 {
 	return 0
 }
 
+func (x *PlanImportResponse) GetDoubtFrom() int64 {
+	if x != nil {
+		return x.DoubtFrom
+	}
+	return 0
+}
+
+func (x *PlanImportResponse) GetRuns() []*StoredRun {
+	if x != nil {
+		return x.Runs
+	}
+	return nil
+}
+
+func (x *PlanImportResponse) GetKeptFromByWidth() map[int64]int64 {
+	if x != nil {
+		return x.KeptFromByWidth
+	}
+	return nil
+}
+
+func (x *PlanImportResponse) GetLacksLiveData() bool {
+	if x != nil {
+		return x.LacksLiveData
+	}
+	return false
+}
+
+func (x *PlanImportResponse) GetHasRuns() bool {
+	if x != nil {
+		return x.HasRuns
+	}
+	return false
+}
+
 type ImportRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The whole base buckets to fill, in Unix seconds. Points outside them only inform the counting rules.
@@ -1854,14 +2252,16 @@ type ImportRequest struct {
 	// Also fill the spans in the history of deletes.
 	IncludeDeleted bool `protobuf:"varint,5,opt,name=include_deleted,json=includeDeleted,proto3" json:"include_deleted,omitempty"`
 	// The name of a token whose limits apply. The receiving member sets it for a caller with limits.
-	Token         string `protobuf:"bytes,6,opt,name=token,proto3" json:"token,omitempty"`
+	Token string `protobuf:"bytes,6,opt,name=token,proto3" json:"token,omitempty"`
+	// The series whose stored runs the caller has examined. Any other is filled only before its first data.
+	Series        []*ImportSeries `protobuf:"bytes,7,rep,name=series,proto3" json:"series,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ImportRequest) Reset() {
 	*x = ImportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1873,7 +2273,7 @@ func (x *ImportRequest) String() string {
 func (*ImportRequest) ProtoMessage() {}
 
 func (x *ImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1886,7 +2286,7 @@ func (x *ImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportRequest.ProtoReflect.Descriptor instead.
 func (*ImportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{25}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ImportRequest) GetFrom() int64 {
@@ -1931,6 +2331,13 @@ func (x *ImportRequest) GetToken() string {
 	return ""
 }
 
+func (x *ImportRequest) GetSeries() []*ImportSeries {
+	if x != nil {
+		return x.Series
+	}
+	return nil
+}
+
 type ImportResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// If set, the reason why nothing was done. Send the request again shortly.
@@ -1941,14 +2348,16 @@ type ImportResponse struct {
 	// In a dry run, the estimated growth of one member's state file.
 	DiskBytes uint64 `protobuf:"varint,4,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`
 	// The points that were left out or are in doubt.
-	Outcomes      []*ImportOutcome `protobuf:"bytes,5,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
+	Outcomes []*ImportOutcome `protobuf:"bytes,5,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
+	// The time from the first to the last stored point.
+	Span          *ImportSpan `protobuf:"bytes,6,opt,name=span,proto3,oneof" json:"span,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ImportResponse) Reset() {
 	*x = ImportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1960,7 +2369,7 @@ func (x *ImportResponse) String() string {
 func (*ImportResponse) ProtoMessage() {}
 
 func (x *ImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1973,7 +2382,7 @@ func (x *ImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportResponse.ProtoReflect.Descriptor instead.
 func (*ImportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{26}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ImportResponse) GetBusy() string {
@@ -2011,6 +2420,13 @@ func (x *ImportResponse) GetOutcomes() []*ImportOutcome {
 	return nil
 }
 
+func (x *ImportResponse) GetSpan() *ImportSpan {
+	if x != nil {
+		return x.Span
+	}
+	return nil
+}
+
 type ImportOutcome struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// "counted", "duplicate", "baseline", "ignored" or "rejected".
@@ -2024,7 +2440,7 @@ type ImportOutcome struct {
 
 func (x *ImportOutcome) Reset() {
 	*x = ImportOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2036,7 +2452,7 @@ func (x *ImportOutcome) String() string {
 func (*ImportOutcome) ProtoMessage() {}
 
 func (x *ImportOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2049,7 +2465,7 @@ func (x *ImportOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportOutcome.ProtoReflect.Descriptor instead.
 func (*ImportOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{27}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ImportOutcome) GetOutcome() string {
@@ -2088,7 +2504,7 @@ type ImportLoadRequest struct {
 
 func (x *ImportLoadRequest) Reset() {
 	*x = ImportLoadRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2100,7 +2516,7 @@ func (x *ImportLoadRequest) String() string {
 func (*ImportLoadRequest) ProtoMessage() {}
 
 func (x *ImportLoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2113,7 +2529,7 @@ func (x *ImportLoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportLoadRequest.ProtoReflect.Descriptor instead.
 func (*ImportLoadRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{28}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{33}
 }
 
 type ImportLoadResponse struct {
@@ -2129,7 +2545,7 @@ type ImportLoadResponse struct {
 
 func (x *ImportLoadResponse) Reset() {
 	*x = ImportLoadResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2141,7 +2557,7 @@ func (x *ImportLoadResponse) String() string {
 func (*ImportLoadResponse) ProtoMessage() {}
 
 func (x *ImportLoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2154,7 +2570,7 @@ func (x *ImportLoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportLoadResponse.ProtoReflect.Descriptor instead.
 func (*ImportLoadResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{29}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ImportLoadResponse) GetAppliedIndex() uint64 {
@@ -2282,7 +2698,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2294,7 +2710,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2307,7 +2723,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{30}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *QueryRequest) GetMetric() string {
@@ -2618,7 +3034,7 @@ type QueryResponse struct {
 
 func (x *QueryResponse) Reset() {
 	*x = QueryResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2630,7 +3046,7 @@ func (x *QueryResponse) String() string {
 func (*QueryResponse) ProtoMessage() {}
 
 func (x *QueryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2643,7 +3059,7 @@ func (x *QueryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryResponse.ProtoReflect.Descriptor instead.
 func (*QueryResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{31}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *QueryResponse) GetMetric() string {
@@ -2827,7 +3243,7 @@ type Calendar struct {
 
 func (x *Calendar) Reset() {
 	*x = Calendar{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2839,7 +3255,7 @@ func (x *Calendar) String() string {
 func (*Calendar) ProtoMessage() {}
 
 func (x *Calendar) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2852,7 +3268,7 @@ func (x *Calendar) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Calendar.ProtoReflect.Descriptor instead.
 func (*Calendar) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{32}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Calendar) GetPeriod() string {
@@ -2906,7 +3322,7 @@ type NodeMatches struct {
 
 func (x *NodeMatches) Reset() {
 	*x = NodeMatches{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2918,7 +3334,7 @@ func (x *NodeMatches) String() string {
 func (*NodeMatches) ProtoMessage() {}
 
 func (x *NodeMatches) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2931,7 +3347,7 @@ func (x *NodeMatches) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeMatches.ProtoReflect.Descriptor instead.
 func (*NodeMatches) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{33}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *NodeMatches) GetList() []*NodeMatch {
@@ -2962,7 +3378,7 @@ type NodeMatch struct {
 
 func (x *NodeMatch) Reset() {
 	*x = NodeMatch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2974,7 +3390,7 @@ func (x *NodeMatch) String() string {
 func (*NodeMatch) ProtoMessage() {}
 
 func (x *NodeMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2987,7 +3403,7 @@ func (x *NodeMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeMatch.ProtoReflect.Descriptor instead.
 func (*NodeMatch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{34}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *NodeMatch) GetText() string {
@@ -3045,7 +3461,7 @@ type MatchNodesRequest struct {
 
 func (x *MatchNodesRequest) Reset() {
 	*x = MatchNodesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3057,7 +3473,7 @@ func (x *MatchNodesRequest) String() string {
 func (*MatchNodesRequest) ProtoMessage() {}
 
 func (x *MatchNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3070,7 +3486,7 @@ func (x *MatchNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MatchNodesRequest.ProtoReflect.Descriptor instead.
 func (*MatchNodesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{35}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *MatchNodesRequest) GetMetric() string {
@@ -3104,7 +3520,7 @@ type MatchNodesResponse struct {
 
 func (x *MatchNodesResponse) Reset() {
 	*x = MatchNodesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3116,7 +3532,7 @@ func (x *MatchNodesResponse) String() string {
 func (*MatchNodesResponse) ProtoMessage() {}
 
 func (x *MatchNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3129,7 +3545,7 @@ func (x *MatchNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MatchNodesResponse.ProtoReflect.Descriptor instead.
 func (*MatchNodesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MatchNodesResponse) GetMatches() *NodeMatches {
@@ -3154,7 +3570,7 @@ type QueryStreamResponse struct {
 
 func (x *QueryStreamResponse) Reset() {
 	*x = QueryStreamResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3166,7 +3582,7 @@ func (x *QueryStreamResponse) String() string {
 func (*QueryStreamResponse) ProtoMessage() {}
 
 func (x *QueryStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3179,7 +3595,7 @@ func (x *QueryStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryStreamResponse.ProtoReflect.Descriptor instead.
 func (*QueryStreamResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *QueryStreamResponse) GetHead() *QueryResponse {
@@ -3213,7 +3629,7 @@ type QueryStreamEnd struct {
 
 func (x *QueryStreamEnd) Reset() {
 	*x = QueryStreamEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3225,7 +3641,7 @@ func (x *QueryStreamEnd) String() string {
 func (*QueryStreamEnd) ProtoMessage() {}
 
 func (x *QueryStreamEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3238,7 +3654,7 @@ func (x *QueryStreamEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryStreamEnd.ProtoReflect.Descriptor instead.
 func (*QueryStreamEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *QueryStreamEnd) GetResults() uint64 {
@@ -3282,7 +3698,7 @@ type Completeness struct {
 
 func (x *Completeness) Reset() {
 	*x = Completeness{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3294,7 +3710,7 @@ func (x *Completeness) String() string {
 func (*Completeness) ProtoMessage() {}
 
 func (x *Completeness) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3307,7 +3723,7 @@ func (x *Completeness) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Completeness.ProtoReflect.Descriptor instead.
 func (*Completeness) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Completeness) GetExpectedFrom() *timestamppb.Timestamp {
@@ -3414,7 +3830,7 @@ type ReplacedNodes struct {
 
 func (x *ReplacedNodes) Reset() {
 	*x = ReplacedNodes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3426,7 +3842,7 @@ func (x *ReplacedNodes) String() string {
 func (*ReplacedNodes) ProtoMessage() {}
 
 func (x *ReplacedNodes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3439,7 +3855,7 @@ func (x *ReplacedNodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacedNodes.ProtoReflect.Descriptor instead.
 func (*ReplacedNodes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ReplacedNodes) GetCount() int32 {
@@ -3467,7 +3883,7 @@ type MissingNode struct {
 
 func (x *MissingNode) Reset() {
 	*x = MissingNode{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3479,7 +3895,7 @@ func (x *MissingNode) String() string {
 func (*MissingNode) ProtoMessage() {}
 
 func (x *MissingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3492,7 +3908,7 @@ func (x *MissingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingNode.ProtoReflect.Descriptor instead.
 func (*MissingNode) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *MissingNode) GetNode() string {
@@ -3550,7 +3966,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3562,7 +3978,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3575,7 +3991,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Result) GetNode() string {
@@ -3715,7 +4131,7 @@ type Extremes struct {
 
 func (x *Extremes) Reset() {
 	*x = Extremes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3727,7 +4143,7 @@ func (x *Extremes) String() string {
 func (*Extremes) ProtoMessage() {}
 
 func (x *Extremes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3740,7 +4156,7 @@ func (x *Extremes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Extremes.ProtoReflect.Descriptor instead.
 func (*Extremes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Extremes) GetMin() *QuantileEstimate {
@@ -3768,7 +4184,7 @@ type Resolutions struct {
 
 func (x *Resolutions) Reset() {
 	*x = Resolutions{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3780,7 +4196,7 @@ func (x *Resolutions) String() string {
 func (*Resolutions) ProtoMessage() {}
 
 func (x *Resolutions) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3793,7 +4209,7 @@ func (x *Resolutions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolutions.ProtoReflect.Descriptor instead.
 func (*Resolutions) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Resolutions) GetParts() []*Resolution {
@@ -3818,7 +4234,7 @@ type Resolution struct {
 
 func (x *Resolution) Reset() {
 	*x = Resolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3830,7 +4246,7 @@ func (x *Resolution) String() string {
 func (*Resolution) ProtoMessage() {}
 
 func (x *Resolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3843,7 +4259,7 @@ func (x *Resolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolution.ProtoReflect.Descriptor instead.
 func (*Resolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Resolution) GetExplicit() bool {
@@ -3892,7 +4308,7 @@ type Votes struct {
 
 func (x *Votes) Reset() {
 	*x = Votes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3904,7 +4320,7 @@ func (x *Votes) String() string {
 func (*Votes) ProtoMessage() {}
 
 func (x *Votes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3917,7 +4333,7 @@ func (x *Votes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Votes.ProtoReflect.Descriptor instead.
 func (*Votes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Votes) GetNode() string {
@@ -3968,7 +4384,7 @@ type Shape struct {
 
 func (x *Shape) Reset() {
 	*x = Shape{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3980,7 +4396,7 @@ func (x *Shape) String() string {
 func (*Shape) ProtoMessage() {}
 
 func (x *Shape) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3993,7 +4409,7 @@ func (x *Shape) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shape.ProtoReflect.Descriptor instead.
 func (*Shape) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Shape) GetCounts() []*RangeCount {
@@ -4037,7 +4453,7 @@ type RangeCount struct {
 
 func (x *RangeCount) Reset() {
 	*x = RangeCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4049,7 +4465,7 @@ func (x *RangeCount) String() string {
 func (*RangeCount) ProtoMessage() {}
 
 func (x *RangeCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4062,7 +4478,7 @@ func (x *RangeCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeCount.ProtoReflect.Descriptor instead.
 func (*RangeCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RangeCount) GetRange() string {
@@ -4144,7 +4560,7 @@ type StatEstimate struct {
 
 func (x *StatEstimate) Reset() {
 	*x = StatEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4156,7 +4572,7 @@ func (x *StatEstimate) String() string {
 func (*StatEstimate) ProtoMessage() {}
 
 func (x *StatEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4169,7 +4585,7 @@ func (x *StatEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatEstimate.ProtoReflect.Descriptor instead.
 func (*StatEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *StatEstimate) GetStat() string {
@@ -4248,7 +4664,7 @@ type Histogram struct {
 
 func (x *Histogram) Reset() {
 	*x = Histogram{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4260,7 +4676,7 @@ func (x *Histogram) String() string {
 func (*Histogram) ProtoMessage() {}
 
 func (x *Histogram) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4273,7 +4689,7 @@ func (x *Histogram) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Histogram.ProtoReflect.Descriptor instead.
 func (*Histogram) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Histogram) GetEdges() []*structpb.Value {
@@ -4316,7 +4732,7 @@ type BinCount struct {
 
 func (x *BinCount) Reset() {
 	*x = BinCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4328,7 +4744,7 @@ func (x *BinCount) String() string {
 func (*BinCount) ProtoMessage() {}
 
 func (x *BinCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4341,7 +4757,7 @@ func (x *BinCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BinCount.ProtoReflect.Descriptor instead.
 func (*BinCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *BinCount) GetCount() uint64 {
@@ -4390,7 +4806,7 @@ type QuantileEstimate struct {
 
 func (x *QuantileEstimate) Reset() {
 	*x = QuantileEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4402,7 +4818,7 @@ func (x *QuantileEstimate) String() string {
 func (*QuantileEstimate) ProtoMessage() {}
 
 func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4415,7 +4831,7 @@ func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileEstimate.ProtoReflect.Descriptor instead.
 func (*QuantileEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *QuantileEstimate) GetQ() float64 {
@@ -4496,7 +4912,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4508,7 +4924,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4521,7 +4937,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *WatchRequest) GetQuery() *QueryRequest {
@@ -4558,7 +4974,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4570,7 +4986,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4583,7 +4999,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *WatchResponse) GetAnswer() *QueryResponse {
@@ -4625,7 +5041,7 @@ type MetricsRequest struct {
 
 func (x *MetricsRequest) Reset() {
 	*x = MetricsRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4637,7 +5053,7 @@ func (x *MetricsRequest) String() string {
 func (*MetricsRequest) ProtoMessage() {}
 
 func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4650,7 +5066,7 @@ func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsRequest.ProtoReflect.Descriptor instead.
 func (*MetricsRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *MetricsRequest) GetRead() string {
@@ -4728,7 +5144,7 @@ type MetricsResponse struct {
 
 func (x *MetricsResponse) Reset() {
 	*x = MetricsResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4740,7 +5156,7 @@ func (x *MetricsResponse) String() string {
 func (*MetricsResponse) ProtoMessage() {}
 
 func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4753,7 +5169,7 @@ func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsResponse.ProtoReflect.Descriptor instead.
 func (*MetricsResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *MetricsResponse) GetMetrics() []*MetricInfo {
@@ -4808,7 +5224,7 @@ type LabelNames struct {
 
 func (x *LabelNames) Reset() {
 	*x = LabelNames{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4820,7 +5236,7 @@ func (x *LabelNames) String() string {
 func (*LabelNames) ProtoMessage() {}
 
 func (x *LabelNames) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4833,7 +5249,7 @@ func (x *LabelNames) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LabelNames.ProtoReflect.Descriptor instead.
 func (*LabelNames) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *LabelNames) GetNames() []string {
@@ -4857,7 +5273,7 @@ type LabelSetMatch struct {
 
 func (x *LabelSetMatch) Reset() {
 	*x = LabelSetMatch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4869,7 +5285,7 @@ func (x *LabelSetMatch) String() string {
 func (*LabelSetMatch) ProtoMessage() {}
 
 func (x *LabelSetMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4882,7 +5298,7 @@ func (x *LabelSetMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LabelSetMatch.ProtoReflect.Descriptor instead.
 func (*LabelSetMatch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *LabelSetMatch) GetVisible() *LabelSetCount {
@@ -4918,7 +5334,7 @@ type LabelSetCount struct {
 
 func (x *LabelSetCount) Reset() {
 	*x = LabelSetCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4930,7 +5346,7 @@ func (x *LabelSetCount) String() string {
 func (*LabelSetCount) ProtoMessage() {}
 
 func (x *LabelSetCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4943,7 +5359,7 @@ func (x *LabelSetCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LabelSetCount.ProtoReflect.Descriptor instead.
 func (*LabelSetCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *LabelSetCount) GetMatched() uint32 {
@@ -4984,7 +5400,7 @@ type MetricInfo struct {
 
 func (x *MetricInfo) Reset() {
 	*x = MetricInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4996,7 +5412,7 @@ func (x *MetricInfo) String() string {
 func (*MetricInfo) ProtoMessage() {}
 
 func (x *MetricInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5009,7 +5425,7 @@ func (x *MetricInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricInfo.ProtoReflect.Descriptor instead.
 func (*MetricInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *MetricInfo) GetMetric() string {
@@ -5076,7 +5492,7 @@ type NodesRequest struct {
 
 func (x *NodesRequest) Reset() {
 	*x = NodesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5088,7 +5504,7 @@ func (x *NodesRequest) String() string {
 func (*NodesRequest) ProtoMessage() {}
 
 func (x *NodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5101,7 +5517,7 @@ func (x *NodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesRequest.ProtoReflect.Descriptor instead.
 func (*NodesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *NodesRequest) GetMetric() string {
@@ -5146,7 +5562,7 @@ type NodesResponse struct {
 
 func (x *NodesResponse) Reset() {
 	*x = NodesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5158,7 +5574,7 @@ func (x *NodesResponse) String() string {
 func (*NodesResponse) ProtoMessage() {}
 
 func (x *NodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5171,7 +5587,7 @@ func (x *NodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesResponse.ProtoReflect.Descriptor instead.
 func (*NodesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *NodesResponse) GetNodes() []*NodeInfo {
@@ -5216,7 +5632,7 @@ type NodeInfo struct {
 
 func (x *NodeInfo) Reset() {
 	*x = NodeInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5228,7 +5644,7 @@ func (x *NodeInfo) String() string {
 func (*NodeInfo) ProtoMessage() {}
 
 func (x *NodeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5241,7 +5657,7 @@ func (x *NodeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeInfo.ProtoReflect.Descriptor instead.
 func (*NodeInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *NodeInfo) GetNode() string {
@@ -5307,7 +5723,7 @@ type SketchesRequest struct {
 
 func (x *SketchesRequest) Reset() {
 	*x = SketchesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5319,7 +5735,7 @@ func (x *SketchesRequest) String() string {
 func (*SketchesRequest) ProtoMessage() {}
 
 func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5332,7 +5748,7 @@ func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesRequest.ProtoReflect.Descriptor instead.
 func (*SketchesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *SketchesRequest) GetMetric() string {
@@ -5451,7 +5867,7 @@ type SketchesResponse struct {
 
 func (x *SketchesResponse) Reset() {
 	*x = SketchesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5463,7 +5879,7 @@ func (x *SketchesResponse) String() string {
 func (*SketchesResponse) ProtoMessage() {}
 
 func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5476,7 +5892,7 @@ func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesResponse.ProtoReflect.Descriptor instead.
 func (*SketchesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *SketchesResponse) GetSketches() []*BucketSketch {
@@ -5536,7 +5952,7 @@ type BucketSketch struct {
 
 func (x *BucketSketch) Reset() {
 	*x = BucketSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5548,7 +5964,7 @@ func (x *BucketSketch) String() string {
 func (*BucketSketch) ProtoMessage() {}
 
 func (x *BucketSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5561,7 +5977,7 @@ func (x *BucketSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketSketch.ProtoReflect.Descriptor instead.
 func (*BucketSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *BucketSketch) GetMetric() string {
@@ -5626,7 +6042,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5638,7 +6054,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5651,7 +6067,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DeleteRequest) GetMetric() string {
@@ -5739,7 +6155,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5751,7 +6167,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5764,7 +6180,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DeleteResponse) GetFrom() *timestamppb.Timestamp {
@@ -5849,7 +6265,7 @@ type LostResolution struct {
 
 func (x *LostResolution) Reset() {
 	*x = LostResolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5861,7 +6277,7 @@ func (x *LostResolution) String() string {
 func (*LostResolution) ProtoMessage() {}
 
 func (x *LostResolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5874,7 +6290,7 @@ func (x *LostResolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostResolution.ProtoReflect.Descriptor instead.
 func (*LostResolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *LostResolution) GetFrom() *timestamppb.Timestamp {
@@ -5922,7 +6338,7 @@ type QuarantineRequest struct {
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5934,7 +6350,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5947,7 +6363,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *QuarantineRequest) GetMetric() string {
@@ -6041,7 +6457,7 @@ type QuarantineResponse struct {
 
 func (x *QuarantineResponse) Reset() {
 	*x = QuarantineResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6053,7 +6469,7 @@ func (x *QuarantineResponse) String() string {
 func (*QuarantineResponse) ProtoMessage() {}
 
 func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6066,7 +6482,7 @@ func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineResponse.ProtoReflect.Descriptor instead.
 func (*QuarantineResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *QuarantineResponse) GetFrom() *timestamppb.Timestamp {
@@ -6152,7 +6568,7 @@ type QuarantinesRequest struct {
 
 func (x *QuarantinesRequest) Reset() {
 	*x = QuarantinesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6164,7 +6580,7 @@ func (x *QuarantinesRequest) String() string {
 func (*QuarantinesRequest) ProtoMessage() {}
 
 func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6177,7 +6593,7 @@ func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesRequest.ProtoReflect.Descriptor instead.
 func (*QuarantinesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *QuarantinesRequest) GetRead() string {
@@ -6214,7 +6630,7 @@ type QuarantinesResponse struct {
 
 func (x *QuarantinesResponse) Reset() {
 	*x = QuarantinesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6226,7 +6642,7 @@ func (x *QuarantinesResponse) String() string {
 func (*QuarantinesResponse) ProtoMessage() {}
 
 func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6239,7 +6655,7 @@ func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesResponse.ProtoReflect.Descriptor instead.
 func (*QuarantinesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *QuarantinesResponse) GetQuarantines() []*QuarantineInfo {
@@ -6288,7 +6704,7 @@ type QuarantineInfo struct {
 
 func (x *QuarantineInfo) Reset() {
 	*x = QuarantineInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6300,7 +6716,7 @@ func (x *QuarantineInfo) String() string {
 func (*QuarantineInfo) ProtoMessage() {}
 
 func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6313,7 +6729,7 @@ func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineInfo.ProtoReflect.Descriptor instead.
 func (*QuarantineInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *QuarantineInfo) GetMetric() string {
@@ -6425,7 +6841,7 @@ type OutliersRequest struct {
 
 func (x *OutliersRequest) Reset() {
 	*x = OutliersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6437,7 +6853,7 @@ func (x *OutliersRequest) String() string {
 func (*OutliersRequest) ProtoMessage() {}
 
 func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6450,7 +6866,7 @@ func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersRequest.ProtoReflect.Descriptor instead.
 func (*OutliersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *OutliersRequest) GetMetric() string {
@@ -6609,7 +7025,7 @@ type OutliersResponse struct {
 
 func (x *OutliersResponse) Reset() {
 	*x = OutliersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6621,7 +7037,7 @@ func (x *OutliersResponse) String() string {
 func (*OutliersResponse) ProtoMessage() {}
 
 func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6634,7 +7050,7 @@ func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersResponse.ProtoReflect.Descriptor instead.
 func (*OutliersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *OutliersResponse) GetMetric() string {
@@ -6819,7 +7235,7 @@ type Outlier struct {
 
 func (x *Outlier) Reset() {
 	*x = Outlier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6831,7 +7247,7 @@ func (x *Outlier) String() string {
 func (*Outlier) ProtoMessage() {}
 
 func (x *Outlier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6844,7 +7260,7 @@ func (x *Outlier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outlier.ProtoReflect.Descriptor instead.
 func (*Outlier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *Outlier) GetNode() string {
@@ -6913,7 +7329,7 @@ type Interval struct {
 
 func (x *Interval) Reset() {
 	*x = Interval{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6925,7 +7341,7 @@ func (x *Interval) String() string {
 func (*Interval) ProtoMessage() {}
 
 func (x *Interval) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6938,7 +7354,7 @@ func (x *Interval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interval.ProtoReflect.Descriptor instead.
 func (*Interval) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *Interval) GetValue() *structpb.Value {
@@ -7010,7 +7426,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7022,7 +7438,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7035,7 +7451,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ExplainRequest) GetMetric() string {
@@ -7220,7 +7636,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7232,7 +7648,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7245,7 +7661,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ExplainResponse) GetVerdict() string {
@@ -7404,7 +7820,7 @@ type ComparedWindow struct {
 
 func (x *ComparedWindow) Reset() {
 	*x = ComparedWindow{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7416,7 +7832,7 @@ func (x *ComparedWindow) String() string {
 func (*ComparedWindow) ProtoMessage() {}
 
 func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7429,7 +7845,7 @@ func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ComparedWindow.ProtoReflect.Descriptor instead.
 func (*ComparedWindow) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ComparedWindow) GetMetric() string {
@@ -7504,7 +7920,7 @@ type Cause struct {
 
 func (x *Cause) Reset() {
 	*x = Cause{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7516,7 +7932,7 @@ func (x *Cause) String() string {
 func (*Cause) ProtoMessage() {}
 
 func (x *Cause) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7529,7 +7945,7 @@ func (x *Cause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cause.ProtoReflect.Descriptor instead.
 func (*Cause) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *Cause) GetLabels() map[string]string {
@@ -7608,7 +8024,7 @@ type Mover struct {
 
 func (x *Mover) Reset() {
 	*x = Mover{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7620,7 +8036,7 @@ func (x *Mover) String() string {
 func (*Mover) ProtoMessage() {}
 
 func (x *Mover) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7633,7 +8049,7 @@ func (x *Mover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mover.ProtoReflect.Descriptor instead.
 func (*Mover) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *Mover) GetLabels() map[string]string {
@@ -7703,7 +8119,7 @@ type QuantileChange struct {
 
 func (x *QuantileChange) Reset() {
 	*x = QuantileChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7715,7 +8131,7 @@ func (x *QuantileChange) String() string {
 func (*QuantileChange) ProtoMessage() {}
 
 func (x *QuantileChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7728,7 +8144,7 @@ func (x *QuantileChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileChange.ProtoReflect.Descriptor instead.
 func (*QuantileChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *QuantileChange) GetQ() float64 {
@@ -7756,7 +8172,7 @@ type Comparison struct {
 
 func (x *Comparison) Reset() {
 	*x = Comparison{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7768,7 +8184,7 @@ func (x *Comparison) String() string {
 func (*Comparison) ProtoMessage() {}
 
 func (x *Comparison) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7781,7 +8197,7 @@ func (x *Comparison) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Comparison.ProtoReflect.Descriptor instead.
 func (*Comparison) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *Comparison) GetBase() *Portion {
@@ -7811,7 +8227,7 @@ type Portion struct {
 
 func (x *Portion) Reset() {
 	*x = Portion{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7823,7 +8239,7 @@ func (x *Portion) String() string {
 func (*Portion) ProtoMessage() {}
 
 func (x *Portion) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7836,7 +8252,7 @@ func (x *Portion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Portion.ProtoReflect.Descriptor instead.
 func (*Portion) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *Portion) GetCount() uint64 {
@@ -7871,7 +8287,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7883,7 +8299,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7896,7 +8312,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *StatusRequest) GetClusters() string {
@@ -7977,7 +8393,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7989,7 +8405,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8002,7 +8418,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -8239,7 +8655,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8251,7 +8667,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8264,7 +8680,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *GatewayStatus) GetClusters() []*ClusterStatus {
@@ -8294,7 +8710,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8306,7 +8722,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8319,7 +8735,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ClusterStatus) GetName() string {
@@ -8372,7 +8788,7 @@ type SharedSeriesRequest struct {
 
 func (x *SharedSeriesRequest) Reset() {
 	*x = SharedSeriesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8384,7 +8800,7 @@ func (x *SharedSeriesRequest) String() string {
 func (*SharedSeriesRequest) ProtoMessage() {}
 
 func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8397,7 +8813,7 @@ func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesRequest.ProtoReflect.Descriptor instead.
 func (*SharedSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
 }
 
 type SharedSeriesResponse struct {
@@ -8414,7 +8830,7 @@ type SharedSeriesResponse struct {
 
 func (x *SharedSeriesResponse) Reset() {
 	*x = SharedSeriesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8426,7 +8842,7 @@ func (x *SharedSeriesResponse) String() string {
 func (*SharedSeriesResponse) ProtoMessage() {}
 
 func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8439,7 +8855,7 @@ func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesResponse.ProtoReflect.Descriptor instead.
 func (*SharedSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *SharedSeriesResponse) GetSeries() []*SharedSeries {
@@ -8475,7 +8891,7 @@ type SharedSeries struct {
 
 func (x *SharedSeries) Reset() {
 	*x = SharedSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8487,7 +8903,7 @@ func (x *SharedSeries) String() string {
 func (*SharedSeries) ProtoMessage() {}
 
 func (x *SharedSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8500,7 +8916,7 @@ func (x *SharedSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeries.ProtoReflect.Descriptor instead.
 func (*SharedSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *SharedSeries) GetMetric() string {
@@ -8537,7 +8953,7 @@ type LogHold struct {
 
 func (x *LogHold) Reset() {
 	*x = LogHold{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8549,7 +8965,7 @@ func (x *LogHold) String() string {
 func (*LogHold) ProtoMessage() {}
 
 func (x *LogHold) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8562,7 +8978,7 @@ func (x *LogHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogHold.ProtoReflect.Descriptor instead.
 func (*LogHold) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *LogHold) GetMember() string {
@@ -8597,7 +9013,7 @@ type AlarmDetail struct {
 
 func (x *AlarmDetail) Reset() {
 	*x = AlarmDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8609,7 +9025,7 @@ func (x *AlarmDetail) String() string {
 func (*AlarmDetail) ProtoMessage() {}
 
 func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8622,7 +9038,7 @@ func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlarmDetail.ProtoReflect.Descriptor instead.
 func (*AlarmDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *AlarmDetail) GetAlarm() string {
@@ -8651,7 +9067,7 @@ type HeldBack struct {
 
 func (x *HeldBack) Reset() {
 	*x = HeldBack{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8663,7 +9079,7 @@ func (x *HeldBack) String() string {
 func (*HeldBack) ProtoMessage() {}
 
 func (x *HeldBack) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8676,7 +9092,7 @@ func (x *HeldBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldBack.ProtoReflect.Descriptor instead.
 func (*HeldBack) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *HeldBack) GetEntry() string {
@@ -8706,7 +9122,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8718,7 +9134,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8731,7 +9147,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *Limit) GetName() string {
@@ -8767,7 +9183,7 @@ type Tier struct {
 
 func (x *Tier) Reset() {
 	*x = Tier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8779,7 +9195,7 @@ func (x *Tier) String() string {
 func (*Tier) ProtoMessage() {}
 
 func (x *Tier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8792,7 +9208,7 @@ func (x *Tier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tier.ProtoReflect.Descriptor instead.
 func (*Tier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *Tier) GetWidth() string {
@@ -8837,7 +9253,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8849,7 +9265,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8862,7 +9278,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *Member) GetId() string {
@@ -8957,7 +9373,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8969,7 +9385,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8982,7 +9398,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *JoinRequest) GetId() string {
@@ -9054,7 +9470,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9066,7 +9482,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9079,7 +9495,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -9119,7 +9535,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9131,7 +9547,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9144,7 +9560,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *RemoveRequest) GetId() string {
@@ -9162,7 +9578,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9174,7 +9590,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9187,7 +9603,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
 }
 
 type TransferRequest struct {
@@ -9200,7 +9616,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9212,7 +9628,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9225,7 +9641,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *TransferRequest) GetId() string {
@@ -9244,7 +9660,7 @@ type TransferResponse struct {
 
 func (x *TransferResponse) Reset() {
 	*x = TransferResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9256,7 +9672,7 @@ func (x *TransferResponse) String() string {
 func (*TransferResponse) ProtoMessage() {}
 
 func (x *TransferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9269,7 +9685,7 @@ func (x *TransferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferResponse.ProtoReflect.Descriptor instead.
 func (*TransferResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *TransferResponse) GetLeaderId() string {
@@ -9287,7 +9703,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9299,7 +9715,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9312,7 +9728,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
 }
 
 type TokensResponse struct {
@@ -9325,7 +9741,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9337,7 +9753,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9350,7 +9766,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *TokensResponse) GetTokens() []*Token {
@@ -9383,7 +9799,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9395,7 +9811,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9408,7 +9824,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *Token) GetName() string {
@@ -9476,7 +9892,7 @@ type SetTokenRequest struct {
 
 func (x *SetTokenRequest) Reset() {
 	*x = SetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9488,7 +9904,7 @@ func (x *SetTokenRequest) String() string {
 func (*SetTokenRequest) ProtoMessage() {}
 
 func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9501,7 +9917,7 @@ func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTokenRequest.ProtoReflect.Descriptor instead.
 func (*SetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *SetTokenRequest) GetToken() *Token {
@@ -9543,7 +9959,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9555,7 +9971,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9568,7 +9984,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *RevokeTokenRequest) GetName() string {
@@ -9593,7 +10009,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9605,7 +10021,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9618,7 +10034,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
 }
 
 type PeerExportRequest struct {
@@ -9641,7 +10057,7 @@ type PeerExportRequest struct {
 
 func (x *PeerExportRequest) Reset() {
 	*x = PeerExportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9653,7 +10069,7 @@ func (x *PeerExportRequest) String() string {
 func (*PeerExportRequest) ProtoMessage() {}
 
 func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9666,7 +10082,7 @@ func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportRequest.ProtoReflect.Descriptor instead.
 func (*PeerExportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *PeerExportRequest) GetBody() []byte {
@@ -9724,7 +10140,7 @@ type PeerExportResponse struct {
 
 func (x *PeerExportResponse) Reset() {
 	*x = PeerExportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9736,7 +10152,7 @@ func (x *PeerExportResponse) String() string {
 func (*PeerExportResponse) ProtoMessage() {}
 
 func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9749,7 +10165,7 @@ func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportResponse.ProtoReflect.Descriptor instead.
 func (*PeerExportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *PeerExportResponse) GetBody() []byte {
@@ -9780,7 +10196,7 @@ type PeerRefusal struct {
 
 func (x *PeerRefusal) Reset() {
 	*x = PeerRefusal{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9792,7 +10208,7 @@ func (x *PeerRefusal) String() string {
 func (*PeerRefusal) ProtoMessage() {}
 
 func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9805,7 +10221,7 @@ func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerRefusal.ProtoReflect.Descriptor instead.
 func (*PeerRefusal) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *PeerRefusal) GetReason() string {
@@ -9846,7 +10262,7 @@ type PeerResetTokenRequest struct {
 
 func (x *PeerResetTokenRequest) Reset() {
 	*x = PeerResetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9858,7 +10274,7 @@ func (x *PeerResetTokenRequest) String() string {
 func (*PeerResetTokenRequest) ProtoMessage() {}
 
 func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9871,7 +10287,7 @@ func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenRequest.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *PeerResetTokenRequest) GetName() string {
@@ -9896,7 +10312,7 @@ type PeerResetTokenResponse struct {
 
 func (x *PeerResetTokenResponse) Reset() {
 	*x = PeerResetTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9908,7 +10324,7 @@ func (x *PeerResetTokenResponse) String() string {
 func (*PeerResetTokenResponse) ProtoMessage() {}
 
 func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9921,7 +10337,7 @@ func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenResponse.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
 }
 
 type RetentionRequest struct {
@@ -9935,7 +10351,7 @@ type RetentionRequest struct {
 
 func (x *RetentionRequest) Reset() {
 	*x = RetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9947,7 +10363,7 @@ func (x *RetentionRequest) String() string {
 func (*RetentionRequest) ProtoMessage() {}
 
 func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9960,7 +10376,7 @@ func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *RetentionRequest) GetRetention() string {
@@ -9980,7 +10396,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9992,7 +10408,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10005,7 +10421,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *SetRetentionRequest) GetRetention() string {
@@ -10025,7 +10441,7 @@ type RetentionResponse struct {
 
 func (x *RetentionResponse) Reset() {
 	*x = RetentionResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10037,7 +10453,7 @@ func (x *RetentionResponse) String() string {
 func (*RetentionResponse) ProtoMessage() {}
 
 func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10050,7 +10466,7 @@ func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionResponse.ProtoReflect.Descriptor instead.
 func (*RetentionResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *RetentionResponse) GetTiers() []*KeptTier {
@@ -10074,7 +10490,7 @@ type RetentionRule struct {
 
 func (x *RetentionRule) Reset() {
 	*x = RetentionRule{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10086,7 +10502,7 @@ func (x *RetentionRule) String() string {
 func (*RetentionRule) ProtoMessage() {}
 
 func (x *RetentionRule) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10099,7 +10515,7 @@ func (x *RetentionRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRule.ProtoReflect.Descriptor instead.
 func (*RetentionRule) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *RetentionRule) GetPattern() string {
@@ -10126,7 +10542,7 @@ type RetentionRulesRequest struct {
 
 func (x *RetentionRulesRequest) Reset() {
 	*x = RetentionRulesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10138,7 +10554,7 @@ func (x *RetentionRulesRequest) String() string {
 func (*RetentionRulesRequest) ProtoMessage() {}
 
 func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10151,7 +10567,7 @@ func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRulesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *RetentionRulesRequest) GetPreview() *RetentionRule {
@@ -10170,7 +10586,7 @@ type SetRetentionRuleRequest struct {
 
 func (x *SetRetentionRuleRequest) Reset() {
 	*x = SetRetentionRuleRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10182,7 +10598,7 @@ func (x *SetRetentionRuleRequest) String() string {
 func (*SetRetentionRuleRequest) ProtoMessage() {}
 
 func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10195,7 +10611,7 @@ func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRuleRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRuleRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *SetRetentionRuleRequest) GetRule() *RetentionRule {
@@ -10219,7 +10635,7 @@ type RetentionRulesResponse struct {
 
 func (x *RetentionRulesResponse) Reset() {
 	*x = RetentionRulesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10231,7 +10647,7 @@ func (x *RetentionRulesResponse) String() string {
 func (*RetentionRulesResponse) ProtoMessage() {}
 
 func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10244,7 +10660,7 @@ func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesResponse.ProtoReflect.Descriptor instead.
 func (*RetentionRulesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *RetentionRulesResponse) GetRules() []*RetentionRule {
@@ -10285,7 +10701,7 @@ type NameRetention struct {
 
 func (x *NameRetention) Reset() {
 	*x = NameRetention{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10297,7 +10713,7 @@ func (x *NameRetention) String() string {
 func (*NameRetention) ProtoMessage() {}
 
 func (x *NameRetention) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10310,7 +10726,7 @@ func (x *NameRetention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameRetention.ProtoReflect.Descriptor instead.
 func (*NameRetention) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *NameRetention) GetName() string {
@@ -10369,7 +10785,7 @@ type KeptTier struct {
 
 func (x *KeptTier) Reset() {
 	*x = KeptTier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10381,7 +10797,7 @@ func (x *KeptTier) String() string {
 func (*KeptTier) ProtoMessage() {}
 
 func (x *KeptTier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10394,7 +10810,7 @@ func (x *KeptTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptTier.ProtoReflect.Descriptor instead.
 func (*KeptTier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *KeptTier) GetWidth() string {
@@ -10468,7 +10884,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10480,7 +10896,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10493,7 +10909,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
 }
 
 type ClockResponse struct {
@@ -10515,7 +10931,7 @@ type ClockResponse struct {
 
 func (x *ClockResponse) Reset() {
 	*x = ClockResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10527,7 +10943,7 @@ func (x *ClockResponse) String() string {
 func (*ClockResponse) ProtoMessage() {}
 
 func (x *ClockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10540,7 +10956,7 @@ func (x *ClockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockResponse.ProtoReflect.Descriptor instead.
 func (*ClockResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *ClockResponse) GetClock() *timestamppb.Timestamp {
@@ -10586,7 +11002,7 @@ type AcceptClockRequest struct {
 
 func (x *AcceptClockRequest) Reset() {
 	*x = AcceptClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10598,7 +11014,7 @@ func (x *AcceptClockRequest) String() string {
 func (*AcceptClockRequest) ProtoMessage() {}
 
 func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10611,7 +11027,7 @@ func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
 }
 
 type SetClockRequest struct {
@@ -10624,7 +11040,7 @@ type SetClockRequest struct {
 
 func (x *SetClockRequest) Reset() {
 	*x = SetClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10636,7 +11052,7 @@ func (x *SetClockRequest) String() string {
 func (*SetClockRequest) ProtoMessage() {}
 
 func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10649,7 +11065,7 @@ func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClockRequest.ProtoReflect.Descriptor instead.
 func (*SetClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *SetClockRequest) GetTime() string {
@@ -10667,7 +11083,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10679,7 +11095,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10692,7 +11108,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
 }
 
 type VerifyResponse struct {
@@ -10707,7 +11123,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10719,7 +11135,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10732,7 +11148,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *VerifyResponse) GetId() string {
@@ -10758,7 +11174,7 @@ type VerificationRequest struct {
 
 func (x *VerificationRequest) Reset() {
 	*x = VerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10770,7 +11186,7 @@ func (x *VerificationRequest) String() string {
 func (*VerificationRequest) ProtoMessage() {}
 
 func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10783,7 +11199,7 @@ func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationRequest.ProtoReflect.Descriptor instead.
 func (*VerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *VerificationRequest) GetId() string {
@@ -10808,7 +11224,7 @@ type VerificationResponse struct {
 
 func (x *VerificationResponse) Reset() {
 	*x = VerificationResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10820,7 +11236,7 @@ func (x *VerificationResponse) String() string {
 func (*VerificationResponse) ProtoMessage() {}
 
 func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10833,7 +11249,7 @@ func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationResponse.ProtoReflect.Descriptor instead.
 func (*VerificationResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *VerificationResponse) GetId() string {
@@ -10896,7 +11312,7 @@ type MemberVerification struct {
 
 func (x *MemberVerification) Reset() {
 	*x = MemberVerification{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10908,7 +11324,7 @@ func (x *MemberVerification) String() string {
 func (*MemberVerification) ProtoMessage() {}
 
 func (x *MemberVerification) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10921,7 +11337,7 @@ func (x *MemberVerification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberVerification.ProtoReflect.Descriptor instead.
 func (*MemberVerification) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *MemberVerification) GetId() string {
@@ -11034,7 +11450,7 @@ type DamagedRecord struct {
 
 func (x *DamagedRecord) Reset() {
 	*x = DamagedRecord{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11046,7 +11462,7 @@ func (x *DamagedRecord) String() string {
 func (*DamagedRecord) ProtoMessage() {}
 
 func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11059,7 +11475,7 @@ func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRecord.ProtoReflect.Descriptor instead.
 func (*DamagedRecord) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *DamagedRecord) GetTable() string {
@@ -11094,7 +11510,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11106,7 +11522,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11119,7 +11535,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *CompactRequest) GetRun() uint64 {
@@ -11152,7 +11568,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11164,7 +11580,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11177,7 +11593,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *CompactResponse) GetId() string {
@@ -11246,7 +11662,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11258,7 +11674,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11271,7 +11687,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *BackupRequest) GetRead() string {
@@ -11294,7 +11710,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11306,7 +11722,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11319,7 +11735,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *BackupResponse) GetHead() *BackupHead {
@@ -11360,7 +11776,7 @@ type BackupHead struct {
 
 func (x *BackupHead) Reset() {
 	*x = BackupHead{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11372,7 +11788,7 @@ func (x *BackupHead) String() string {
 func (*BackupHead) ProtoMessage() {}
 
 func (x *BackupHead) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11385,7 +11801,7 @@ func (x *BackupHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHead.ProtoReflect.Descriptor instead.
 func (*BackupHead) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *BackupHead) GetId() string {
@@ -11433,7 +11849,7 @@ type BackupEnd struct {
 
 func (x *BackupEnd) Reset() {
 	*x = BackupEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11445,7 +11861,7 @@ func (x *BackupEnd) String() string {
 func (*BackupEnd) ProtoMessage() {}
 
 func (x *BackupEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11458,7 +11874,7 @@ func (x *BackupEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupEnd.ProtoReflect.Descriptor instead.
 func (*BackupEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *BackupEnd) GetSha256() []byte {
@@ -11480,7 +11896,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11492,7 +11908,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11505,7 +11921,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *UsageRequest) GetPattern() string {
@@ -11538,7 +11954,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11550,7 +11966,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11563,7 +11979,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *UsageResponse) GetId() string {
@@ -11617,7 +12033,7 @@ type NameUsage struct {
 
 func (x *NameUsage) Reset() {
 	*x = NameUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11629,7 +12045,7 @@ func (x *NameUsage) String() string {
 func (*NameUsage) ProtoMessage() {}
 
 func (x *NameUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11642,7 +12058,7 @@ func (x *NameUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameUsage.ProtoReflect.Descriptor instead.
 func (*NameUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *NameUsage) GetName() string {
@@ -11734,7 +12150,7 @@ type MemberUsage struct {
 
 func (x *MemberUsage) Reset() {
 	*x = MemberUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11746,7 +12162,7 @@ func (x *MemberUsage) String() string {
 func (*MemberUsage) ProtoMessage() {}
 
 func (x *MemberUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11759,7 +12175,7 @@ func (x *MemberUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberUsage.ProtoReflect.Descriptor instead.
 func (*MemberUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *MemberUsage) GetFileBytes() int64 {
@@ -11847,7 +12263,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11859,7 +12275,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11872,7 +12288,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -11978,7 +12394,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11990,7 +12406,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12003,7 +12419,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -12126,7 +12542,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12138,7 +12554,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12151,7 +12567,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -12199,7 +12615,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12211,7 +12627,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12224,7 +12640,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -12270,7 +12686,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12282,7 +12698,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12295,7 +12711,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -12427,7 +12843,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12439,7 +12855,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12452,7 +12868,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -12583,7 +12999,7 @@ type LaterEpoch struct {
 
 func (x *LaterEpoch) Reset() {
 	*x = LaterEpoch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12595,7 +13011,7 @@ func (x *LaterEpoch) String() string {
 func (*LaterEpoch) ProtoMessage() {}
 
 func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12608,7 +13024,7 @@ func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LaterEpoch.ProtoReflect.Descriptor instead.
 func (*LaterEpoch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *LaterEpoch) GetHistory() string {
@@ -12673,7 +13089,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12685,7 +13101,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12698,7 +13114,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -12737,7 +13153,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12749,7 +13165,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12762,7 +13178,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -12825,7 +13241,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12837,7 +13253,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12850,7 +13266,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -12967,7 +13383,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12979,7 +13395,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12992,7 +13408,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -13016,7 +13432,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13028,7 +13444,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13041,7 +13457,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -13104,7 +13520,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13116,7 +13532,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13129,7 +13545,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -13218,7 +13634,7 @@ type Hint struct {
 
 func (x *Hint) Reset() {
 	*x = Hint{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13230,7 +13646,7 @@ func (x *Hint) String() string {
 func (*Hint) ProtoMessage() {}
 
 func (x *Hint) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13243,7 +13659,7 @@ func (x *Hint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hint.ProtoReflect.Descriptor instead.
 func (*Hint) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *Hint) GetGiven() string {
@@ -13363,7 +13779,7 @@ type HintCondition struct {
 
 func (x *HintCondition) Reset() {
 	*x = HintCondition{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13375,7 +13791,7 @@ func (x *HintCondition) String() string {
 func (*HintCondition) ProtoMessage() {}
 
 func (x *HintCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13388,7 +13804,7 @@ func (x *HintCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintCondition.ProtoReflect.Descriptor instead.
 func (*HintCondition) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *HintCondition) GetLabel() string {
@@ -13424,7 +13840,7 @@ type SendersRequest struct {
 
 func (x *SendersRequest) Reset() {
 	*x = SendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13436,7 +13852,7 @@ func (x *SendersRequest) String() string {
 func (*SendersRequest) ProtoMessage() {}
 
 func (x *SendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13449,7 +13865,7 @@ func (x *SendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersRequest.ProtoReflect.Descriptor instead.
 func (*SendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *SendersRequest) GetName() string {
@@ -13480,7 +13896,7 @@ type SendersResponse struct {
 
 func (x *SendersResponse) Reset() {
 	*x = SendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13492,7 +13908,7 @@ func (x *SendersResponse) String() string {
 func (*SendersResponse) ProtoMessage() {}
 
 func (x *SendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13505,7 +13921,7 @@ func (x *SendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersResponse.ProtoReflect.Descriptor instead.
 func (*SendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
@@ -13564,7 +13980,7 @@ type SenderOutcome struct {
 
 func (x *SenderOutcome) Reset() {
 	*x = SenderOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13576,7 +13992,7 @@ func (x *SenderOutcome) String() string {
 func (*SenderOutcome) ProtoMessage() {}
 
 func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13589,7 +14005,7 @@ func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SenderOutcome.ProtoReflect.Descriptor instead.
 func (*SenderOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *SenderOutcome) GetName() string {
@@ -13704,7 +14120,7 @@ type SendersMember struct {
 
 func (x *SendersMember) Reset() {
 	*x = SendersMember{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13716,7 +14132,7 @@ func (x *SendersMember) String() string {
 func (*SendersMember) ProtoMessage() {}
 
 func (x *SendersMember) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13729,7 +14145,7 @@ func (x *SendersMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersMember.ProtoReflect.Descriptor instead.
 func (*SendersMember) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *SendersMember) GetId() string {
@@ -13766,7 +14182,7 @@ type PeerSendersRequest struct {
 
 func (x *PeerSendersRequest) Reset() {
 	*x = PeerSendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13778,7 +14194,7 @@ func (x *PeerSendersRequest) String() string {
 func (*PeerSendersRequest) ProtoMessage() {}
 
 func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13791,7 +14207,7 @@ func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersRequest.ProtoReflect.Descriptor instead.
 func (*PeerSendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *PeerSendersRequest) GetClusterId() string {
@@ -13825,7 +14241,7 @@ type PeerSendersResponse struct {
 
 func (x *PeerSendersResponse) Reset() {
 	*x = PeerSendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13837,7 +14253,7 @@ func (x *PeerSendersResponse) String() string {
 func (*PeerSendersResponse) ProtoMessage() {}
 
 func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13850,7 +14266,7 @@ func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersResponse.ProtoReflect.Descriptor instead.
 func (*PeerSendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *PeerSendersResponse) GetOutcomes() []*SenderOutcome {
@@ -13900,7 +14316,7 @@ type ChangesRequest struct {
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13912,7 +14328,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13925,7 +14341,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *ChangesRequest) GetNames() []string {
@@ -14055,7 +14471,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14067,7 +14483,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14080,7 +14496,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *ChangesResponse) GetChanges() []*MetricChange {
@@ -14217,7 +14633,7 @@ type Disruption struct {
 
 func (x *Disruption) Reset() {
 	*x = Disruption{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14229,7 +14645,7 @@ func (x *Disruption) String() string {
 func (*Disruption) ProtoMessage() {}
 
 func (x *Disruption) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14242,7 +14658,7 @@ func (x *Disruption) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disruption.ProtoReflect.Descriptor instead.
 func (*Disruption) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{169}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *Disruption) GetName() string {
@@ -14336,7 +14752,7 @@ type Requests struct {
 
 func (x *Requests) Reset() {
 	*x = Requests{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14348,7 +14764,7 @@ func (x *Requests) String() string {
 func (*Requests) ProtoMessage() {}
 
 func (x *Requests) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14361,7 +14777,7 @@ func (x *Requests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requests.ProtoReflect.Descriptor instead.
 func (*Requests) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{170}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *Requests) GetFrom() *timestamppb.Timestamp {
@@ -14426,7 +14842,7 @@ type MetricChange struct {
 
 func (x *MetricChange) Reset() {
 	*x = MetricChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14438,7 +14854,7 @@ func (x *MetricChange) String() string {
 func (*MetricChange) ProtoMessage() {}
 
 func (x *MetricChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14451,7 +14867,7 @@ func (x *MetricChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricChange.ProtoReflect.Descriptor instead.
 func (*MetricChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{171}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *MetricChange) GetName() string {
@@ -14566,7 +14982,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14578,7 +14994,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14591,7 +15007,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{172}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *Period) GetFrom() *timestamppb.Timestamp {
@@ -14750,13 +15166,41 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05clock\x18\f \x01(\v2\x13.dmt.v1.ClockReportR\x05clock\"G\n" +
 	"\x11AddValuesResponse\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x04R\x05count\x12\x1c\n" +
-	"\tduplicate\x18\x02 \x01(\bR\tduplicate\"\x86\x01\n" +
+	"\tduplicate\x18\x02 \x01(\bR\tduplicate\"\xfc\x01\n" +
 	"\x11PlanImportRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\x03R\x04from\x12\x0e\n" +
 	"\x02to\x18\x03 \x01(\x03R\x02to\x12#\n" +
 	"\rseries_hashes\x18\x04 \x01(\fR\fseriesHashes\x12\x14\n" +
-	"\x05token\x18\x05 \x01(\tR\x05token\"\xee\x02\n" +
+	"\x05token\x18\x05 \x01(\tR\x05token\x12,\n" +
+	"\x06series\x18\x06 \x03(\v2\x14.dmt.v1.SourceSeriesR\x06series\x12!\n" +
+	"\flabel_hashes\x18\a \x03(\x06R\vlabelHashes\x12#\n" +
+	"\rcommon_labels\x18\b \x03(\tR\fcommonLabels\"X\n" +
+	"\fSourceSeries\x12\x16\n" +
+	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\x12\x1c\n" +
+	"\tinstances\x18\x03 \x03(\tR\tinstances\"\xd8\x01\n" +
+	"\tStoredRun\x12\x16\n" +
+	"\x06series\x18\x01 \x01(\rR\x06series\x12\x18\n" +
+	"\apartner\x18\x02 \x01(\x06R\apartner\x12\x12\n" +
+	"\x04from\x18\x03 \x01(\x03R\x04from\x12\x0e\n" +
+	"\x02to\x18\x04 \x01(\x03R\x02to\x12!\n" +
+	"\ffirst_values\x18\x05 \x01(\x04R\vfirstValues\x121\n" +
+	"\n" +
+	"first_rows\x18\x06 \x03(\v2\x12.dmt.v1.ImportSpanR\tfirstRows\x12\x1f\n" +
+	"\vprevious_to\x18\a \x01(\x03R\n" +
+	"previousTo\"0\n" +
+	"\n" +
+	"ImportSpan\x12\x12\n" +
+	"\x04from\x18\x01 \x01(\x03R\x04from\x12\x0e\n" +
+	"\x02to\x18\x02 \x01(\x03R\x02to\"L\n" +
+	"\fImportLayout\x12&\n" +
+	"\x04span\x18\x01 \x01(\v2\x12.dmt.v1.ImportSpanR\x04span\x12\x14\n" +
+	"\x05edges\x18\x02 \x03(\x01R\x05edges\"|\n" +
+	"\fImportSeries\x12\x12\n" +
+	"\x04hash\x18\x01 \x01(\x06R\x04hash\x12(\n" +
+	"\x05taken\x18\x02 \x03(\v2\x12.dmt.v1.ImportSpanR\x05taken\x12.\n" +
+	"\alayouts\x18\x03 \x03(\v2\x14.dmt.v1.ImportLayoutR\alayouts\"\x99\x05\n" +
 	"\x12PlanImportResponse\x12\x1d\n" +
 	"\n" +
 	"node_label\x18\x01 \x01(\tR\tnodeLabel\x12%\n" +
@@ -14768,21 +15212,34 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"baseWidthS\x12\x1b\n" +
 	"\tkept_from\x18\a \x01(\x03R\bkeptFrom\x12(\n" +
 	"\x10has_other_series\x18\b \x01(\bR\x0ehasOtherSeries\x12*\n" +
-	"\x11other_series_from\x18\t \x01(\x03R\x0fotherSeriesFrom\"\xb0\x01\n" +
+	"\x11other_series_from\x18\t \x01(\x03R\x0fotherSeriesFrom\x12\x1d\n" +
+	"\n" +
+	"doubt_from\x18\n" +
+	" \x01(\x03R\tdoubtFrom\x12%\n" +
+	"\x04runs\x18\v \x03(\v2\x11.dmt.v1.StoredRunR\x04runs\x12\\\n" +
+	"\x12kept_from_by_width\x18\f \x03(\v2/.dmt.v1.PlanImportResponse.KeptFromByWidthEntryR\x0fkeptFromByWidth\x12&\n" +
+	"\x0flacks_live_data\x18\r \x01(\bR\rlacksLiveData\x12\x19\n" +
+	"\bhas_runs\x18\x0e \x01(\bR\ahasRuns\x1aB\n" +
+	"\x14KeptFromByWidthEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x03R\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\xde\x01\n" +
 	"\rImportRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x03R\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\x03R\x02to\x12#\n" +
 	"\rwrite_request\x18\x03 \x01(\fR\fwriteRequest\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12'\n" +
 	"\x0finclude_deleted\x18\x05 \x01(\bR\x0eincludeDeleted\x12\x14\n" +
-	"\x05token\x18\x06 \x01(\tR\x05token\"\xa6\x01\n" +
+	"\x05token\x18\x06 \x01(\tR\x05token\x12,\n" +
+	"\x06series\x18\a \x03(\v2\x14.dmt.v1.ImportSeriesR\x06series\"\xdc\x01\n" +
 	"\x0eImportResponse\x12\x12\n" +
 	"\x04busy\x18\x01 \x01(\tR\x04busy\x12\x16\n" +
 	"\x06points\x18\x02 \x01(\x04R\x06points\x12\x16\n" +
 	"\x06values\x18\x03 \x01(\x04R\x06values\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x04 \x01(\x04R\tdiskBytes\x121\n" +
-	"\boutcomes\x18\x05 \x03(\v2\x15.dmt.v1.ImportOutcomeR\boutcomes\"q\n" +
+	"\boutcomes\x18\x05 \x03(\v2\x15.dmt.v1.ImportOutcomeR\boutcomes\x12+\n" +
+	"\x04span\x18\x06 \x01(\v2\x12.dmt.v1.ImportSpanH\x00R\x04span\x88\x01\x01B\a\n" +
+	"\x05_span\"q\n" +
 	"\rImportOutcome\x12\x18\n" +
 	"\aoutcome\x18\x01 \x01(\tR\aoutcome\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x16\n" +
@@ -16063,7 +16520,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 180)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 186)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -16090,173 +16547,179 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*AddValuesRequest)(nil),        // 22: dmt.v1.AddValuesRequest
 	(*AddValuesResponse)(nil),       // 23: dmt.v1.AddValuesResponse
 	(*PlanImportRequest)(nil),       // 24: dmt.v1.PlanImportRequest
-	(*PlanImportResponse)(nil),      // 25: dmt.v1.PlanImportResponse
-	(*ImportRequest)(nil),           // 26: dmt.v1.ImportRequest
-	(*ImportResponse)(nil),          // 27: dmt.v1.ImportResponse
-	(*ImportOutcome)(nil),           // 28: dmt.v1.ImportOutcome
-	(*ImportLoadRequest)(nil),       // 29: dmt.v1.ImportLoadRequest
-	(*ImportLoadResponse)(nil),      // 30: dmt.v1.ImportLoadResponse
-	(*QueryRequest)(nil),            // 31: dmt.v1.QueryRequest
-	(*QueryResponse)(nil),           // 32: dmt.v1.QueryResponse
-	(*Calendar)(nil),                // 33: dmt.v1.Calendar
-	(*NodeMatches)(nil),             // 34: dmt.v1.NodeMatches
-	(*NodeMatch)(nil),               // 35: dmt.v1.NodeMatch
-	(*MatchNodesRequest)(nil),       // 36: dmt.v1.MatchNodesRequest
-	(*MatchNodesResponse)(nil),      // 37: dmt.v1.MatchNodesResponse
-	(*QueryStreamResponse)(nil),     // 38: dmt.v1.QueryStreamResponse
-	(*QueryStreamEnd)(nil),          // 39: dmt.v1.QueryStreamEnd
-	(*Completeness)(nil),            // 40: dmt.v1.Completeness
-	(*ReplacedNodes)(nil),           // 41: dmt.v1.ReplacedNodes
-	(*MissingNode)(nil),             // 42: dmt.v1.MissingNode
-	(*Result)(nil),                  // 43: dmt.v1.Result
-	(*Extremes)(nil),                // 44: dmt.v1.Extremes
-	(*Resolutions)(nil),             // 45: dmt.v1.Resolutions
-	(*Resolution)(nil),              // 46: dmt.v1.Resolution
-	(*Votes)(nil),                   // 47: dmt.v1.Votes
-	(*Shape)(nil),                   // 48: dmt.v1.Shape
-	(*RangeCount)(nil),              // 49: dmt.v1.RangeCount
-	(*StatEstimate)(nil),            // 50: dmt.v1.StatEstimate
-	(*Histogram)(nil),               // 51: dmt.v1.Histogram
-	(*BinCount)(nil),                // 52: dmt.v1.BinCount
-	(*QuantileEstimate)(nil),        // 53: dmt.v1.QuantileEstimate
-	(*WatchRequest)(nil),            // 54: dmt.v1.WatchRequest
-	(*WatchResponse)(nil),           // 55: dmt.v1.WatchResponse
-	(*MetricsRequest)(nil),          // 56: dmt.v1.MetricsRequest
-	(*MetricsResponse)(nil),         // 57: dmt.v1.MetricsResponse
-	(*LabelNames)(nil),              // 58: dmt.v1.LabelNames
-	(*LabelSetMatch)(nil),           // 59: dmt.v1.LabelSetMatch
-	(*LabelSetCount)(nil),           // 60: dmt.v1.LabelSetCount
-	(*MetricInfo)(nil),              // 61: dmt.v1.MetricInfo
-	(*NodesRequest)(nil),            // 62: dmt.v1.NodesRequest
-	(*NodesResponse)(nil),           // 63: dmt.v1.NodesResponse
-	(*NodeInfo)(nil),                // 64: dmt.v1.NodeInfo
-	(*SketchesRequest)(nil),         // 65: dmt.v1.SketchesRequest
-	(*SketchesResponse)(nil),        // 66: dmt.v1.SketchesResponse
-	(*BucketSketch)(nil),            // 67: dmt.v1.BucketSketch
-	(*DeleteRequest)(nil),           // 68: dmt.v1.DeleteRequest
-	(*DeleteResponse)(nil),          // 69: dmt.v1.DeleteResponse
-	(*LostResolution)(nil),          // 70: dmt.v1.LostResolution
-	(*QuarantineRequest)(nil),       // 71: dmt.v1.QuarantineRequest
-	(*QuarantineResponse)(nil),      // 72: dmt.v1.QuarantineResponse
-	(*QuarantinesRequest)(nil),      // 73: dmt.v1.QuarantinesRequest
-	(*QuarantinesResponse)(nil),     // 74: dmt.v1.QuarantinesResponse
-	(*QuarantineInfo)(nil),          // 75: dmt.v1.QuarantineInfo
-	(*OutliersRequest)(nil),         // 76: dmt.v1.OutliersRequest
-	(*OutliersResponse)(nil),        // 77: dmt.v1.OutliersResponse
-	(*Outlier)(nil),                 // 78: dmt.v1.Outlier
-	(*Interval)(nil),                // 79: dmt.v1.Interval
-	(*ExplainRequest)(nil),          // 80: dmt.v1.ExplainRequest
-	(*ExplainResponse)(nil),         // 81: dmt.v1.ExplainResponse
-	(*ComparedWindow)(nil),          // 82: dmt.v1.ComparedWindow
-	(*Cause)(nil),                   // 83: dmt.v1.Cause
-	(*Mover)(nil),                   // 84: dmt.v1.Mover
-	(*QuantileChange)(nil),          // 85: dmt.v1.QuantileChange
-	(*Comparison)(nil),              // 86: dmt.v1.Comparison
-	(*Portion)(nil),                 // 87: dmt.v1.Portion
-	(*StatusRequest)(nil),           // 88: dmt.v1.StatusRequest
-	(*StatusResponse)(nil),          // 89: dmt.v1.StatusResponse
-	(*GatewayStatus)(nil),           // 90: dmt.v1.GatewayStatus
-	(*ClusterStatus)(nil),           // 91: dmt.v1.ClusterStatus
-	(*SharedSeriesRequest)(nil),     // 92: dmt.v1.SharedSeriesRequest
-	(*SharedSeriesResponse)(nil),    // 93: dmt.v1.SharedSeriesResponse
-	(*SharedSeries)(nil),            // 94: dmt.v1.SharedSeries
-	(*LogHold)(nil),                 // 95: dmt.v1.LogHold
-	(*AlarmDetail)(nil),             // 96: dmt.v1.AlarmDetail
-	(*HeldBack)(nil),                // 97: dmt.v1.HeldBack
-	(*Limit)(nil),                   // 98: dmt.v1.Limit
-	(*Tier)(nil),                    // 99: dmt.v1.Tier
-	(*Member)(nil),                  // 100: dmt.v1.Member
-	(*JoinRequest)(nil),             // 101: dmt.v1.JoinRequest
-	(*JoinResponse)(nil),            // 102: dmt.v1.JoinResponse
-	(*RemoveRequest)(nil),           // 103: dmt.v1.RemoveRequest
-	(*RemoveResponse)(nil),          // 104: dmt.v1.RemoveResponse
-	(*TransferRequest)(nil),         // 105: dmt.v1.TransferRequest
-	(*TransferResponse)(nil),        // 106: dmt.v1.TransferResponse
-	(*TokensRequest)(nil),           // 107: dmt.v1.TokensRequest
-	(*TokensResponse)(nil),          // 108: dmt.v1.TokensResponse
-	(*Token)(nil),                   // 109: dmt.v1.Token
-	(*SetTokenRequest)(nil),         // 110: dmt.v1.SetTokenRequest
-	(*RevokeTokenRequest)(nil),      // 111: dmt.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),     // 112: dmt.v1.RevokeTokenResponse
-	(*PeerExportRequest)(nil),       // 113: dmt.v1.PeerExportRequest
-	(*PeerExportResponse)(nil),      // 114: dmt.v1.PeerExportResponse
-	(*PeerRefusal)(nil),             // 115: dmt.v1.PeerRefusal
-	(*PeerResetTokenRequest)(nil),   // 116: dmt.v1.PeerResetTokenRequest
-	(*PeerResetTokenResponse)(nil),  // 117: dmt.v1.PeerResetTokenResponse
-	(*RetentionRequest)(nil),        // 118: dmt.v1.RetentionRequest
-	(*SetRetentionRequest)(nil),     // 119: dmt.v1.SetRetentionRequest
-	(*RetentionResponse)(nil),       // 120: dmt.v1.RetentionResponse
-	(*RetentionRule)(nil),           // 121: dmt.v1.RetentionRule
-	(*RetentionRulesRequest)(nil),   // 122: dmt.v1.RetentionRulesRequest
-	(*SetRetentionRuleRequest)(nil), // 123: dmt.v1.SetRetentionRuleRequest
-	(*RetentionRulesResponse)(nil),  // 124: dmt.v1.RetentionRulesResponse
-	(*NameRetention)(nil),           // 125: dmt.v1.NameRetention
-	(*KeptTier)(nil),                // 126: dmt.v1.KeptTier
-	(*ClockRequest)(nil),            // 127: dmt.v1.ClockRequest
-	(*ClockResponse)(nil),           // 128: dmt.v1.ClockResponse
-	(*AcceptClockRequest)(nil),      // 129: dmt.v1.AcceptClockRequest
-	(*SetClockRequest)(nil),         // 130: dmt.v1.SetClockRequest
-	(*VerifyRequest)(nil),           // 131: dmt.v1.VerifyRequest
-	(*VerifyResponse)(nil),          // 132: dmt.v1.VerifyResponse
-	(*VerificationRequest)(nil),     // 133: dmt.v1.VerificationRequest
-	(*VerificationResponse)(nil),    // 134: dmt.v1.VerificationResponse
-	(*MemberVerification)(nil),      // 135: dmt.v1.MemberVerification
-	(*DamagedRecord)(nil),           // 136: dmt.v1.DamagedRecord
-	(*CompactRequest)(nil),          // 137: dmt.v1.CompactRequest
-	(*CompactResponse)(nil),         // 138: dmt.v1.CompactResponse
-	(*BackupRequest)(nil),           // 139: dmt.v1.BackupRequest
-	(*BackupResponse)(nil),          // 140: dmt.v1.BackupResponse
-	(*BackupHead)(nil),              // 141: dmt.v1.BackupHead
-	(*BackupEnd)(nil),               // 142: dmt.v1.BackupEnd
-	(*UsageRequest)(nil),            // 143: dmt.v1.UsageRequest
-	(*UsageResponse)(nil),           // 144: dmt.v1.UsageResponse
-	(*NameUsage)(nil),               // 145: dmt.v1.NameUsage
-	(*MemberUsage)(nil),             // 146: dmt.v1.MemberUsage
-	(*StoredFile)(nil),              // 147: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 148: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 149: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 150: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 151: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 152: dmt.v1.HelloResponse
-	(*LaterEpoch)(nil),              // 153: dmt.v1.LaterEpoch
-	(*EntryMark)(nil),               // 154: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 155: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 156: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 157: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 158: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 159: dmt.v1.ErrorDetail
-	(*Hint)(nil),                    // 160: dmt.v1.Hint
-	(*HintCondition)(nil),           // 161: dmt.v1.HintCondition
-	(*SendersRequest)(nil),          // 162: dmt.v1.SendersRequest
-	(*SendersResponse)(nil),         // 163: dmt.v1.SendersResponse
-	(*SenderOutcome)(nil),           // 164: dmt.v1.SenderOutcome
-	(*SendersMember)(nil),           // 165: dmt.v1.SendersMember
-	(*PeerSendersRequest)(nil),      // 166: dmt.v1.PeerSendersRequest
-	(*PeerSendersResponse)(nil),     // 167: dmt.v1.PeerSendersResponse
-	(*ChangesRequest)(nil),          // 168: dmt.v1.ChangesRequest
-	(*ChangesResponse)(nil),         // 169: dmt.v1.ChangesResponse
-	(*Disruption)(nil),              // 170: dmt.v1.Disruption
-	(*Requests)(nil),                // 171: dmt.v1.Requests
-	(*MetricChange)(nil),            // 172: dmt.v1.MetricChange
-	(*Period)(nil),                  // 173: dmt.v1.Period
-	nil,                             // 174: dmt.v1.Cause.LabelsEntry
-	nil,                             // 175: dmt.v1.Cause.AliasesEntry
-	nil,                             // 176: dmt.v1.Mover.LabelsEntry
-	nil,                             // 177: dmt.v1.Mover.AliasesEntry
-	nil,                             // 178: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 179: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	nil,                             // 180: dmt.v1.Disruption.FailedLabelsEntry
-	(*timestamppb.Timestamp)(nil),   // 181: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 182: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 183: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 184: google.protobuf.Struct
+	(*SourceSeries)(nil),            // 25: dmt.v1.SourceSeries
+	(*StoredRun)(nil),               // 26: dmt.v1.StoredRun
+	(*ImportSpan)(nil),              // 27: dmt.v1.ImportSpan
+	(*ImportLayout)(nil),            // 28: dmt.v1.ImportLayout
+	(*ImportSeries)(nil),            // 29: dmt.v1.ImportSeries
+	(*PlanImportResponse)(nil),      // 30: dmt.v1.PlanImportResponse
+	(*ImportRequest)(nil),           // 31: dmt.v1.ImportRequest
+	(*ImportResponse)(nil),          // 32: dmt.v1.ImportResponse
+	(*ImportOutcome)(nil),           // 33: dmt.v1.ImportOutcome
+	(*ImportLoadRequest)(nil),       // 34: dmt.v1.ImportLoadRequest
+	(*ImportLoadResponse)(nil),      // 35: dmt.v1.ImportLoadResponse
+	(*QueryRequest)(nil),            // 36: dmt.v1.QueryRequest
+	(*QueryResponse)(nil),           // 37: dmt.v1.QueryResponse
+	(*Calendar)(nil),                // 38: dmt.v1.Calendar
+	(*NodeMatches)(nil),             // 39: dmt.v1.NodeMatches
+	(*NodeMatch)(nil),               // 40: dmt.v1.NodeMatch
+	(*MatchNodesRequest)(nil),       // 41: dmt.v1.MatchNodesRequest
+	(*MatchNodesResponse)(nil),      // 42: dmt.v1.MatchNodesResponse
+	(*QueryStreamResponse)(nil),     // 43: dmt.v1.QueryStreamResponse
+	(*QueryStreamEnd)(nil),          // 44: dmt.v1.QueryStreamEnd
+	(*Completeness)(nil),            // 45: dmt.v1.Completeness
+	(*ReplacedNodes)(nil),           // 46: dmt.v1.ReplacedNodes
+	(*MissingNode)(nil),             // 47: dmt.v1.MissingNode
+	(*Result)(nil),                  // 48: dmt.v1.Result
+	(*Extremes)(nil),                // 49: dmt.v1.Extremes
+	(*Resolutions)(nil),             // 50: dmt.v1.Resolutions
+	(*Resolution)(nil),              // 51: dmt.v1.Resolution
+	(*Votes)(nil),                   // 52: dmt.v1.Votes
+	(*Shape)(nil),                   // 53: dmt.v1.Shape
+	(*RangeCount)(nil),              // 54: dmt.v1.RangeCount
+	(*StatEstimate)(nil),            // 55: dmt.v1.StatEstimate
+	(*Histogram)(nil),               // 56: dmt.v1.Histogram
+	(*BinCount)(nil),                // 57: dmt.v1.BinCount
+	(*QuantileEstimate)(nil),        // 58: dmt.v1.QuantileEstimate
+	(*WatchRequest)(nil),            // 59: dmt.v1.WatchRequest
+	(*WatchResponse)(nil),           // 60: dmt.v1.WatchResponse
+	(*MetricsRequest)(nil),          // 61: dmt.v1.MetricsRequest
+	(*MetricsResponse)(nil),         // 62: dmt.v1.MetricsResponse
+	(*LabelNames)(nil),              // 63: dmt.v1.LabelNames
+	(*LabelSetMatch)(nil),           // 64: dmt.v1.LabelSetMatch
+	(*LabelSetCount)(nil),           // 65: dmt.v1.LabelSetCount
+	(*MetricInfo)(nil),              // 66: dmt.v1.MetricInfo
+	(*NodesRequest)(nil),            // 67: dmt.v1.NodesRequest
+	(*NodesResponse)(nil),           // 68: dmt.v1.NodesResponse
+	(*NodeInfo)(nil),                // 69: dmt.v1.NodeInfo
+	(*SketchesRequest)(nil),         // 70: dmt.v1.SketchesRequest
+	(*SketchesResponse)(nil),        // 71: dmt.v1.SketchesResponse
+	(*BucketSketch)(nil),            // 72: dmt.v1.BucketSketch
+	(*DeleteRequest)(nil),           // 73: dmt.v1.DeleteRequest
+	(*DeleteResponse)(nil),          // 74: dmt.v1.DeleteResponse
+	(*LostResolution)(nil),          // 75: dmt.v1.LostResolution
+	(*QuarantineRequest)(nil),       // 76: dmt.v1.QuarantineRequest
+	(*QuarantineResponse)(nil),      // 77: dmt.v1.QuarantineResponse
+	(*QuarantinesRequest)(nil),      // 78: dmt.v1.QuarantinesRequest
+	(*QuarantinesResponse)(nil),     // 79: dmt.v1.QuarantinesResponse
+	(*QuarantineInfo)(nil),          // 80: dmt.v1.QuarantineInfo
+	(*OutliersRequest)(nil),         // 81: dmt.v1.OutliersRequest
+	(*OutliersResponse)(nil),        // 82: dmt.v1.OutliersResponse
+	(*Outlier)(nil),                 // 83: dmt.v1.Outlier
+	(*Interval)(nil),                // 84: dmt.v1.Interval
+	(*ExplainRequest)(nil),          // 85: dmt.v1.ExplainRequest
+	(*ExplainResponse)(nil),         // 86: dmt.v1.ExplainResponse
+	(*ComparedWindow)(nil),          // 87: dmt.v1.ComparedWindow
+	(*Cause)(nil),                   // 88: dmt.v1.Cause
+	(*Mover)(nil),                   // 89: dmt.v1.Mover
+	(*QuantileChange)(nil),          // 90: dmt.v1.QuantileChange
+	(*Comparison)(nil),              // 91: dmt.v1.Comparison
+	(*Portion)(nil),                 // 92: dmt.v1.Portion
+	(*StatusRequest)(nil),           // 93: dmt.v1.StatusRequest
+	(*StatusResponse)(nil),          // 94: dmt.v1.StatusResponse
+	(*GatewayStatus)(nil),           // 95: dmt.v1.GatewayStatus
+	(*ClusterStatus)(nil),           // 96: dmt.v1.ClusterStatus
+	(*SharedSeriesRequest)(nil),     // 97: dmt.v1.SharedSeriesRequest
+	(*SharedSeriesResponse)(nil),    // 98: dmt.v1.SharedSeriesResponse
+	(*SharedSeries)(nil),            // 99: dmt.v1.SharedSeries
+	(*LogHold)(nil),                 // 100: dmt.v1.LogHold
+	(*AlarmDetail)(nil),             // 101: dmt.v1.AlarmDetail
+	(*HeldBack)(nil),                // 102: dmt.v1.HeldBack
+	(*Limit)(nil),                   // 103: dmt.v1.Limit
+	(*Tier)(nil),                    // 104: dmt.v1.Tier
+	(*Member)(nil),                  // 105: dmt.v1.Member
+	(*JoinRequest)(nil),             // 106: dmt.v1.JoinRequest
+	(*JoinResponse)(nil),            // 107: dmt.v1.JoinResponse
+	(*RemoveRequest)(nil),           // 108: dmt.v1.RemoveRequest
+	(*RemoveResponse)(nil),          // 109: dmt.v1.RemoveResponse
+	(*TransferRequest)(nil),         // 110: dmt.v1.TransferRequest
+	(*TransferResponse)(nil),        // 111: dmt.v1.TransferResponse
+	(*TokensRequest)(nil),           // 112: dmt.v1.TokensRequest
+	(*TokensResponse)(nil),          // 113: dmt.v1.TokensResponse
+	(*Token)(nil),                   // 114: dmt.v1.Token
+	(*SetTokenRequest)(nil),         // 115: dmt.v1.SetTokenRequest
+	(*RevokeTokenRequest)(nil),      // 116: dmt.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),     // 117: dmt.v1.RevokeTokenResponse
+	(*PeerExportRequest)(nil),       // 118: dmt.v1.PeerExportRequest
+	(*PeerExportResponse)(nil),      // 119: dmt.v1.PeerExportResponse
+	(*PeerRefusal)(nil),             // 120: dmt.v1.PeerRefusal
+	(*PeerResetTokenRequest)(nil),   // 121: dmt.v1.PeerResetTokenRequest
+	(*PeerResetTokenResponse)(nil),  // 122: dmt.v1.PeerResetTokenResponse
+	(*RetentionRequest)(nil),        // 123: dmt.v1.RetentionRequest
+	(*SetRetentionRequest)(nil),     // 124: dmt.v1.SetRetentionRequest
+	(*RetentionResponse)(nil),       // 125: dmt.v1.RetentionResponse
+	(*RetentionRule)(nil),           // 126: dmt.v1.RetentionRule
+	(*RetentionRulesRequest)(nil),   // 127: dmt.v1.RetentionRulesRequest
+	(*SetRetentionRuleRequest)(nil), // 128: dmt.v1.SetRetentionRuleRequest
+	(*RetentionRulesResponse)(nil),  // 129: dmt.v1.RetentionRulesResponse
+	(*NameRetention)(nil),           // 130: dmt.v1.NameRetention
+	(*KeptTier)(nil),                // 131: dmt.v1.KeptTier
+	(*ClockRequest)(nil),            // 132: dmt.v1.ClockRequest
+	(*ClockResponse)(nil),           // 133: dmt.v1.ClockResponse
+	(*AcceptClockRequest)(nil),      // 134: dmt.v1.AcceptClockRequest
+	(*SetClockRequest)(nil),         // 135: dmt.v1.SetClockRequest
+	(*VerifyRequest)(nil),           // 136: dmt.v1.VerifyRequest
+	(*VerifyResponse)(nil),          // 137: dmt.v1.VerifyResponse
+	(*VerificationRequest)(nil),     // 138: dmt.v1.VerificationRequest
+	(*VerificationResponse)(nil),    // 139: dmt.v1.VerificationResponse
+	(*MemberVerification)(nil),      // 140: dmt.v1.MemberVerification
+	(*DamagedRecord)(nil),           // 141: dmt.v1.DamagedRecord
+	(*CompactRequest)(nil),          // 142: dmt.v1.CompactRequest
+	(*CompactResponse)(nil),         // 143: dmt.v1.CompactResponse
+	(*BackupRequest)(nil),           // 144: dmt.v1.BackupRequest
+	(*BackupResponse)(nil),          // 145: dmt.v1.BackupResponse
+	(*BackupHead)(nil),              // 146: dmt.v1.BackupHead
+	(*BackupEnd)(nil),               // 147: dmt.v1.BackupEnd
+	(*UsageRequest)(nil),            // 148: dmt.v1.UsageRequest
+	(*UsageResponse)(nil),           // 149: dmt.v1.UsageResponse
+	(*NameUsage)(nil),               // 150: dmt.v1.NameUsage
+	(*MemberUsage)(nil),             // 151: dmt.v1.MemberUsage
+	(*StoredFile)(nil),              // 152: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 153: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 154: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 155: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 156: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 157: dmt.v1.HelloResponse
+	(*LaterEpoch)(nil),              // 158: dmt.v1.LaterEpoch
+	(*EntryMark)(nil),               // 159: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 160: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 161: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 162: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 163: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 164: dmt.v1.ErrorDetail
+	(*Hint)(nil),                    // 165: dmt.v1.Hint
+	(*HintCondition)(nil),           // 166: dmt.v1.HintCondition
+	(*SendersRequest)(nil),          // 167: dmt.v1.SendersRequest
+	(*SendersResponse)(nil),         // 168: dmt.v1.SendersResponse
+	(*SenderOutcome)(nil),           // 169: dmt.v1.SenderOutcome
+	(*SendersMember)(nil),           // 170: dmt.v1.SendersMember
+	(*PeerSendersRequest)(nil),      // 171: dmt.v1.PeerSendersRequest
+	(*PeerSendersResponse)(nil),     // 172: dmt.v1.PeerSendersResponse
+	(*ChangesRequest)(nil),          // 173: dmt.v1.ChangesRequest
+	(*ChangesResponse)(nil),         // 174: dmt.v1.ChangesResponse
+	(*Disruption)(nil),              // 175: dmt.v1.Disruption
+	(*Requests)(nil),                // 176: dmt.v1.Requests
+	(*MetricChange)(nil),            // 177: dmt.v1.MetricChange
+	(*Period)(nil),                  // 178: dmt.v1.Period
+	nil,                             // 179: dmt.v1.PlanImportResponse.KeptFromByWidthEntry
+	nil,                             // 180: dmt.v1.Cause.LabelsEntry
+	nil,                             // 181: dmt.v1.Cause.AliasesEntry
+	nil,                             // 182: dmt.v1.Mover.LabelsEntry
+	nil,                             // 183: dmt.v1.Mover.AliasesEntry
+	nil,                             // 184: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 185: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	nil,                             // 186: dmt.v1.Disruption.FailedLabelsEntry
+	(*timestamppb.Timestamp)(nil),   // 187: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 188: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 189: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 190: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	6,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
 	2,   // 1: dmt.v1.IngestRequest.clock:type_name -> dmt.v1.ClockReport
 	1,   // 2: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	5,   // 3: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	159, // 4: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	164, // 4: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	10,  // 5: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	9,   // 6: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	8,   // 7: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -16272,353 +16735,362 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	21,  // 17: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
 	12,  // 18: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
 	2,   // 19: dmt.v1.AddValuesRequest.clock:type_name -> dmt.v1.ClockReport
-	28,  // 20: dmt.v1.PlanImportResponse.skipped:type_name -> dmt.v1.ImportOutcome
-	28,  // 21: dmt.v1.ImportResponse.outcomes:type_name -> dmt.v1.ImportOutcome
-	181, // 22: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	181, // 23: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	181, // 24: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	181, // 25: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
-	43,  // 26: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
-	40,  // 27: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
-	33,  // 28: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
-	181, // 29: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	182, // 30: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
-	34,  // 31: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	182, // 32: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	182, // 33: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	181, // 34: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
-	160, // 35: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
-	35,  // 36: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
-	34,  // 37: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
-	32,  // 38: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
-	43,  // 39: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
-	39,  // 40: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	181, // 41: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	181, // 42: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
-	42,  // 43: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	183, // 44: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	183, // 45: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	183, // 46: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	41,  // 47: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
-	42,  // 48: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
-	181, // 49: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	181, // 50: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	181, // 51: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	183, // 52: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	183, // 53: dmt.v1.Result.max:type_name -> google.protobuf.Value
-	53,  // 54: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	184, // 55: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
-	48,  // 56: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
-	47,  // 57: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
-	44,  // 58: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
-	45,  // 59: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	182, // 60: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
-	53,  // 61: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
-	53,  // 62: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
-	46,  // 63: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
-	53,  // 64: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
-	49,  // 65: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
-	50,  // 66: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
-	51,  // 67: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	183, // 68: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	183, // 69: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	183, // 70: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	183, // 71: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	183, // 72: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
-	52,  // 73: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
-	52,  // 74: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	183, // 75: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	183, // 76: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	183, // 77: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	183, // 78: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
-	31,  // 79: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
-	32,  // 80: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
-	61,  // 81: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	182, // 82: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	160, // 83: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
-	59,  // 84: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
-	58,  // 85: dmt.v1.MetricsResponse.label_names:type_name -> dmt.v1.LabelNames
-	60,  // 86: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
-	60,  // 87: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
-	181, // 88: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	181, // 89: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
-	64,  // 90: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	182, // 91: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
-	182, // 92: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	181, // 93: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	181, // 94: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
-	67,  // 95: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
-	34,  // 96: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	182, // 97: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	160, // 98: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
-	181, // 99: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
-	181, // 100: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	181, // 101: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	70,  // 102: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	34,  // 103: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	181, // 104: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	181, // 105: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	181, // 106: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	181, // 107: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	70,  // 108: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	34,  // 109: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
-	75,  // 110: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	182, // 111: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	181, // 112: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	181, // 113: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	181, // 114: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	181, // 115: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	181, // 116: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	181, // 117: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	181, // 118: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	181, // 119: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	53,  // 120: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	79,  // 121: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	79,  // 122: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	78,  // 123: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	45,  // 124: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	34,  // 125: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	182, // 126: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	182, // 127: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	182, // 128: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	181, // 129: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
-	182, // 130: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
-	160, // 131: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
-	53,  // 132: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	53,  // 133: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	79,  // 134: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	183, // 135: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	183, // 136: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	183, // 137: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	183, // 138: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	83,  // 139: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
-	82,  // 140: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
-	82,  // 141: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
-	86,  // 142: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
-	86,  // 143: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	182, // 144: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	182, // 145: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
-	182, // 146: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	84,  // 147: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
-	85,  // 148: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	182, // 149: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
-	160, // 150: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
-	181, // 151: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	181, // 152: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	181, // 153: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	181, // 154: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
-	34,  // 155: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	181, // 156: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
-	174, // 157: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	175, // 158: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
-	86,  // 159: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
-	86,  // 160: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	176, // 161: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	177, // 162: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
-	86,  // 163: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
-	86,  // 164: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
-	87,  // 165: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
-	87,  // 166: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
-	53,  // 167: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	181, // 168: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	99,  // 169: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	100, // 170: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	97,  // 171: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	98,  // 172: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	96,  // 173: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	181, // 174: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	95,  // 175: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	90,  // 176: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	91,  // 177: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	89,  // 178: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	94,  // 179: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	181, // 180: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	178, // 181: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	100, // 182: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	109, // 183: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	181, // 184: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	181, // 185: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	181, // 186: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	109, // 187: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	115, // 188: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	126, // 189: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	121, // 190: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	121, // 191: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	121, // 192: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	125, // 193: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	181, // 194: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	181, // 195: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	181, // 196: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	181, // 197: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	181, // 198: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	181, // 199: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	181, // 200: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	181, // 201: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	100, // 202: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	135, // 203: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	136, // 204: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	141, // 205: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	142, // 206: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	181, // 207: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	145, // 208: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	146, // 209: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	181, // 210: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	99,  // 211: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	61,  // 212: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	181, // 213: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	181, // 214: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	183, // 215: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	183, // 216: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	149, // 217: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	44,  // 218: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	45,  // 219: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	183, // 220: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	183, // 221: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	154, // 222: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	153, // 223: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	154, // 224: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	153, // 225: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	179, // 226: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	154, // 227: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	96,  // 228: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	154, // 229: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	160, // 230: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
-	161, // 231: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
-	164, // 232: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	165, // 233: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	182, // 234: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	181, // 235: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	181, // 236: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	164, // 237: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	181, // 238: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	172, // 239: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	181, // 240: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	181, // 241: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	182, // 242: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	182, // 243: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	182, // 244: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
-	170, // 245: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
-	182, // 246: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
-	181, // 247: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
-	171, // 248: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
-	171, // 249: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
-	180, // 250: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
-	181, // 251: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
-	181, // 252: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
-	181, // 253: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	173, // 254: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	173, // 255: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	83,  // 256: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	84,  // 257: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	181, // 258: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	181, // 259: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	53,  // 260: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	53,  // 261: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 262: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	22,  // 263: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	31,  // 264: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	31,  // 265: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	54,  // 266: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	56,  // 267: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	62,  // 268: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	62,  // 269: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	65,  // 270: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	68,  // 271: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	71,  // 272: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	36,  // 273: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	73,  // 274: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	162, // 275: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	13,  // 276: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	18,  // 277: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	24,  // 278: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
-	26,  // 279: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
-	76,  // 280: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	80,  // 281: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	168, // 282: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	88,  // 283: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	101, // 284: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	103, // 285: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	105, // 286: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	118, // 287: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	119, // 288: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	122, // 289: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	123, // 290: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	127, // 291: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	129, // 292: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	130, // 293: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	107, // 294: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	110, // 295: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	111, // 296: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	131, // 297: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	133, // 298: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	92,  // 299: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	143, // 300: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	137, // 301: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	139, // 302: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	151, // 303: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	155, // 304: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	157, // 305: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	3,   // 306: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	150, // 307: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	113, // 308: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	116, // 309: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	166, // 310: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	29,  // 311: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
-	10,  // 312: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	23,  // 313: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	32,  // 314: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	38,  // 315: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	55,  // 316: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	57,  // 317: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	63,  // 318: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	63,  // 319: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	66,  // 320: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	69,  // 321: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	72,  // 322: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	37,  // 323: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	74,  // 324: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	163, // 325: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	16,  // 326: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	20,  // 327: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	25,  // 328: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
-	27,  // 329: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
-	77,  // 330: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	81,  // 331: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	169, // 332: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	89,  // 333: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	102, // 334: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	104, // 335: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	106, // 336: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	120, // 337: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	120, // 338: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	124, // 339: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	124, // 340: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	128, // 341: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	128, // 342: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	128, // 343: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	108, // 344: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	109, // 345: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	112, // 346: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	132, // 347: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	134, // 348: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	93,  // 349: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	144, // 350: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	138, // 351: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	140, // 352: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	152, // 353: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	156, // 354: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	158, // 355: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	4,   // 356: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	135, // 357: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	114, // 358: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	117, // 359: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	167, // 360: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	30,  // 361: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
-	312, // [312:362] is the sub-list for method output_type
-	262, // [262:312] is the sub-list for method input_type
-	262, // [262:262] is the sub-list for extension type_name
-	262, // [262:262] is the sub-list for extension extendee
-	0,   // [0:262] is the sub-list for field type_name
+	25,  // 20: dmt.v1.PlanImportRequest.series:type_name -> dmt.v1.SourceSeries
+	27,  // 21: dmt.v1.StoredRun.first_rows:type_name -> dmt.v1.ImportSpan
+	27,  // 22: dmt.v1.ImportLayout.span:type_name -> dmt.v1.ImportSpan
+	27,  // 23: dmt.v1.ImportSeries.taken:type_name -> dmt.v1.ImportSpan
+	28,  // 24: dmt.v1.ImportSeries.layouts:type_name -> dmt.v1.ImportLayout
+	33,  // 25: dmt.v1.PlanImportResponse.skipped:type_name -> dmt.v1.ImportOutcome
+	26,  // 26: dmt.v1.PlanImportResponse.runs:type_name -> dmt.v1.StoredRun
+	179, // 27: dmt.v1.PlanImportResponse.kept_from_by_width:type_name -> dmt.v1.PlanImportResponse.KeptFromByWidthEntry
+	29,  // 28: dmt.v1.ImportRequest.series:type_name -> dmt.v1.ImportSeries
+	33,  // 29: dmt.v1.ImportResponse.outcomes:type_name -> dmt.v1.ImportOutcome
+	27,  // 30: dmt.v1.ImportResponse.span:type_name -> dmt.v1.ImportSpan
+	187, // 31: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	187, // 32: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	187, // 33: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	187, // 34: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	48,  // 35: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
+	45,  // 36: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
+	38,  // 37: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
+	187, // 38: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	188, // 39: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	39,  // 40: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	188, // 41: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	188, // 42: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	187, // 43: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
+	165, // 44: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
+	40,  // 45: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
+	39,  // 46: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
+	37,  // 47: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
+	48,  // 48: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
+	44,  // 49: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
+	187, // 50: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	187, // 51: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	47,  // 52: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
+	189, // 53: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	189, // 54: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	189, // 55: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	46,  // 56: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
+	47,  // 57: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
+	187, // 58: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	187, // 59: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	187, // 60: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	189, // 61: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	189, // 62: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	58,  // 63: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
+	190, // 64: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	53,  // 65: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
+	52,  // 66: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
+	49,  // 67: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
+	50,  // 68: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
+	188, // 69: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
+	58,  // 70: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
+	58,  // 71: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
+	51,  // 72: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
+	58,  // 73: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
+	54,  // 74: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
+	55,  // 75: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
+	56,  // 76: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
+	189, // 77: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	189, // 78: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	189, // 79: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	189, // 80: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	189, // 81: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	57,  // 82: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
+	57,  // 83: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
+	189, // 84: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	189, // 85: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	189, // 86: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	189, // 87: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	36,  // 88: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
+	37,  // 89: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
+	66,  // 90: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
+	188, // 91: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	165, // 92: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
+	64,  // 93: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
+	63,  // 94: dmt.v1.MetricsResponse.label_names:type_name -> dmt.v1.LabelNames
+	65,  // 95: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
+	65,  // 96: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
+	187, // 97: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	187, // 98: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	69,  // 99: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
+	188, // 100: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
+	188, // 101: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	187, // 102: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	187, // 103: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	72,  // 104: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
+	39,  // 105: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	188, // 106: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	165, // 107: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
+	187, // 108: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
+	187, // 109: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	187, // 110: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	75,  // 111: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	39,  // 112: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
+	187, // 113: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	187, // 114: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	187, // 115: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	187, // 116: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	75,  // 117: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	39,  // 118: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
+	80,  // 119: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	188, // 120: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	187, // 121: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	187, // 122: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	187, // 123: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	187, // 124: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	187, // 125: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	187, // 126: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	187, // 127: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	187, // 128: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	58,  // 129: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	84,  // 130: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	84,  // 131: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	83,  // 132: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	50,  // 133: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	39,  // 134: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	188, // 135: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	188, // 136: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	188, // 137: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	187, // 138: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	188, // 139: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	165, // 140: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
+	58,  // 141: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	58,  // 142: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	84,  // 143: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	189, // 144: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	189, // 145: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	189, // 146: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	189, // 147: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	88,  // 148: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
+	87,  // 149: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
+	87,  // 150: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
+	91,  // 151: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	91,  // 152: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	188, // 153: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	188, // 154: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
+	188, // 155: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	89,  // 156: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
+	90,  // 157: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
+	188, // 158: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	165, // 159: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
+	187, // 160: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	187, // 161: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	187, // 162: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	187, // 163: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	39,  // 164: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	187, // 165: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	180, // 166: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	181, // 167: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	91,  // 168: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	91,  // 169: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	182, // 170: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	183, // 171: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	91,  // 172: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
+	91,  // 173: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
+	92,  // 174: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	92,  // 175: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	58,  // 176: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	187, // 177: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	104, // 178: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	105, // 179: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	102, // 180: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	103, // 181: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	101, // 182: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	187, // 183: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	100, // 184: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	95,  // 185: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	96,  // 186: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	94,  // 187: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	99,  // 188: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	187, // 189: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	184, // 190: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	105, // 191: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	114, // 192: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	187, // 193: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	187, // 194: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	187, // 195: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	114, // 196: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	120, // 197: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	131, // 198: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	126, // 199: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	126, // 200: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	126, // 201: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	130, // 202: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	187, // 203: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	187, // 204: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	187, // 205: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	187, // 206: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	187, // 207: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	187, // 208: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	187, // 209: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	187, // 210: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	105, // 211: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	140, // 212: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	141, // 213: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	146, // 214: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	147, // 215: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	187, // 216: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	150, // 217: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	151, // 218: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	187, // 219: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	104, // 220: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	66,  // 221: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	187, // 222: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	187, // 223: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	189, // 224: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	189, // 225: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	154, // 226: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	49,  // 227: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	50,  // 228: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	189, // 229: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	189, // 230: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	159, // 231: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	158, // 232: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	159, // 233: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	158, // 234: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	185, // 235: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	159, // 236: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	101, // 237: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	159, // 238: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	165, // 239: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
+	166, // 240: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
+	169, // 241: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	170, // 242: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	188, // 243: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	187, // 244: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	187, // 245: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	169, // 246: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	187, // 247: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	177, // 248: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	187, // 249: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	187, // 250: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	188, // 251: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	188, // 252: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	188, // 253: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
+	175, // 254: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
+	188, // 255: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
+	187, // 256: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
+	176, // 257: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
+	176, // 258: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
+	186, // 259: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
+	187, // 260: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
+	187, // 261: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
+	187, // 262: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	178, // 263: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	178, // 264: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	88,  // 265: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	89,  // 266: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	187, // 267: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	187, // 268: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	58,  // 269: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	58,  // 270: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 271: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	22,  // 272: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	36,  // 273: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	36,  // 274: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	59,  // 275: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	61,  // 276: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	67,  // 277: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	67,  // 278: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	70,  // 279: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	73,  // 280: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	76,  // 281: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	41,  // 282: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	78,  // 283: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	167, // 284: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	13,  // 285: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	18,  // 286: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	24,  // 287: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
+	31,  // 288: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
+	81,  // 289: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	85,  // 290: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	173, // 291: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	93,  // 292: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	106, // 293: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	108, // 294: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	110, // 295: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	123, // 296: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	124, // 297: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	127, // 298: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	128, // 299: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	132, // 300: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	134, // 301: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	135, // 302: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	112, // 303: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	115, // 304: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	116, // 305: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	136, // 306: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	138, // 307: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	97,  // 308: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	148, // 309: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	142, // 310: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	144, // 311: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	156, // 312: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	160, // 313: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	162, // 314: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	3,   // 315: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	155, // 316: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	118, // 317: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	121, // 318: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	171, // 319: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	34,  // 320: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
+	10,  // 321: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	23,  // 322: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	37,  // 323: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	43,  // 324: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	60,  // 325: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	62,  // 326: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	68,  // 327: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	68,  // 328: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	71,  // 329: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	74,  // 330: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	77,  // 331: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	42,  // 332: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	79,  // 333: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	168, // 334: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	16,  // 335: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	20,  // 336: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	30,  // 337: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
+	32,  // 338: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
+	82,  // 339: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	86,  // 340: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	174, // 341: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	94,  // 342: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	107, // 343: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	109, // 344: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	111, // 345: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	125, // 346: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	125, // 347: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	129, // 348: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	129, // 349: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	133, // 350: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	133, // 351: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	133, // 352: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	113, // 353: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	114, // 354: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	117, // 355: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	137, // 356: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	139, // 357: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	98,  // 358: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	149, // 359: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	143, // 360: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	145, // 361: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	157, // 362: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	161, // 363: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	163, // 364: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	4,   // 365: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	140, // 366: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	119, // 367: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	122, // 368: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	172, // 369: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	35,  // 370: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
+	321, // [321:371] is the sub-list for method output_type
+	271, // [271:321] is the sub-list for method input_type
+	271, // [271:271] is the sub-list for extension type_name
+	271, // [271:271] is the sub-list for extension extendee
+	0,   // [0:271] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -16627,58 +17099,59 @@ func file_dmt_v1_tracker_proto_init() {
 		return
 	}
 	file_dmt_v1_tracker_proto_msgTypes[9].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[30].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[31].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[32].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[34].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[35].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[36].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[37].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[39].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[42].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[45].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[49].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[40].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[44].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[47].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[50].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[52].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[54].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[55].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[56].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[57].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[60].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[61].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[64].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[67].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[68].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[70].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[65].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[66].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[69].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[72].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[74].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[73].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[75].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[78].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[77].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[79].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[80].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[82].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[83].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[84].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[85].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[87].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[88].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[134].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[137].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[144].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[145].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[147].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[148].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[154].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[155].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[158].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[92].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[93].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[139].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[142].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[149].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[150].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[152].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[153].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[159].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[161].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[160].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[163].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[167].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[164].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[166].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[168].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[170].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[171].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[172].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[173].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[175].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[176].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   180,
+			NumMessages:   186,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -28,6 +28,22 @@ func (s *Sample) IsHistogram() bool { return s.Histogram != nil || s.FloatHistog
 // IsStale reports whether s is a stale marker.
 func (s *Sample) IsStale() bool { return value.IsStaleNaN(s.Value) }
 
+// HasFallenFrom reports whether a count is lower than in an earlier sample. Both must be native histograms.
+func (s *Sample) HasFallenFrom(previous *Sample) bool {
+	if s.Histogram != nil && s.Histogram.CounterResetHint == histogram.NotCounterReset { // saves the conversions
+		return false
+	}
+	h, before := s.toFloat(), previous.toFloat()
+	return h.Validate() != nil || before.Validate() != nil || h.DetectReset(before)
+}
+
+func (s *Sample) toFloat() *histogram.FloatHistogram {
+	if s.Histogram != nil {
+		return s.Histogram.ToFloat(nil)
+	}
+	return s.FloatHistogram
+}
+
 // Each yields the samples in time order, until yield returns false.
 func (c Chunk) Each(yield func(Sample) bool) (err error) {
 	// Prometheus' decoders trust their input.

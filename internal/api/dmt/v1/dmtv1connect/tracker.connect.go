@@ -190,7 +190,7 @@ type TrackerClient interface {
 	HandInStreams(context.Context, *v1.HandInStreamsRequest) (*v1.HandInStreamsResponse, error)
 	// PlanImport tells how the leader would import a histogram. Only "dmt import" calls it.
 	PlanImport(context.Context, *v1.PlanImportRequest) (*v1.PlanImportResponse, error)
-	// Import stores past scrapes, in each series only before its first data. It is safe to repeat.
+	// Import stores past scrapes, in each series only where it has no data. It is safe to repeat.
 	// Only "dmt import" calls it.
 	Import(context.Context, *v1.ImportRequest) (*v1.ImportResponse, error)
 	// Outliers ranks nodes by how much they shift the overall median.
@@ -968,7 +968,7 @@ type TrackerHandler interface {
 	HandInStreams(context.Context, *v1.HandInStreamsRequest) (*v1.HandInStreamsResponse, error)
 	// PlanImport tells how the leader would import a histogram. Only "dmt import" calls it.
 	PlanImport(context.Context, *v1.PlanImportRequest) (*v1.PlanImportResponse, error)
-	// Import stores past scrapes, in each series only before its first data. It is safe to repeat.
+	// Import stores past scrapes, in each series only where it has no data. It is safe to repeat.
 	// Only "dmt import" calls it.
 	Import(context.Context, *v1.ImportRequest) (*v1.ImportResponse, error)
 	// Outliers ranks nodes by how much they shift the overall median.

@@ -1,0 +1,332 @@
+package importer
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/replay"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// This file finds the time whose values the cluster has already.
+
+const (
+	// seriesPerPlan keeps a request for runs and its response small. Each request makes the leader search the name.
+	seriesPerPlan = 2000
+
+	// edgeSeconds is the longest distance between two points of a run.
+	edgeSeconds = 150
+
+	// A fall that keeps over half of a total, and more than this many values, may be a glitch. A smaller number
+	// loses more values of sparse series at a seam, and a larger one counts a larger glitch twice.
+	maxSmallTotal = 30
+)
+
+var reasonOtherLabels = outcome.Reason{Kind: outcome.Duplicate, Code: "other_labels",
+	Remedy: "dmt seems to have part of this time under other labels or nodes; if those are other measurements, pass --allow-overlap"}
+
+// storedRun is a run of a series or of its partner.
+type storedRun struct {
+	*dmtv1.StoredRun
+	taken     window.Span // the run, and the earlier time whose values it has
+	isSettled bool        // no older slice can extend taken
+}
+
+// planSlice fetches the stored runs of the series that are new to this import, which has thus stored none of
+// them itself. It also asks for stored series that may hold the same values under unrelated labels.
+func (n *nameImport) planSlice(ctx context.Context, s *slice) error {
+	byHash := make(map[uint64]*dmtv1.SourceSeries)
+	var hashes []byte
+	var unplanned []*dmtv1.SourceSeries
+	for _, st := range s.streams {
+		if st.Rejection != nil {
+			continue
+		}
+		if byHash[st.hash] == nil {
+			byHash[st.hash] = &dmtv1.SourceSeries{Metric: string(st.Metric), Node: st.Node}
+			hashes = binary.BigEndian.AppendUint64(hashes, st.hash)
+			if !n.isPlanned[st.hash] && n.fillsHoles() {
+				n.isPlanned[st.hash] = true
+				unplanned = append(unplanned, byHash[st.hash])
+			}
+		}
+		if x, instance := byHash[st.hash], intake.RepairLabelValue(st.labels.Get(remotewrite.DefaultNodeLabel)); !slices.Contains(x.Instances, instance) {
+			x.Instances = append(x.Instances, instance)
+		}
+	}
+
+	for series := range slices.Chunk(unplanned, seriesPerPlan) {
+		plan, err := n.Cluster.PlanImport(ctx, &dmtv1.PlanImportRequest{Name: s.name, From: n.span.From, To: n.span.To, SeriesHashes: hashes, Series: series})
+		if err != nil {
+			return err
+		}
+		if !plan.GetHasRuns() {
+			return errors.New("an older release has become the leader; run the import again")
+		}
+		for _, run := range plan.GetRuns() {
+			x := series[run.GetSeries()]
+			hash := api.HashSeries(window.Metric(x.Metric), x.Node)
+			n.runs[hash] = append(n.runs[hash], &storedRun{run, window.Span{From: run.From, To: run.To}, run.FirstValues == 0})
+		}
+	}
+
+	request := &dmtv1.PlanImportRequest{Name: s.name, From: s.span.From, To: s.span.To, SeriesHashes: hashes}
+	request.LabelHashes, request.CommonLabels = summariseLabels(byHash)
+	plan, err := n.Cluster.PlanImport(ctx, request)
+	if err != nil {
+		return err
+	}
+	if plan.GetDoubtFrom() != 0 && !n.AllowOverlap {
+		s.doubt = window.Span{From: plan.GetDoubtFrom() - edgeSeconds, To: s.span.To}
+	}
+
+	switch {
+	case !plan.GetHasOtherSeries():
+	case n.result.HasOverlap:
+		n.result.OverlapFrom = min(n.result.OverlapFrom, plan.GetOtherSeriesFrom())
+	default:
+		n.result.HasOverlap, n.result.OverlapFrom = true, plan.GetOtherSeriesFrom()
+		n.OnOverlap(n.result)
+	}
+	return nil
+}
+
+// summariseLabels returns the fields label_hashes and common_labels of a PlanImportRequest.
+func summariseLabels(series map[uint64]*dmtv1.SourceSeries) (hashes []uint64, common []string) {
+	uses := make(map[window.Label]int)
+	for _, s := range series {
+		for _, node := range api.PossibleNodes(s) {
+			uses[window.Label{Value: node}]++
+		}
+		for _, l := range window.Metric(s.Metric).Labels() {
+			uses[l]++
+			uses[window.Label{Name: l.Name}]++
+		}
+	}
+
+	for l, count := range uses {
+		hashes = append(hashes, api.HashSeries(window.Metric(l.Name), l.Value))
+		if l.Name != "" && l.Value == "" && count == len(series) {
+			common = append(common, l.Name)
+		}
+	}
+	return hashes, common
+}
+
+// runsOf returns the runs that have values of a series. A series that the source has too is no partner.
+func (n *nameImport) runsOf(hash uint64) []*storedRun {
+	return slices.DeleteFunc(slices.Clone(n.runs[hash]), func(r *storedRun) bool {
+		_, isInSource := n.isPlanned[r.Partner]
+		return r.Partner != 0 && (isInSource || n.AllowOverlap)
+	})
+}
+
+// takenTime returns the time that a series must not get, and the part of it that is due to other series.
+func (n *nameImport) takenTime(s *slice, hash uint64) (taken, byOthers spanset.Set) {
+	byOthers = spanset.Add(nil, s.doubt)
+	for _, r := range n.runsOf(hash) {
+		taken = spanset.Add(taken, r.taken)
+		if r.Partner != 0 {
+			byOthers = spanset.Add(byOthers, r.taken)
+		}
+	}
+	return spanset.AddAll(taken, byOthers), byOthers
+}
+
+// findOpenRuns returns the runs of a node's series whose first rows may have values of the slice. If the node has
+// nothing to fill, it counts the scrapes as skipped, and returns false.
+func (n *nameImport) findOpenRuns(s *slice, node string) (open map[*storedRun]uint64, isWanted bool, _ error) {
+	open = make(map[*storedRun]uint64)
+	var skipped uint64
+	for _, st := range s.byNode[node] {
+		taken, byOthers := n.takenTime(s, st.hash)
+		totals := st.totals()
+		if len(taken) == 0 || len(totals) == 0 {
+			isWanted = true
+			continue
+		}
+
+		var err error
+		if n.samples, err = decodeChunks(n.samples[:0], totals); err != nil {
+			return nil, false, err
+		}
+		var free spanset.Set
+		skippedBefore := skipped
+		for _, v := range n.samples {
+			switch at := secondOf(v.AtMs); {
+			case v.IsStale() || !s.span.Contains(at):
+			case !spanset.Contains(taken, at):
+				free = append(free, window.Span{From: at, To: at + 1})
+			case spanset.Contains(byOthers, at):
+				n.result.skip(reasonOtherLabels, 0)
+				fallthrough
+			default:
+				skipped++
+			}
+		}
+
+		if skipped > skippedBefore {
+			n.series.add(st.hash)
+		}
+		isWanted = isWanted || len(free) > 0
+		for _, r := range n.runsOf(st.hash) {
+			if !r.isSettled && spanset.Overlaps(free, window.Span{From: r.PreviousTo, To: r.From}) {
+				open[r] = st.hash
+			}
+		}
+	}
+
+	if !isWanted && skipped > 0 {
+		n.result.skip(replay.ReasonPresent, skipped)
+	}
+	return open, isWanted, nil
+}
+
+// examineNode returns the tracks of a node with their taken time, or none if the node has nothing to fill.
+func (n *nameImport) examineNode(ctx context.Context, s *slice, node string, d *decoder) ([]track, error) {
+	open, isWanted, err := n.findOpenRuns(s, node)
+	if err != nil || !isWanted {
+		return nil, err
+	}
+
+	var firstRows spanset.Set
+	for r := range open {
+		for _, span := range r.FirstRows {
+			firstRows = spanset.Add(firstRows, window.Span{From: r.From - leadInSeconds, To: span.To})
+		}
+	}
+	if err := s.lookAhead(ctx, n.Source, node, firstRows); err != nil {
+		return nil, err
+	}
+
+	for _, st := range s.byNode[node] {
+		if !n.isPlanned[st.hash] && n.fillsHoles() {
+			n.isPlanned[st.hash] = false
+		}
+		for _, r := range n.runs[st.hash] {
+			for _, span := range append(slices.Clip(r.FirstRows), api.ImportSpanToProto(r.taken)) {
+				st.keepAround(span.From, edgeSeconds)
+				st.keepAround(span.To, edgeSeconds)
+			}
+		}
+	}
+	tracks, err := d.decodeNode(s.byNode[node])
+	if err != nil {
+		return nil, err
+	}
+
+	bySeries := make(map[uint64][]track)
+	for _, t := range tracks {
+		bySeries[t.hash] = append(bySeries[t.hash], t)
+	}
+	for r, hash := range open {
+		r.reachBack(joinReplicas(bySeries[hash]), n.base)
+	}
+
+	for hash, list := range bySeries {
+		taken, _ := n.takenTime(s, hash)
+		if n.isPlanned[hash] {
+			series := &dmtv1.ImportSeries{Hash: hash, Taken: lists.Map(taken, api.ImportSpanToProto)}
+			for _, t := range list {
+				series.Layouts = append(series.Layouts, t.layouts...)
+				t.examined = series
+			}
+		}
+	}
+	for i, t := range tracks { // the rules must not take a point of the look ahead for the next one
+		tracks[i].points = t.points[:t.indexAfter((s.span.To+leadOutSeconds)*1000)]
+	}
+	return tracks, nil
+}
+
+// joinReplicas returns the scrapes of each histogram in time order.
+func joinReplicas(tracks []track) (histograms [][]point) {
+	byKey := make(map[[16]byte][]point)
+	for _, t := range tracks {
+		byKey[t.Stream.Key] = append(byKey[t.Stream.Key], t.points...)
+	}
+	for _, points := range byKey {
+		slices.SortFunc(points, func(a, b point) int { return cmp.Compare(a.atMs, b.atMs) })
+		histograms = append(histograms, slices.DeleteFunc(points, point.isEnd))
+	}
+	return histograms
+}
+
+// gainAt returns the new values of a scrape, and whether it is the first of a restarted process. In doubt, the
+// gain is too low.
+func gainAt(points []point, i int) (gain float64, isRestart bool) {
+	p := points[i]
+	if i == 0 {
+		return p.total, false
+	}
+	previous := points[i-1].total
+	if (p.hasFallen || p.total < previous) && p.total <= max(previous/2, maxSmallTotal) {
+		return p.total, true
+	}
+	return p.total - previous, false
+}
+
+// reachBack compares the first rows of the run with what the histograms of its series gained in their time. An
+// excess was measured earlier, so the run takes the scrapes that add up to it, at most back to a restart.
+func (r *storedRun) reachBack(histograms [][]point, base window.Width) {
+	excess := float64(r.FirstValues)
+	var firstGain, lastGain float64
+	for k, points := range histograms {
+		t := track{points: points}
+		from := t.indexAfter(r.From * 1000)
+		var gain float64
+		for _, span := range r.FirstRows {
+			for i := t.indexAfter(span.From * 1000); i < t.indexAfter(span.To*1000); i++ {
+				gain, _ = gainAt(points, i)
+				excess -= gain
+				if i == from {
+					firstGain += gain
+				}
+			}
+		}
+		lastGain += gain
+		histograms[k] = points[:from]
+	}
+
+	// The rows have exactly these scrapes, of which the first may be a baseline.
+	r.isSettled = true
+	if excess == 0 || excess == -firstGain {
+		return
+	}
+
+	// The rows may come from a replica that scraped a moment earlier.
+	excess += lastGain
+
+	// Any one of the histograms may have caused the whole excess.
+	for _, points := range histograms {
+		limit := r.PreviousTo
+		if n := len(points); limit == 0 && n > 0 && points[n-1].total > excess { // it has not counted in full
+			limit = r.From - edgeSeconds
+		}
+
+		rest := excess
+		for i, p := range slices.Backward(points) {
+			if rest <= 0 || p.total == 0 || secondOf(p.atMs) < limit {
+				break
+			}
+			r.taken.From = min(r.taken.From, base.Floor(secondOf(p.atMs)))
+			r.isSettled = r.isSettled && i > 0
+
+			gain, isRestart := gainAt(points, i)
+			if isRestart {
+				break
+			}
+			rest -= gain
+		}
+	}
+}

@@ -1,0 +1,312 @@
+package importer
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/klauspost/compress/snappy"
+	"github.com/prometheus/prometheus/model/labels"
+
+	"github.com/distributed-median-tracker/dmt/client/clustertest"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/importer/wire"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// site is a source and a real member, which can also get the scrapes by remote write.
+type site struct {
+	t       *testing.T
+	cluster *clustertest.Cluster
+	source  *fakeSource
+}
+
+// With these tiers, the rows of the tests' time are ten minutes wide.
+func withSite(t *testing.T, test func(*site)) {
+	testenv.InFakeTime(t, func(t *testing.T) {
+		c := clustertest.Start(t, 1, clustertest.Options{Synctest: true, Raft: raftfsm.Options{Tiers: window.StandardTiers()}})
+		test(&site{t, c, new(fakeSource)})
+	})
+}
+
+// scrape is the total of a histogram at a time, or its end if that is negative.
+type scrape struct {
+	at    time.Duration
+	total int
+}
+
+// steady returns a scrape for each minute, of a process that measures ten values a minute since its birth.
+func steady(birth, from, to time.Duration) (list []scrape) {
+	for at := from + minute; at <= to; at += minute {
+		list = append(list, scrape{at, 10 * int((at-birth)/minute)})
+	}
+	return list
+}
+
+func (s *site) scraped(name string, list []scrape, pairs ...string) {
+	for _, x := range list {
+		s.source.addClassic(name, x.at, float64(x.total), pairs...)
+	}
+}
+
+func (s *site) sendLive(name string, list []scrape, pairs ...string) {
+	s.t.Helper()
+	t := track{stream: &stream{labels: labels.FromStrings(append([]string{nameLabel, name}, pairs...)...)}}
+	for _, x := range list {
+		p := point{atMs: began*1000 + x.at.Milliseconds()}
+		if x.total >= 0 {
+			p = encodeClassic(&sketch.Explicit{Edges: []float64{2}, Counts: []uint64{uint64(x.total), 0}, Sum: new(1.5 * float64(x.total))}, p.atMs)
+		}
+		t.points = append(t.points, p)
+	}
+
+	body := bytes.NewReader(snappy.Encode(nil, appendTrack(wire.Message{}, t)))
+	req, err := http.NewRequestWithContext(s.t.Context(), http.MethodPost, "http://"+s.cluster.Addr(0)+"/api/v1/write", body)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	req.Header = http.Header{"Content-Type": {"application/x-protobuf"}, "Content-Encoding": {"snappy"}}
+	res, err := (&http.Transport{DialContext: s.cluster.DialContext, DisableKeepAlives: true}).RoundTrip(req)
+	if err != nil || res.StatusCode != http.StatusNoContent {
+		s.t.Fatalf("remote write = %v, %v", res, err)
+	}
+	res.Body.Close()
+}
+
+func (s *site) options(name string, from, to time.Duration) Options {
+	o := optionsFor(s.t, s.source, name)
+	o.Cluster, o.Span = NewCluster(s.cluster.Client(), minute), spanOf(from, to)
+	return o
+}
+
+func (s *site) count(selector string) int {
+	answer, err := s.cluster.Client().Query(s.t.Context(), window.Query{Metric: window.Metric(selector)})
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return int(answer.Results[0].Count)
+}
+
+func TestRun_MatchesTheTruthInAnyOrder(t *testing.T) {
+	random := rand.New(rand.NewPCG(testenv.Seed(t), 0))
+	withSite(t, func(s *site) {
+		for round := range testenv.Rounds(12, 40) {
+			s.source = new(fakeSource)
+			checkDrawnHistory(s, fmt.Sprintf("%c%d", 'a'+random.IntN(26), round), random)
+		}
+	})
+}
+
+// checkDrawnHistory draws a target whose errors begin later, how remote write delivers it, and imports of it.
+// A restore leaves the state of a cluster that has never received the time since the backup.
+func checkDrawnHistory(s *site, name string, random *rand.Rand) {
+	const end, mostPerScrape = 5 * hour, 9
+	draw := func(from, to time.Duration) time.Duration {
+		return from + time.Duration(random.Int64N(int64(to-from))).Truncate(time.Second)
+	}
+	every, first := 15*time.Second<<random.IntN(3), draw(time.Second, minute)
+	restart, birth := draw(hour/2, 2*end), draw(hour/2, end-hour/2)
+	liveFrom := draw(hour, end-hour)
+	backup := draw(liveFrom+5*minute, end-hour/2)
+	restore := draw(backup, end-10*minute)
+	extra := []string{"container", "zone", "app"}[random.IntN(3)]
+	dropsLabel := random.IntN(2) == 0
+	story := fmt.Sprint(name, ": every ", every, ", restart ", restart, ", birth ", birth, ", live ", liveFrom, ", lost ", backup, " to ", restore, ", drops ", dropsLabel)
+
+	codes := []string{"200", "500"}
+	var lists [2][]scrape
+	var truth [2]int
+	for i, code := range codes {
+		total := 5000 * (1 - i)
+		for at := first; at < end; at += every {
+			if at-every < restart && restart <= at {
+				total = 0
+			}
+			if i == 0 || at > birth {
+				gain := random.IntN(mostPerScrape+1) * min(1, int(at-first))
+				total += gain
+				truth[i] += gain
+				lists[i] = append(lists[i], scrape{at, total})
+			}
+		}
+		s.scraped(name, lists[i], "instance", name, "code", code, extra, "x")
+	}
+
+	importSome := func(until time.Duration) (runs int) {
+		for ; random.IntN(3) > 0 && runs < 3; runs++ {
+			from := draw(0, until-minute)
+			o := s.options(name, from, draw(from+minute/2, until))
+			o.Resolution = time.Duration(random.IntN(3)) * minute
+			o.sliceBytes, o.requestWeight = 1<<(12+random.IntN(12)), 1<<(10+random.IntN(14))
+			killed, requests := errors.New("killed"), random.IntN(8)
+			story += fmt.Sprint("; import ", from, " for ", o.Span.Seconds(), " s by ", o.Resolution, " in ", requests)
+			o.Cluster = hookedCluster{o.Cluster, func() error {
+				if requests--; requests == 0 {
+					return killed
+				}
+				return nil
+			}}
+			if _, err := Run(s.t.Context(), o); err != nil && !errors.Is(err, killed) {
+				s.t.Fatal(err)
+			}
+		}
+		return runs
+	}
+
+	runs := importSome(liveFrom)
+	for _, span := range [][2]time.Duration{{liveFrom, backup}, {restore, end}} {
+		for i, code := range codes {
+			pairs := []string{"instance", name, "code", code, extra, "x"}
+			if dropsLabel {
+				pairs = pairs[:4]
+			}
+			s.sendLive(name, slices.DeleteFunc(slices.Clone(lists[i]), func(x scrape) bool { return x.at <= span[0] || x.at > span[1] }), pairs...)
+		}
+	}
+	runs += importSome(end)
+
+	// Each stored run loses a scrape, and a hole of up to 150 s is not seen.
+	mayLose := (runs + 2) * mostPerScrape * int(2+150*time.Second/every)
+	for range 2 {
+		mustRun(s.t, s.options(name, 0, end))
+		for i, code := range codes {
+			if got := s.count(fmt.Sprintf("%s{code=%q,*}", name, code)); got > truth[i] || got < truth[i]-mayLose {
+				s.t.Errorf("code %s has %d of %d values, and may lose %d\n%s", code, got, truth[i], mayLose, story)
+			}
+		}
+	}
+}
+
+func TestRun_TellsPartnersFromOtherSeries(t *testing.T) {
+	withSite(t, func(s *site) {
+		for name, c := range map[string]struct {
+			stored []string
+			want   string
+			warns  bool
+		}{
+			"dropped":   {[]string{"instance", "a", "job", "j"}, "590 other_labels after_first_data", false},
+			"added":     {[]string{"instance", "a", "job", "j", "pod", "p", "code", "200", "zone", "z"}, "590 other_labels after_first_data", false},
+			"node":      {[]string{"instance", "p", "job", "j", "code", "200"}, "590 other_labels after_first_data", false},
+			"pipeline":  {[]string{"instance", "host", "service", "j"}, "590 other_labels after_first_data", false},
+			"job":       {[]string{"instance", "a", "job", "other"}, "1190", false},
+			"elsewhere": {[]string{"instance", "b", "job", "j", "code", "500"}, "1190", false},
+			"rewritten": {[]string{"instance", "a", "job", "j", "code", "2xx"}, "1190", true},
+			"shard":     {[]string{"instance", "b", "job", "j", "code", "200"}, "1190", true},
+		} {
+			s.scraped(name, steady(0, 0, 2*hour), "instance", "a", "job", "j", "pod", "p", "code", "200")
+			s.sendLive(name, steady(0, hour, 2*hour), c.stored...)
+
+			o := s.options(name, 0, 2*hour)
+			o.DryRun = true
+			warns := false
+			o.OnOverlap = func(*NameResult) { warns = true }
+			wantResult(s.t, o, name+" "+c.want+" unknown_age")
+			if warns != c.warns {
+				s.t.Errorf("%s warns: %v, want %v", name, warns, c.warns)
+			}
+			o.AllowOverlap = true
+			wantResult(s.t, o, name+" 1190 unknown_age")
+		}
+	})
+}
+
+func TestRun_FillsOnlyWhatNoSenderBrings(t *testing.T) {
+	withSite(t, func(s *site) {
+		f := func(name string, source, live []scrape, want int, more ...string) {
+			s.t.Helper()
+			s.scraped(name, source, append(more, "instance", name)...)
+			s.sendLive(name, live, "instance", name)
+			if got := mustRun(s.t, s.options(name, source[0].at-minute, source[len(source)-1].at)).Names[0].Values; int(got) != want {
+				s.t.Errorf("%s: imported %d values, want %d", name, got, want)
+			}
+		}
+		whole, before, after := steady(0, 0, 3*hour), steady(0, 0, hour), steady(0, 2*hour, 3*hour)
+		f("checkpoint", whole, before, 0)
+		f("caught_up", whole, slices.Concat(before, after), 0)
+		f("lone_end", whole, slices.Concat(before, []scrape{{90 * minute, -1}}, after), 0)
+		f("restart", slices.Concat(whole[:90], steady(90*minute, 90*minute, 3*hour)), slices.Concat(before, steady(90*minute, 2*hour, 3*hour)), 290)
+
+		glitch := slices.Clone(whole)
+		glitch[90].total -= 11
+		f("glitch", glitch, slices.Concat(before, after), 0)
+
+		now := time.Since(time.Unix(began, 0)).Truncate(minute)
+		recent := steady(now-hour, now-hour, now)
+		f("queued", recent, recent[:30], 0, "zone", "dropped")
+		f("held", recent, append(recent[:30:30], scrape{now - minute, recent[29].total}), 0)
+
+		// A series that the source has too is no partner.
+		s.scraped("sibling", before, "instance", "sibling")
+		f("sibling", whole, before, 1790, "error", "timeout")
+
+		// The first stored row lies after the window, and has no earlier values.
+		s.scraped("ahead", whole, "instance", "a")
+		wantResult(s.t, s.options("ahead", 30*minute, hour), "ahead 300")
+		wantResult(s.t, s.options("ahead", 0, 5*minute), "ahead 40 unknown_age")
+	})
+}
+
+func TestRun_NamesTheNamesWithoutLiveData(t *testing.T) {
+	withSite(t, func(s *site) {
+		now := time.Since(time.Unix(began, 0)).Truncate(minute)
+		list := steady(0, now-hour, now)
+		s.scraped("x", list, "instance", "a")
+		for _, want := range []bool{true, true, false} {
+			if !want {
+				s.sendLive("x", list[58:], "instance", "a")
+			}
+			if got := mustRun(s.t, s.options("x", now-hour, now)).Names[0].LacksLiveData; got != want {
+				s.t.Errorf("LacksLiveData = %v, want %v", got, want)
+			}
+		}
+	})
+}
+
+func TestStoredRun_ReachesBackByItsExcess(t *testing.T) {
+	// There is a scrape each minute, and the last is in the first row. A negative total has a bucket that fell.
+	f := func(stored uint64, wantScrapes int, totals ...float64) {
+		t.Helper()
+		var points []point
+		for i, n := range totals {
+			points = append(points, point{atMs: int64(began+60*i)*1000 + 1, total: max(n, -n), hasFallen: n < 0})
+		}
+		at := secondOf(points[len(points)-1].atMs)
+		r := storedRun{taken: window.Span{From: at}}
+		r.StoredRun = &dmtv1.StoredRun{From: at, FirstValues: stored, FirstRows: []*dmtv1.ImportSpan{{From: at, To: at + 10}}}
+
+		r.reachBack([][]point{points}, 10)
+		if got := int(at-r.taken.From) / 60; got != wantScrapes || r.isSettled != (got < len(totals)-1) {
+			t.Errorf("%d values after %v take %d scrapes, and are settled: %v; want %d", stored, totals, got, r.isSettled, wantScrapes)
+		}
+	}
+	f(3, 0, 2, 4, 7)
+	f(7, 2, 2, 4, 7)
+	f(5, 2, 2, 4, 7) // from a replica that scraped earlier
+	f(7, 2, 90, 2, 4, 7)
+	f(7, 2, 0, 0, 2, 4, 7)
+	f(2, 0, 1, 1, -2)
+	f(50, 2, 901, 902, 903, 904, 905) // no total has counted in full
+}
+
+func TestRun_KeepsEachScrapeAtASeam(t *testing.T) {
+	withSite(t, func(s *site) {
+		var list []scrape
+		for i := range 240 {
+			list = append(list, scrape{time.Duration(i+1) * 15 * time.Second, i})
+		}
+		s.scraped("x", list, "instance", "a")
+		s.sendLive("x", list[133:], "instance", "a")
+
+		o := s.options("x", 0, hour)
+		o.Resolution = MaxResolution
+		wantResult(s.t, o, "x 132 after_first_data")
+	})
+}
