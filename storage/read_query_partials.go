@@ -115,7 +115,7 @@ func (r *queryRun) describePlan() *federation.Head {
 		Quarantines: a.Quarantines, Zone: a.Zone, UTCUntil: a.UTCUntil, ExpiredBefore: a.ExpiredBefore, Widening: p.widening,
 	}
 	h.WidenedCalendar = a.Calendar != nil && a.Calendar.Widened
-	for _, g := range p.groups {
+	for _, g := range p.allGroups {
 		if len(g.units) > 0 {
 			h.Units = append(h.Units, federation.GroupUnits{Labels: g.labels, Units: g.units})
 		}

@@ -61,8 +61,9 @@ type queryPlan struct {
 	// set only with them, or with parts of the week.
 	selectedTime spanset.Set
 
-	passes []*scanPass
-	groups []metricGroup
+	passes    []*scanPass
+	groups    []metricGroup
+	allGroups []metricGroup // includes those that the query's OnlySeries omits
 
 	conflictingUnits []string // units that differ among metrics that are merged together
 	expiredBefore    int64    // see window.Answer.ExpiredBefore
@@ -194,7 +195,41 @@ func (p *planner) plan(maxSubwindows int) (_ *queryPlan, err error) {
 
 	plan.widening = p.warnOfWidening(plan)
 	plan.quarantineCount, err = p.countQuarantines(plan.resultSpan)
+	if err != nil {
+		return nil, err
+	}
+
+	// The series are omitted last, because they too determine the windows and the warnings.
+	plan.allGroups = plan.groups
+	if len(p.query.OnlySeries) > 0 {
+		plan.groups, err = p.keepListedSeries(plan.groups)
+	}
 	return plan, err
+}
+
+// keepListedSeries returns the groups and nodes that the query's OnlySeries lists.
+func (p *planner) keepListedSeries(groups []metricGroup) (kept []metricGroup, _ error) {
+	for _, g := range groups {
+		var ids []string
+		for _, s := range p.query.OnlySeries {
+			if s.Matches(g.labels) {
+				ids = append(ids, s.Node)
+			}
+		}
+		if len(ids) == 0 {
+			continue
+		}
+
+		if p.query.ByNode {
+			listed, err := p.lookUpNodes(ids...)
+			if err != nil {
+				return nil, err
+			}
+			g.nodes = p.nodeFilter.filter(listed)
+		}
+		kept = append(kept, g)
+	}
+	return kept, nil
 }
 
 // chooseRowKind returns fleetRows if the query merges all nodes with values in its span. This makes the

@@ -170,6 +170,10 @@ type Query struct {
 	BinScale BinScale
 	// Closed selects which edge belongs to a bin of the histogram.
 	Closed Closed
+
+	// OnlySeries, unless empty, lets a query with steps omit the results of all other series. Unlike Nodes or a
+	// narrower selector, it changes neither the steps nor the span. Servers up to version 0.7.0 ignore it.
+	OnlySeries []ResultSeries
 }
 
 // Check validates the query. It returns a copy with the span resolved at now, a canonical metric,
@@ -191,7 +195,7 @@ func (q Query) Check(now time.Time, base Width) (Query, error) {
 		return Query{}, err
 	}
 	q.Metric = Metric(selector.String())
-	if err = q.checkGroupBy(); err != nil {
+	if err = cmp.Or(q.checkGroupBy(), q.checkOnlySeries()); err != nil {
 		return Query{}, err
 	}
 	if err = q.Zone.check(); err != nil {

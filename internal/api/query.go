@@ -51,6 +51,10 @@ func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone
 
 		Quarantined: r.GetQuarantined(),
 	}
+	for _, s := range r.GetOnlySeries() {
+		q.OnlySeries = append(q.OnlySeries, window.ResultSeries{Values: s.GetValues(), Node: s.GetNode()})
+	}
+
 	var errs [10]error
 	q.Span, errs[0] = ParseSpan(r.GetLast(), r.GetFrom(), r.GetTo(), now, l)
 	errs[1] = parseBy(r.GetBy(), &q)
@@ -177,6 +181,9 @@ func QueryToProto(q window.Query) *dmtv1.QueryRequest {
 	}
 	if q.MaxStaleness != 0 {
 		r.MaxStaleness = window.FormatDuration(q.MaxStaleness)
+	}
+	for _, s := range q.OnlySeries {
+		r.OnlySeries = append(r.OnlySeries, &dmtv1.ResultSeries{Values: s.Values, Node: s.Node})
 	}
 	calendarToRequest(q, r)
 	zoneToRequest(q, r)

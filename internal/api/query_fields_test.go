@@ -62,6 +62,7 @@ var fieldExamples = map[string]fieldExample{
 	"Bins":         {value: 10},
 	"BinScale":     {window.LogBins, window.Query{Bins: 10}},
 	"Closed":       {window.ClosedRight, window.Query{Bins: 10}},
+	"OnlySeries":   {[]window.ResultSeries{{Node: "web-1"}}, window.Query{Step: time.Minute, ByNode: true}},
 }
 
 // queryRequestType is a message that carries a window.Query. The fields that it does not list must survive.
@@ -82,20 +83,20 @@ var queryRequestTypes = []queryRequestType{
 	{name: "ReadRequest", send: sendAsPart},
 	{
 		name: "OutliersRequest", send: sendAsOutliers, sendsPeriodAsSpan: true,
-		rejected:  "Hours Except Quantiles ByNode ByWeekday ByHour Vote MaxShare GroupBy Step CalendarStep Range Counts Stats Edges Bins BinScale Closed",
+		rejected:  "Hours Except Quantiles ByNode ByWeekday ByHour Vote MaxShare GroupBy Step CalendarStep Range Counts Stats Edges Bins BinScale Closed OnlySeries",
 		ignored:   "Zone Quarantined Method",
 		ignoredIn: []string{"client.Outliers", "window.OutliersQuery"},
 	},
 	{
 		name: "ExplainRequest", send: sendAsExplain, sendsPeriodAsSpan: true,
-		rejected:  "Hours Except ByNode ByWeekday ByHour GroupBy Step CalendarStep Range Counts Stats Edges Bins BinScale Closed",
+		rejected:  "Hours Except ByNode ByWeekday ByHour GroupBy Step CalendarStep Range Counts Stats Edges Bins BinScale Closed OnlySeries",
 		ignored:   "Zone Quarantined Align Method",
 		ignoredIn: []string{"client.Explain", "window.ExplainQuery"},
 	},
 	{
 		name: "SketchesRequest", send: sendAsSketches, sendsPeriodAsSpan: true,
 		rejected: "Hours Except",
-		ignored:  "Quantiles ByNode ByWeekday ByHour Vote MaxShare GroupBy Step CalendarStep Zone Range Quarantined Method Counts Stats Edges Bins BinScale Closed",
+		ignored:  "Quantiles ByNode ByWeekday ByHour Vote MaxShare GroupBy Step CalendarStep Zone Range Quarantined Method Counts Stats Edges Bins BinScale Closed OnlySeries",
 		usedIn:   []string{"client.Sketches"},
 	},
 }

@@ -195,6 +195,14 @@ func (r *mergeRun) orderPartials() (err error) {
 // evaluate computes the results, and calls afterSeries whenever those of a series are complete.
 func (r *mergeRun) evaluate(afterSeries func(labels []window.Label, node string) error) error {
 	for first := r.partials.peek(); first != nil; first = r.partials.peek() {
+		// Older clusters send all series, and a result from them alone would be wrong.
+		if r.isOmitted(first) {
+			if err := r.partials.popWhile(r.isOmitted, func(*partial) error { return nil }); err != nil {
+				return err
+			}
+			continue
+		}
+
 		isNewGroup := r.groupCount == 0 || evaluate.CompareGroups(first.Labels, r.lastLabels) != 0
 		if isNewGroup {
 			r.groupCount++
@@ -231,6 +239,14 @@ func (r *mergeRun) evaluate(afterSeries func(labels []window.Label, node string)
 	// Without any partial, nothing has looked for missing nodes yet.
 	_, err := r.finish()
 	return err
+}
+
+// isOmitted reports whether the query's OnlySeries leaves out the series of p.
+func (r *mergeRun) isOmitted(p *partial) bool {
+	q := &r.options.Query
+	return len(q.OnlySeries) > 0 && !slices.ContainsFunc(q.OnlySeries, func(s window.ResultSeries) bool {
+		return s.Matches(p.Labels) && (!q.ByNode || s.Node == p.Node)
+	})
 }
 
 // mergeSeries computes the results of one group and node.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
 	"github.com/distributed-median-tracker/dmt/internal/hint"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
@@ -52,7 +53,8 @@ func (s *session) resolve(ctx context.Context, q window.Query, now time.Time) (*
 			return q, nil
 		}
 
-		q.Metric, q.GroupBy = rest, nil
+		q.Metric = rest
+		q.GroupBy, q.OnlySeries = nil, nil
 		req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_PARTIALS, Query: api.QueryToProto(q), Partials: new(dmtv1.PartialsOptions)}
 		f, err := s.read(ctx, clusters, req)
 		if err == nil { // no cluster knows the metric
@@ -67,6 +69,12 @@ func (s *session) resolve(ctx context.Context, q window.Query, now time.Time) (*
 	t := &target{clusters: clusters, query: valid, sent: valid}
 	t.sent.Metric = rest
 	t.sent.GroupBy = withoutClusterLabel(q.GroupBy)
+	if i := slices.Index(q.GroupBy, api.ClusterLabel); i >= 0 {
+		t.sent.OnlySeries = lists.Map(q.OnlySeries, func(s window.ResultSeries) window.ResultSeries {
+			s.Values = slices.Concat(s.Values[:i], s.Values[i+1:])
+			return s
+		})
+	}
 	t.warnings = query.ResolveOldSpellings(ctx, s, &t.sent, now)
 	if len(onCluster) == 0 {
 		t.query.Metric = t.sent.Metric

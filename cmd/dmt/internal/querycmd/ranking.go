@@ -109,7 +109,16 @@ func (r *Ranking) Query(source Source, q window.Query) (answer window.Answer, gr
 	}
 
 	var first []window.Result
+	withLabel := make(map[string]window.Result) // a group with a value of each label
 	answer, err = readParts(source(whole), func(results []window.Result) {
+		for _, result := range results {
+			for _, l := range result.Labels {
+				if l.Value != "" {
+					withLabel[l.Name] = result
+				}
+			}
+		}
+
 		groups += len(results)
 		first = append(first, results...)
 		if r.top > 0 && len(first)/2 > r.top { // sorting only now and then keeps the cost per result constant
@@ -127,6 +136,9 @@ func (r *Ranking) Query(source Source, q window.Query) (answer window.Answer, gr
 		rankByGroup[groupOf(result)] = rank
 	}
 
+	if groups > r.top {
+		q.OnlySeries = chooseSeries(q.GroupBy, answer.Results, withLabel)
+	}
 	stepsByRank := make([][]window.Result, len(answer.Results))
 	answer, err = readParts(source(q), func(results []window.Result) {
 		for _, result := range results {
@@ -137,6 +149,35 @@ func (r *Ranking) Query(source Source, q window.Query) (answer window.Answer, gr
 	})
 	answer.Results = slices.Concat(stepsByRank...)
 	return answer, groups, err
+}
+
+// chooseSeries returns the window.Query.OnlySeries for a graph of the winners, or nil if they are too many.
+func chooseSeries(groupBy []string, winners []window.Result, withLabel map[string]window.Result) (list []window.ResultSeries) {
+	add := func(r window.Result) {
+		s := window.ResultSeries{Values: make([]string, len(groupBy)), Node: r.Node}
+		for _, l := range r.Labels {
+			if i := slices.Index(groupBy, l.Name); i >= 0 {
+				s.Values[i] = l.Value
+			}
+		}
+		list = append(list, s)
+	}
+	for _, r := range winners {
+		add(r)
+	}
+
+	// A server warns of a label that none of its results has.
+	for i, name := range groupBy {
+		hasValue := func(s window.ResultSeries) bool { return s.Values[i] != "" }
+		if r, ok := withLabel[name]; ok && !slices.ContainsFunc(list, hasValue) {
+			add(r)
+		}
+	}
+
+	if len(list) > window.MaxOnlySeries {
+		return nil
+	}
+	return list
 }
 
 // withoutSteps returns the query of the whole window that the steps of q cover.

@@ -50,3 +50,11 @@ func TestRanking_KeepsTheTopOfAStream(t *testing.T) {
 		t.Errorf("Query held %d results, want at most 20", held)
 	}
 }
+
+func TestChooseSeries_AsksForAllBeyondTheLimit(t *testing.T) {
+	for winners, want := range map[int]int{window.MaxOnlySeries: window.MaxOnlySeries, window.MaxOnlySeries + 1: 0} {
+		if got := len(chooseSeries(nil, make([]window.Result, winners), nil)); got != want {
+			t.Errorf("chooseSeries lists %d of %d winners, want %d", got, winners, want)
+		}
+	}
+}

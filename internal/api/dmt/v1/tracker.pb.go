@@ -2691,7 +2691,10 @@ type QueryRequest struct {
 	// A count of 0 marks a run of steps that all have values, apart from steps that hours and except omit.
 	// Any other result is an ordinary step. On a gateway, the results of different clusters may overlap.
 	// Only Query honours it, and not with range, vote or max_share.
-	PresenceOnly  *bool `protobuf:"varint,41,opt,name=presence_only,json=presenceOnly,proto3,oneof" json:"presence_only,omitempty"`
+	PresenceOnly *bool `protobuf:"varint,41,opt,name=presence_only,json=presenceOnly,proto3,oneof" json:"presence_only,omitempty"`
+	// With step: omits the results of all other series. Unlike nodes or a narrower selector, it changes neither
+	// the steps nor the window. At most 1,000.
+	OnlySeries    []*ResultSeries `protobuf:"bytes,42,rep,name=only_series,json=onlySeries,proto3" json:"only_series,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2978,6 +2981,68 @@ func (x *QueryRequest) GetPresenceOnly() bool {
 	return false
 }
 
+func (x *QueryRequest) GetOnlySeries() []*ResultSeries {
+	if x != nil {
+		return x.OnlySeries
+	}
+	return nil
+}
+
+// The results of a query that differ only in their step.
+type ResultSeries struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The values of the labels in group_by, in that order.
+	Values []string `protobuf:"bytes,1,rep,name=values,proto3" json:"values,omitempty"`
+	// Ignored unless the query is by node.
+	Node          string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResultSeries) Reset() {
+	*x = ResultSeries{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResultSeries) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResultSeries) ProtoMessage() {}
+
+func (x *ResultSeries) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResultSeries.ProtoReflect.Descriptor instead.
+func (*ResultSeries) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *ResultSeries) GetValues() []string {
+	if x != nil {
+		return x.Values
+	}
+	return nil
+}
+
+func (x *ResultSeries) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
 type QueryResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Metric string                 `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
@@ -3034,7 +3099,7 @@ type QueryResponse struct {
 
 func (x *QueryResponse) Reset() {
 	*x = QueryResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3046,7 +3111,7 @@ func (x *QueryResponse) String() string {
 func (*QueryResponse) ProtoMessage() {}
 
 func (x *QueryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3059,7 +3124,7 @@ func (x *QueryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryResponse.ProtoReflect.Descriptor instead.
 func (*QueryResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *QueryResponse) GetMetric() string {
@@ -3243,7 +3308,7 @@ type Calendar struct {
 
 func (x *Calendar) Reset() {
 	*x = Calendar{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3255,7 +3320,7 @@ func (x *Calendar) String() string {
 func (*Calendar) ProtoMessage() {}
 
 func (x *Calendar) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3268,7 +3333,7 @@ func (x *Calendar) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Calendar.ProtoReflect.Descriptor instead.
 func (*Calendar) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Calendar) GetPeriod() string {
@@ -3322,7 +3387,7 @@ type NodeMatches struct {
 
 func (x *NodeMatches) Reset() {
 	*x = NodeMatches{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3334,7 +3399,7 @@ func (x *NodeMatches) String() string {
 func (*NodeMatches) ProtoMessage() {}
 
 func (x *NodeMatches) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3347,7 +3412,7 @@ func (x *NodeMatches) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeMatches.ProtoReflect.Descriptor instead.
 func (*NodeMatches) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *NodeMatches) GetList() []*NodeMatch {
@@ -3378,7 +3443,7 @@ type NodeMatch struct {
 
 func (x *NodeMatch) Reset() {
 	*x = NodeMatch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3390,7 +3455,7 @@ func (x *NodeMatch) String() string {
 func (*NodeMatch) ProtoMessage() {}
 
 func (x *NodeMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3403,7 +3468,7 @@ func (x *NodeMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeMatch.ProtoReflect.Descriptor instead.
 func (*NodeMatch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *NodeMatch) GetText() string {
@@ -3461,7 +3526,7 @@ type MatchNodesRequest struct {
 
 func (x *MatchNodesRequest) Reset() {
 	*x = MatchNodesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3473,7 +3538,7 @@ func (x *MatchNodesRequest) String() string {
 func (*MatchNodesRequest) ProtoMessage() {}
 
 func (x *MatchNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3486,7 +3551,7 @@ func (x *MatchNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MatchNodesRequest.ProtoReflect.Descriptor instead.
 func (*MatchNodesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MatchNodesRequest) GetMetric() string {
@@ -3520,7 +3585,7 @@ type MatchNodesResponse struct {
 
 func (x *MatchNodesResponse) Reset() {
 	*x = MatchNodesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3532,7 +3597,7 @@ func (x *MatchNodesResponse) String() string {
 func (*MatchNodesResponse) ProtoMessage() {}
 
 func (x *MatchNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3545,7 +3610,7 @@ func (x *MatchNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MatchNodesResponse.ProtoReflect.Descriptor instead.
 func (*MatchNodesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *MatchNodesResponse) GetMatches() *NodeMatches {
@@ -3570,7 +3635,7 @@ type QueryStreamResponse struct {
 
 func (x *QueryStreamResponse) Reset() {
 	*x = QueryStreamResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3582,7 +3647,7 @@ func (x *QueryStreamResponse) String() string {
 func (*QueryStreamResponse) ProtoMessage() {}
 
 func (x *QueryStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3595,7 +3660,7 @@ func (x *QueryStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryStreamResponse.ProtoReflect.Descriptor instead.
 func (*QueryStreamResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *QueryStreamResponse) GetHead() *QueryResponse {
@@ -3629,7 +3694,7 @@ type QueryStreamEnd struct {
 
 func (x *QueryStreamEnd) Reset() {
 	*x = QueryStreamEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3641,7 +3706,7 @@ func (x *QueryStreamEnd) String() string {
 func (*QueryStreamEnd) ProtoMessage() {}
 
 func (x *QueryStreamEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3654,7 +3719,7 @@ func (x *QueryStreamEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryStreamEnd.ProtoReflect.Descriptor instead.
 func (*QueryStreamEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *QueryStreamEnd) GetResults() uint64 {
@@ -3698,7 +3763,7 @@ type Completeness struct {
 
 func (x *Completeness) Reset() {
 	*x = Completeness{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3710,7 +3775,7 @@ func (x *Completeness) String() string {
 func (*Completeness) ProtoMessage() {}
 
 func (x *Completeness) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3723,7 +3788,7 @@ func (x *Completeness) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Completeness.ProtoReflect.Descriptor instead.
 func (*Completeness) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Completeness) GetExpectedFrom() *timestamppb.Timestamp {
@@ -3830,7 +3895,7 @@ type ReplacedNodes struct {
 
 func (x *ReplacedNodes) Reset() {
 	*x = ReplacedNodes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3842,7 +3907,7 @@ func (x *ReplacedNodes) String() string {
 func (*ReplacedNodes) ProtoMessage() {}
 
 func (x *ReplacedNodes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3855,7 +3920,7 @@ func (x *ReplacedNodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacedNodes.ProtoReflect.Descriptor instead.
 func (*ReplacedNodes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ReplacedNodes) GetCount() int32 {
@@ -3883,7 +3948,7 @@ type MissingNode struct {
 
 func (x *MissingNode) Reset() {
 	*x = MissingNode{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3895,7 +3960,7 @@ func (x *MissingNode) String() string {
 func (*MissingNode) ProtoMessage() {}
 
 func (x *MissingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3908,7 +3973,7 @@ func (x *MissingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingNode.ProtoReflect.Descriptor instead.
 func (*MissingNode) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *MissingNode) GetNode() string {
@@ -3966,7 +4031,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3978,7 +4043,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3991,7 +4056,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Result) GetNode() string {
@@ -4131,7 +4196,7 @@ type Extremes struct {
 
 func (x *Extremes) Reset() {
 	*x = Extremes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4143,7 +4208,7 @@ func (x *Extremes) String() string {
 func (*Extremes) ProtoMessage() {}
 
 func (x *Extremes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4156,7 +4221,7 @@ func (x *Extremes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Extremes.ProtoReflect.Descriptor instead.
 func (*Extremes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Extremes) GetMin() *QuantileEstimate {
@@ -4184,7 +4249,7 @@ type Resolutions struct {
 
 func (x *Resolutions) Reset() {
 	*x = Resolutions{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4196,7 +4261,7 @@ func (x *Resolutions) String() string {
 func (*Resolutions) ProtoMessage() {}
 
 func (x *Resolutions) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4209,7 +4274,7 @@ func (x *Resolutions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolutions.ProtoReflect.Descriptor instead.
 func (*Resolutions) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Resolutions) GetParts() []*Resolution {
@@ -4234,7 +4299,7 @@ type Resolution struct {
 
 func (x *Resolution) Reset() {
 	*x = Resolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4246,7 +4311,7 @@ func (x *Resolution) String() string {
 func (*Resolution) ProtoMessage() {}
 
 func (x *Resolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4259,7 +4324,7 @@ func (x *Resolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolution.ProtoReflect.Descriptor instead.
 func (*Resolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Resolution) GetExplicit() bool {
@@ -4308,7 +4373,7 @@ type Votes struct {
 
 func (x *Votes) Reset() {
 	*x = Votes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4320,7 +4385,7 @@ func (x *Votes) String() string {
 func (*Votes) ProtoMessage() {}
 
 func (x *Votes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4333,7 +4398,7 @@ func (x *Votes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Votes.ProtoReflect.Descriptor instead.
 func (*Votes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Votes) GetNode() string {
@@ -4384,7 +4449,7 @@ type Shape struct {
 
 func (x *Shape) Reset() {
 	*x = Shape{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4396,7 +4461,7 @@ func (x *Shape) String() string {
 func (*Shape) ProtoMessage() {}
 
 func (x *Shape) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4409,7 +4474,7 @@ func (x *Shape) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shape.ProtoReflect.Descriptor instead.
 func (*Shape) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Shape) GetCounts() []*RangeCount {
@@ -4453,7 +4518,7 @@ type RangeCount struct {
 
 func (x *RangeCount) Reset() {
 	*x = RangeCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4465,7 +4530,7 @@ func (x *RangeCount) String() string {
 func (*RangeCount) ProtoMessage() {}
 
 func (x *RangeCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4478,7 +4543,7 @@ func (x *RangeCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeCount.ProtoReflect.Descriptor instead.
 func (*RangeCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RangeCount) GetRange() string {
@@ -4560,7 +4625,7 @@ type StatEstimate struct {
 
 func (x *StatEstimate) Reset() {
 	*x = StatEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4572,7 +4637,7 @@ func (x *StatEstimate) String() string {
 func (*StatEstimate) ProtoMessage() {}
 
 func (x *StatEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4585,7 +4650,7 @@ func (x *StatEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatEstimate.ProtoReflect.Descriptor instead.
 func (*StatEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *StatEstimate) GetStat() string {
@@ -4664,7 +4729,7 @@ type Histogram struct {
 
 func (x *Histogram) Reset() {
 	*x = Histogram{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4676,7 +4741,7 @@ func (x *Histogram) String() string {
 func (*Histogram) ProtoMessage() {}
 
 func (x *Histogram) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4689,7 +4754,7 @@ func (x *Histogram) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Histogram.ProtoReflect.Descriptor instead.
 func (*Histogram) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Histogram) GetEdges() []*structpb.Value {
@@ -4732,7 +4797,7 @@ type BinCount struct {
 
 func (x *BinCount) Reset() {
 	*x = BinCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4744,7 +4809,7 @@ func (x *BinCount) String() string {
 func (*BinCount) ProtoMessage() {}
 
 func (x *BinCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4757,7 +4822,7 @@ func (x *BinCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BinCount.ProtoReflect.Descriptor instead.
 func (*BinCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *BinCount) GetCount() uint64 {
@@ -4806,7 +4871,7 @@ type QuantileEstimate struct {
 
 func (x *QuantileEstimate) Reset() {
 	*x = QuantileEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4818,7 +4883,7 @@ func (x *QuantileEstimate) String() string {
 func (*QuantileEstimate) ProtoMessage() {}
 
 func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4831,7 +4896,7 @@ func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileEstimate.ProtoReflect.Descriptor instead.
 func (*QuantileEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *QuantileEstimate) GetQ() float64 {
@@ -4912,7 +4977,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4924,7 +4989,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4937,7 +5002,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *WatchRequest) GetQuery() *QueryRequest {
@@ -4974,7 +5039,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4986,7 +5051,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4999,7 +5064,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *WatchResponse) GetAnswer() *QueryResponse {
@@ -5041,7 +5106,7 @@ type MetricsRequest struct {
 
 func (x *MetricsRequest) Reset() {
 	*x = MetricsRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5053,7 +5118,7 @@ func (x *MetricsRequest) String() string {
 func (*MetricsRequest) ProtoMessage() {}
 
 func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5066,7 +5131,7 @@ func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsRequest.ProtoReflect.Descriptor instead.
 func (*MetricsRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *MetricsRequest) GetRead() string {
@@ -5144,7 +5209,7 @@ type MetricsResponse struct {
 
 func (x *MetricsResponse) Reset() {
 	*x = MetricsResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5156,7 +5221,7 @@ func (x *MetricsResponse) String() string {
 func (*MetricsResponse) ProtoMessage() {}
 
 func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5169,7 +5234,7 @@ func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsResponse.ProtoReflect.Descriptor instead.
 func (*MetricsResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *MetricsResponse) GetMetrics() []*MetricInfo {
@@ -5224,7 +5289,7 @@ type LabelNames struct {
 
 func (x *LabelNames) Reset() {
 	*x = LabelNames{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5236,7 +5301,7 @@ func (x *LabelNames) String() string {
 func (*LabelNames) ProtoMessage() {}
 
 func (x *LabelNames) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5249,7 +5314,7 @@ func (x *LabelNames) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LabelNames.ProtoReflect.Descriptor instead.
 func (*LabelNames) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *LabelNames) GetNames() []string {
@@ -5273,7 +5338,7 @@ type LabelSetMatch struct {
 
 func (x *LabelSetMatch) Reset() {
 	*x = LabelSetMatch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5285,7 +5350,7 @@ func (x *LabelSetMatch) String() string {
 func (*LabelSetMatch) ProtoMessage() {}
 
 func (x *LabelSetMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5298,7 +5363,7 @@ func (x *LabelSetMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LabelSetMatch.ProtoReflect.Descriptor instead.
 func (*LabelSetMatch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *LabelSetMatch) GetVisible() *LabelSetCount {
@@ -5334,7 +5399,7 @@ type LabelSetCount struct {
 
 func (x *LabelSetCount) Reset() {
 	*x = LabelSetCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5346,7 +5411,7 @@ func (x *LabelSetCount) String() string {
 func (*LabelSetCount) ProtoMessage() {}
 
 func (x *LabelSetCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5359,7 +5424,7 @@ func (x *LabelSetCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LabelSetCount.ProtoReflect.Descriptor instead.
 func (*LabelSetCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *LabelSetCount) GetMatched() uint32 {
@@ -5400,7 +5465,7 @@ type MetricInfo struct {
 
 func (x *MetricInfo) Reset() {
 	*x = MetricInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5412,7 +5477,7 @@ func (x *MetricInfo) String() string {
 func (*MetricInfo) ProtoMessage() {}
 
 func (x *MetricInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5425,7 +5490,7 @@ func (x *MetricInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricInfo.ProtoReflect.Descriptor instead.
 func (*MetricInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *MetricInfo) GetMetric() string {
@@ -5492,7 +5557,7 @@ type NodesRequest struct {
 
 func (x *NodesRequest) Reset() {
 	*x = NodesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5504,7 +5569,7 @@ func (x *NodesRequest) String() string {
 func (*NodesRequest) ProtoMessage() {}
 
 func (x *NodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5517,7 +5582,7 @@ func (x *NodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesRequest.ProtoReflect.Descriptor instead.
 func (*NodesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *NodesRequest) GetMetric() string {
@@ -5562,7 +5627,7 @@ type NodesResponse struct {
 
 func (x *NodesResponse) Reset() {
 	*x = NodesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5574,7 +5639,7 @@ func (x *NodesResponse) String() string {
 func (*NodesResponse) ProtoMessage() {}
 
 func (x *NodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5587,7 +5652,7 @@ func (x *NodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesResponse.ProtoReflect.Descriptor instead.
 func (*NodesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *NodesResponse) GetNodes() []*NodeInfo {
@@ -5632,7 +5697,7 @@ type NodeInfo struct {
 
 func (x *NodeInfo) Reset() {
 	*x = NodeInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5644,7 +5709,7 @@ func (x *NodeInfo) String() string {
 func (*NodeInfo) ProtoMessage() {}
 
 func (x *NodeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5657,7 +5722,7 @@ func (x *NodeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeInfo.ProtoReflect.Descriptor instead.
 func (*NodeInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *NodeInfo) GetNode() string {
@@ -5723,7 +5788,7 @@ type SketchesRequest struct {
 
 func (x *SketchesRequest) Reset() {
 	*x = SketchesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5735,7 +5800,7 @@ func (x *SketchesRequest) String() string {
 func (*SketchesRequest) ProtoMessage() {}
 
 func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5748,7 +5813,7 @@ func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesRequest.ProtoReflect.Descriptor instead.
 func (*SketchesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *SketchesRequest) GetMetric() string {
@@ -5867,7 +5932,7 @@ type SketchesResponse struct {
 
 func (x *SketchesResponse) Reset() {
 	*x = SketchesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5879,7 +5944,7 @@ func (x *SketchesResponse) String() string {
 func (*SketchesResponse) ProtoMessage() {}
 
 func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5892,7 +5957,7 @@ func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesResponse.ProtoReflect.Descriptor instead.
 func (*SketchesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *SketchesResponse) GetSketches() []*BucketSketch {
@@ -5952,7 +6017,7 @@ type BucketSketch struct {
 
 func (x *BucketSketch) Reset() {
 	*x = BucketSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5964,7 +6029,7 @@ func (x *BucketSketch) String() string {
 func (*BucketSketch) ProtoMessage() {}
 
 func (x *BucketSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5977,7 +6042,7 @@ func (x *BucketSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketSketch.ProtoReflect.Descriptor instead.
 func (*BucketSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *BucketSketch) GetMetric() string {
@@ -6042,7 +6107,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6054,7 +6119,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6067,7 +6132,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DeleteRequest) GetMetric() string {
@@ -6155,7 +6220,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6167,7 +6232,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6180,7 +6245,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DeleteResponse) GetFrom() *timestamppb.Timestamp {
@@ -6265,7 +6330,7 @@ type LostResolution struct {
 
 func (x *LostResolution) Reset() {
 	*x = LostResolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6277,7 +6342,7 @@ func (x *LostResolution) String() string {
 func (*LostResolution) ProtoMessage() {}
 
 func (x *LostResolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6290,7 +6355,7 @@ func (x *LostResolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostResolution.ProtoReflect.Descriptor instead.
 func (*LostResolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *LostResolution) GetFrom() *timestamppb.Timestamp {
@@ -6338,7 +6403,7 @@ type QuarantineRequest struct {
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6350,7 +6415,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6363,7 +6428,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *QuarantineRequest) GetMetric() string {
@@ -6457,7 +6522,7 @@ type QuarantineResponse struct {
 
 func (x *QuarantineResponse) Reset() {
 	*x = QuarantineResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6469,7 +6534,7 @@ func (x *QuarantineResponse) String() string {
 func (*QuarantineResponse) ProtoMessage() {}
 
 func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6482,7 +6547,7 @@ func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineResponse.ProtoReflect.Descriptor instead.
 func (*QuarantineResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *QuarantineResponse) GetFrom() *timestamppb.Timestamp {
@@ -6568,7 +6633,7 @@ type QuarantinesRequest struct {
 
 func (x *QuarantinesRequest) Reset() {
 	*x = QuarantinesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6580,7 +6645,7 @@ func (x *QuarantinesRequest) String() string {
 func (*QuarantinesRequest) ProtoMessage() {}
 
 func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6593,7 +6658,7 @@ func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesRequest.ProtoReflect.Descriptor instead.
 func (*QuarantinesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *QuarantinesRequest) GetRead() string {
@@ -6630,7 +6695,7 @@ type QuarantinesResponse struct {
 
 func (x *QuarantinesResponse) Reset() {
 	*x = QuarantinesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6642,7 +6707,7 @@ func (x *QuarantinesResponse) String() string {
 func (*QuarantinesResponse) ProtoMessage() {}
 
 func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6655,7 +6720,7 @@ func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesResponse.ProtoReflect.Descriptor instead.
 func (*QuarantinesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *QuarantinesResponse) GetQuarantines() []*QuarantineInfo {
@@ -6704,7 +6769,7 @@ type QuarantineInfo struct {
 
 func (x *QuarantineInfo) Reset() {
 	*x = QuarantineInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6716,7 +6781,7 @@ func (x *QuarantineInfo) String() string {
 func (*QuarantineInfo) ProtoMessage() {}
 
 func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6729,7 +6794,7 @@ func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineInfo.ProtoReflect.Descriptor instead.
 func (*QuarantineInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *QuarantineInfo) GetMetric() string {
@@ -6841,7 +6906,7 @@ type OutliersRequest struct {
 
 func (x *OutliersRequest) Reset() {
 	*x = OutliersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6853,7 +6918,7 @@ func (x *OutliersRequest) String() string {
 func (*OutliersRequest) ProtoMessage() {}
 
 func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6866,7 +6931,7 @@ func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersRequest.ProtoReflect.Descriptor instead.
 func (*OutliersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *OutliersRequest) GetMetric() string {
@@ -7025,7 +7090,7 @@ type OutliersResponse struct {
 
 func (x *OutliersResponse) Reset() {
 	*x = OutliersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7037,7 +7102,7 @@ func (x *OutliersResponse) String() string {
 func (*OutliersResponse) ProtoMessage() {}
 
 func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7050,7 +7115,7 @@ func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersResponse.ProtoReflect.Descriptor instead.
 func (*OutliersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *OutliersResponse) GetMetric() string {
@@ -7235,7 +7300,7 @@ type Outlier struct {
 
 func (x *Outlier) Reset() {
 	*x = Outlier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7247,7 +7312,7 @@ func (x *Outlier) String() string {
 func (*Outlier) ProtoMessage() {}
 
 func (x *Outlier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7260,7 +7325,7 @@ func (x *Outlier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outlier.ProtoReflect.Descriptor instead.
 func (*Outlier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *Outlier) GetNode() string {
@@ -7329,7 +7394,7 @@ type Interval struct {
 
 func (x *Interval) Reset() {
 	*x = Interval{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7341,7 +7406,7 @@ func (x *Interval) String() string {
 func (*Interval) ProtoMessage() {}
 
 func (x *Interval) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7354,7 +7419,7 @@ func (x *Interval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interval.ProtoReflect.Descriptor instead.
 func (*Interval) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *Interval) GetValue() *structpb.Value {
@@ -7426,7 +7491,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7438,7 +7503,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7451,7 +7516,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ExplainRequest) GetMetric() string {
@@ -7636,7 +7701,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7648,7 +7713,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7661,7 +7726,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ExplainResponse) GetVerdict() string {
@@ -7820,7 +7885,7 @@ type ComparedWindow struct {
 
 func (x *ComparedWindow) Reset() {
 	*x = ComparedWindow{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7832,7 +7897,7 @@ func (x *ComparedWindow) String() string {
 func (*ComparedWindow) ProtoMessage() {}
 
 func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7845,7 +7910,7 @@ func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ComparedWindow.ProtoReflect.Descriptor instead.
 func (*ComparedWindow) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ComparedWindow) GetMetric() string {
@@ -7920,7 +7985,7 @@ type Cause struct {
 
 func (x *Cause) Reset() {
 	*x = Cause{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7932,7 +7997,7 @@ func (x *Cause) String() string {
 func (*Cause) ProtoMessage() {}
 
 func (x *Cause) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7945,7 +8010,7 @@ func (x *Cause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cause.ProtoReflect.Descriptor instead.
 func (*Cause) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *Cause) GetLabels() map[string]string {
@@ -8024,7 +8089,7 @@ type Mover struct {
 
 func (x *Mover) Reset() {
 	*x = Mover{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8036,7 +8101,7 @@ func (x *Mover) String() string {
 func (*Mover) ProtoMessage() {}
 
 func (x *Mover) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8049,7 +8114,7 @@ func (x *Mover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mover.ProtoReflect.Descriptor instead.
 func (*Mover) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *Mover) GetLabels() map[string]string {
@@ -8119,7 +8184,7 @@ type QuantileChange struct {
 
 func (x *QuantileChange) Reset() {
 	*x = QuantileChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8131,7 +8196,7 @@ func (x *QuantileChange) String() string {
 func (*QuantileChange) ProtoMessage() {}
 
 func (x *QuantileChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8144,7 +8209,7 @@ func (x *QuantileChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileChange.ProtoReflect.Descriptor instead.
 func (*QuantileChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *QuantileChange) GetQ() float64 {
@@ -8172,7 +8237,7 @@ type Comparison struct {
 
 func (x *Comparison) Reset() {
 	*x = Comparison{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8184,7 +8249,7 @@ func (x *Comparison) String() string {
 func (*Comparison) ProtoMessage() {}
 
 func (x *Comparison) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8197,7 +8262,7 @@ func (x *Comparison) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Comparison.ProtoReflect.Descriptor instead.
 func (*Comparison) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *Comparison) GetBase() *Portion {
@@ -8227,7 +8292,7 @@ type Portion struct {
 
 func (x *Portion) Reset() {
 	*x = Portion{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8239,7 +8304,7 @@ func (x *Portion) String() string {
 func (*Portion) ProtoMessage() {}
 
 func (x *Portion) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8252,7 +8317,7 @@ func (x *Portion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Portion.ProtoReflect.Descriptor instead.
 func (*Portion) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *Portion) GetCount() uint64 {
@@ -8287,7 +8352,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8299,7 +8364,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8312,7 +8377,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *StatusRequest) GetClusters() string {
@@ -8393,7 +8458,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8405,7 +8470,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8418,7 +8483,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -8655,7 +8720,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8667,7 +8732,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8680,7 +8745,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *GatewayStatus) GetClusters() []*ClusterStatus {
@@ -8710,7 +8775,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8722,7 +8787,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8735,7 +8800,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ClusterStatus) GetName() string {
@@ -8788,7 +8853,7 @@ type SharedSeriesRequest struct {
 
 func (x *SharedSeriesRequest) Reset() {
 	*x = SharedSeriesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8800,7 +8865,7 @@ func (x *SharedSeriesRequest) String() string {
 func (*SharedSeriesRequest) ProtoMessage() {}
 
 func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8813,7 +8878,7 @@ func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesRequest.ProtoReflect.Descriptor instead.
 func (*SharedSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
 }
 
 type SharedSeriesResponse struct {
@@ -8830,7 +8895,7 @@ type SharedSeriesResponse struct {
 
 func (x *SharedSeriesResponse) Reset() {
 	*x = SharedSeriesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8842,7 +8907,7 @@ func (x *SharedSeriesResponse) String() string {
 func (*SharedSeriesResponse) ProtoMessage() {}
 
 func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8855,7 +8920,7 @@ func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesResponse.ProtoReflect.Descriptor instead.
 func (*SharedSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *SharedSeriesResponse) GetSeries() []*SharedSeries {
@@ -8891,7 +8956,7 @@ type SharedSeries struct {
 
 func (x *SharedSeries) Reset() {
 	*x = SharedSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8903,7 +8968,7 @@ func (x *SharedSeries) String() string {
 func (*SharedSeries) ProtoMessage() {}
 
 func (x *SharedSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8916,7 +8981,7 @@ func (x *SharedSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeries.ProtoReflect.Descriptor instead.
 func (*SharedSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *SharedSeries) GetMetric() string {
@@ -8953,7 +9018,7 @@ type LogHold struct {
 
 func (x *LogHold) Reset() {
 	*x = LogHold{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8965,7 +9030,7 @@ func (x *LogHold) String() string {
 func (*LogHold) ProtoMessage() {}
 
 func (x *LogHold) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8978,7 +9043,7 @@ func (x *LogHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogHold.ProtoReflect.Descriptor instead.
 func (*LogHold) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *LogHold) GetMember() string {
@@ -9013,7 +9078,7 @@ type AlarmDetail struct {
 
 func (x *AlarmDetail) Reset() {
 	*x = AlarmDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9025,7 +9090,7 @@ func (x *AlarmDetail) String() string {
 func (*AlarmDetail) ProtoMessage() {}
 
 func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9038,7 +9103,7 @@ func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlarmDetail.ProtoReflect.Descriptor instead.
 func (*AlarmDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *AlarmDetail) GetAlarm() string {
@@ -9067,7 +9132,7 @@ type HeldBack struct {
 
 func (x *HeldBack) Reset() {
 	*x = HeldBack{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9079,7 +9144,7 @@ func (x *HeldBack) String() string {
 func (*HeldBack) ProtoMessage() {}
 
 func (x *HeldBack) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9092,7 +9157,7 @@ func (x *HeldBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldBack.ProtoReflect.Descriptor instead.
 func (*HeldBack) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *HeldBack) GetEntry() string {
@@ -9122,7 +9187,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9134,7 +9199,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9147,7 +9212,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *Limit) GetName() string {
@@ -9183,7 +9248,7 @@ type Tier struct {
 
 func (x *Tier) Reset() {
 	*x = Tier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9195,7 +9260,7 @@ func (x *Tier) String() string {
 func (*Tier) ProtoMessage() {}
 
 func (x *Tier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9208,7 +9273,7 @@ func (x *Tier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tier.ProtoReflect.Descriptor instead.
 func (*Tier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *Tier) GetWidth() string {
@@ -9253,7 +9318,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9265,7 +9330,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9278,7 +9343,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *Member) GetId() string {
@@ -9373,7 +9438,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9385,7 +9450,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9398,7 +9463,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *JoinRequest) GetId() string {
@@ -9470,7 +9535,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9482,7 +9547,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9495,7 +9560,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -9535,7 +9600,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9547,7 +9612,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9560,7 +9625,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *RemoveRequest) GetId() string {
@@ -9578,7 +9643,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9590,7 +9655,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9603,7 +9668,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
 }
 
 type TransferRequest struct {
@@ -9616,7 +9681,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9628,7 +9693,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9641,7 +9706,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *TransferRequest) GetId() string {
@@ -9660,7 +9725,7 @@ type TransferResponse struct {
 
 func (x *TransferResponse) Reset() {
 	*x = TransferResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9672,7 +9737,7 @@ func (x *TransferResponse) String() string {
 func (*TransferResponse) ProtoMessage() {}
 
 func (x *TransferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9685,7 +9750,7 @@ func (x *TransferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferResponse.ProtoReflect.Descriptor instead.
 func (*TransferResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *TransferResponse) GetLeaderId() string {
@@ -9703,7 +9768,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9715,7 +9780,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9728,7 +9793,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
 }
 
 type TokensResponse struct {
@@ -9741,7 +9806,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9753,7 +9818,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9766,7 +9831,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *TokensResponse) GetTokens() []*Token {
@@ -9799,7 +9864,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9811,7 +9876,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9824,7 +9889,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *Token) GetName() string {
@@ -9892,7 +9957,7 @@ type SetTokenRequest struct {
 
 func (x *SetTokenRequest) Reset() {
 	*x = SetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9904,7 +9969,7 @@ func (x *SetTokenRequest) String() string {
 func (*SetTokenRequest) ProtoMessage() {}
 
 func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9917,7 +9982,7 @@ func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTokenRequest.ProtoReflect.Descriptor instead.
 func (*SetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *SetTokenRequest) GetToken() *Token {
@@ -9959,7 +10024,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9971,7 +10036,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9984,7 +10049,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *RevokeTokenRequest) GetName() string {
@@ -10009,7 +10074,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10021,7 +10086,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10034,7 +10099,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
 }
 
 type PeerExportRequest struct {
@@ -10057,7 +10122,7 @@ type PeerExportRequest struct {
 
 func (x *PeerExportRequest) Reset() {
 	*x = PeerExportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10069,7 +10134,7 @@ func (x *PeerExportRequest) String() string {
 func (*PeerExportRequest) ProtoMessage() {}
 
 func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10082,7 +10147,7 @@ func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportRequest.ProtoReflect.Descriptor instead.
 func (*PeerExportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *PeerExportRequest) GetBody() []byte {
@@ -10140,7 +10205,7 @@ type PeerExportResponse struct {
 
 func (x *PeerExportResponse) Reset() {
 	*x = PeerExportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10152,7 +10217,7 @@ func (x *PeerExportResponse) String() string {
 func (*PeerExportResponse) ProtoMessage() {}
 
 func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10165,7 +10230,7 @@ func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportResponse.ProtoReflect.Descriptor instead.
 func (*PeerExportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *PeerExportResponse) GetBody() []byte {
@@ -10196,7 +10261,7 @@ type PeerRefusal struct {
 
 func (x *PeerRefusal) Reset() {
 	*x = PeerRefusal{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10208,7 +10273,7 @@ func (x *PeerRefusal) String() string {
 func (*PeerRefusal) ProtoMessage() {}
 
 func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10221,7 +10286,7 @@ func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerRefusal.ProtoReflect.Descriptor instead.
 func (*PeerRefusal) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *PeerRefusal) GetReason() string {
@@ -10262,7 +10327,7 @@ type PeerResetTokenRequest struct {
 
 func (x *PeerResetTokenRequest) Reset() {
 	*x = PeerResetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10274,7 +10339,7 @@ func (x *PeerResetTokenRequest) String() string {
 func (*PeerResetTokenRequest) ProtoMessage() {}
 
 func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10287,7 +10352,7 @@ func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenRequest.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *PeerResetTokenRequest) GetName() string {
@@ -10312,7 +10377,7 @@ type PeerResetTokenResponse struct {
 
 func (x *PeerResetTokenResponse) Reset() {
 	*x = PeerResetTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10324,7 +10389,7 @@ func (x *PeerResetTokenResponse) String() string {
 func (*PeerResetTokenResponse) ProtoMessage() {}
 
 func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10337,7 +10402,7 @@ func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenResponse.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
 }
 
 type RetentionRequest struct {
@@ -10351,7 +10416,7 @@ type RetentionRequest struct {
 
 func (x *RetentionRequest) Reset() {
 	*x = RetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10363,7 +10428,7 @@ func (x *RetentionRequest) String() string {
 func (*RetentionRequest) ProtoMessage() {}
 
 func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10376,7 +10441,7 @@ func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *RetentionRequest) GetRetention() string {
@@ -10396,7 +10461,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10408,7 +10473,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10421,7 +10486,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *SetRetentionRequest) GetRetention() string {
@@ -10441,7 +10506,7 @@ type RetentionResponse struct {
 
 func (x *RetentionResponse) Reset() {
 	*x = RetentionResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10453,7 +10518,7 @@ func (x *RetentionResponse) String() string {
 func (*RetentionResponse) ProtoMessage() {}
 
 func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10466,7 +10531,7 @@ func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionResponse.ProtoReflect.Descriptor instead.
 func (*RetentionResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *RetentionResponse) GetTiers() []*KeptTier {
@@ -10490,7 +10555,7 @@ type RetentionRule struct {
 
 func (x *RetentionRule) Reset() {
 	*x = RetentionRule{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10502,7 +10567,7 @@ func (x *RetentionRule) String() string {
 func (*RetentionRule) ProtoMessage() {}
 
 func (x *RetentionRule) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10515,7 +10580,7 @@ func (x *RetentionRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRule.ProtoReflect.Descriptor instead.
 func (*RetentionRule) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *RetentionRule) GetPattern() string {
@@ -10542,7 +10607,7 @@ type RetentionRulesRequest struct {
 
 func (x *RetentionRulesRequest) Reset() {
 	*x = RetentionRulesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10554,7 +10619,7 @@ func (x *RetentionRulesRequest) String() string {
 func (*RetentionRulesRequest) ProtoMessage() {}
 
 func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10567,7 +10632,7 @@ func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRulesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *RetentionRulesRequest) GetPreview() *RetentionRule {
@@ -10586,7 +10651,7 @@ type SetRetentionRuleRequest struct {
 
 func (x *SetRetentionRuleRequest) Reset() {
 	*x = SetRetentionRuleRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10598,7 +10663,7 @@ func (x *SetRetentionRuleRequest) String() string {
 func (*SetRetentionRuleRequest) ProtoMessage() {}
 
 func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10611,7 +10676,7 @@ func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRuleRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRuleRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *SetRetentionRuleRequest) GetRule() *RetentionRule {
@@ -10635,7 +10700,7 @@ type RetentionRulesResponse struct {
 
 func (x *RetentionRulesResponse) Reset() {
 	*x = RetentionRulesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10647,7 +10712,7 @@ func (x *RetentionRulesResponse) String() string {
 func (*RetentionRulesResponse) ProtoMessage() {}
 
 func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10660,7 +10725,7 @@ func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesResponse.ProtoReflect.Descriptor instead.
 func (*RetentionRulesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *RetentionRulesResponse) GetRules() []*RetentionRule {
@@ -10701,7 +10766,7 @@ type NameRetention struct {
 
 func (x *NameRetention) Reset() {
 	*x = NameRetention{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10713,7 +10778,7 @@ func (x *NameRetention) String() string {
 func (*NameRetention) ProtoMessage() {}
 
 func (x *NameRetention) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10726,7 +10791,7 @@ func (x *NameRetention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameRetention.ProtoReflect.Descriptor instead.
 func (*NameRetention) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *NameRetention) GetName() string {
@@ -10785,7 +10850,7 @@ type KeptTier struct {
 
 func (x *KeptTier) Reset() {
 	*x = KeptTier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10797,7 +10862,7 @@ func (x *KeptTier) String() string {
 func (*KeptTier) ProtoMessage() {}
 
 func (x *KeptTier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10810,7 +10875,7 @@ func (x *KeptTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptTier.ProtoReflect.Descriptor instead.
 func (*KeptTier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *KeptTier) GetWidth() string {
@@ -10884,7 +10949,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10896,7 +10961,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10909,7 +10974,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
 }
 
 type ClockResponse struct {
@@ -10931,7 +10996,7 @@ type ClockResponse struct {
 
 func (x *ClockResponse) Reset() {
 	*x = ClockResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10943,7 +11008,7 @@ func (x *ClockResponse) String() string {
 func (*ClockResponse) ProtoMessage() {}
 
 func (x *ClockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10956,7 +11021,7 @@ func (x *ClockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockResponse.ProtoReflect.Descriptor instead.
 func (*ClockResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *ClockResponse) GetClock() *timestamppb.Timestamp {
@@ -11002,7 +11067,7 @@ type AcceptClockRequest struct {
 
 func (x *AcceptClockRequest) Reset() {
 	*x = AcceptClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11014,7 +11079,7 @@ func (x *AcceptClockRequest) String() string {
 func (*AcceptClockRequest) ProtoMessage() {}
 
 func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11027,7 +11092,7 @@ func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
 }
 
 type SetClockRequest struct {
@@ -11040,7 +11105,7 @@ type SetClockRequest struct {
 
 func (x *SetClockRequest) Reset() {
 	*x = SetClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11052,7 +11117,7 @@ func (x *SetClockRequest) String() string {
 func (*SetClockRequest) ProtoMessage() {}
 
 func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11065,7 +11130,7 @@ func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClockRequest.ProtoReflect.Descriptor instead.
 func (*SetClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *SetClockRequest) GetTime() string {
@@ -11083,7 +11148,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11095,7 +11160,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11108,7 +11173,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
 }
 
 type VerifyResponse struct {
@@ -11123,7 +11188,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11135,7 +11200,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11148,7 +11213,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *VerifyResponse) GetId() string {
@@ -11174,7 +11239,7 @@ type VerificationRequest struct {
 
 func (x *VerificationRequest) Reset() {
 	*x = VerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11186,7 +11251,7 @@ func (x *VerificationRequest) String() string {
 func (*VerificationRequest) ProtoMessage() {}
 
 func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11199,7 +11264,7 @@ func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationRequest.ProtoReflect.Descriptor instead.
 func (*VerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *VerificationRequest) GetId() string {
@@ -11224,7 +11289,7 @@ type VerificationResponse struct {
 
 func (x *VerificationResponse) Reset() {
 	*x = VerificationResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11236,7 +11301,7 @@ func (x *VerificationResponse) String() string {
 func (*VerificationResponse) ProtoMessage() {}
 
 func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11249,7 +11314,7 @@ func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationResponse.ProtoReflect.Descriptor instead.
 func (*VerificationResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *VerificationResponse) GetId() string {
@@ -11312,7 +11377,7 @@ type MemberVerification struct {
 
 func (x *MemberVerification) Reset() {
 	*x = MemberVerification{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11324,7 +11389,7 @@ func (x *MemberVerification) String() string {
 func (*MemberVerification) ProtoMessage() {}
 
 func (x *MemberVerification) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11337,7 +11402,7 @@ func (x *MemberVerification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberVerification.ProtoReflect.Descriptor instead.
 func (*MemberVerification) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *MemberVerification) GetId() string {
@@ -11450,7 +11515,7 @@ type DamagedRecord struct {
 
 func (x *DamagedRecord) Reset() {
 	*x = DamagedRecord{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11462,7 +11527,7 @@ func (x *DamagedRecord) String() string {
 func (*DamagedRecord) ProtoMessage() {}
 
 func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11475,7 +11540,7 @@ func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRecord.ProtoReflect.Descriptor instead.
 func (*DamagedRecord) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *DamagedRecord) GetTable() string {
@@ -11510,7 +11575,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11522,7 +11587,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11535,7 +11600,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *CompactRequest) GetRun() uint64 {
@@ -11568,7 +11633,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11580,7 +11645,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11593,7 +11658,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *CompactResponse) GetId() string {
@@ -11662,7 +11727,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11674,7 +11739,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11687,7 +11752,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *BackupRequest) GetRead() string {
@@ -11710,7 +11775,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11722,7 +11787,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11735,7 +11800,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *BackupResponse) GetHead() *BackupHead {
@@ -11776,7 +11841,7 @@ type BackupHead struct {
 
 func (x *BackupHead) Reset() {
 	*x = BackupHead{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11788,7 +11853,7 @@ func (x *BackupHead) String() string {
 func (*BackupHead) ProtoMessage() {}
 
 func (x *BackupHead) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11801,7 +11866,7 @@ func (x *BackupHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHead.ProtoReflect.Descriptor instead.
 func (*BackupHead) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *BackupHead) GetId() string {
@@ -11849,7 +11914,7 @@ type BackupEnd struct {
 
 func (x *BackupEnd) Reset() {
 	*x = BackupEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11861,7 +11926,7 @@ func (x *BackupEnd) String() string {
 func (*BackupEnd) ProtoMessage() {}
 
 func (x *BackupEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11874,7 +11939,7 @@ func (x *BackupEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupEnd.ProtoReflect.Descriptor instead.
 func (*BackupEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *BackupEnd) GetSha256() []byte {
@@ -11896,7 +11961,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11908,7 +11973,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11921,7 +11986,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *UsageRequest) GetPattern() string {
@@ -11954,7 +12019,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11966,7 +12031,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11979,7 +12044,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *UsageResponse) GetId() string {
@@ -12033,7 +12098,7 @@ type NameUsage struct {
 
 func (x *NameUsage) Reset() {
 	*x = NameUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12045,7 +12110,7 @@ func (x *NameUsage) String() string {
 func (*NameUsage) ProtoMessage() {}
 
 func (x *NameUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12058,7 +12123,7 @@ func (x *NameUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameUsage.ProtoReflect.Descriptor instead.
 func (*NameUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *NameUsage) GetName() string {
@@ -12150,7 +12215,7 @@ type MemberUsage struct {
 
 func (x *MemberUsage) Reset() {
 	*x = MemberUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12162,7 +12227,7 @@ func (x *MemberUsage) String() string {
 func (*MemberUsage) ProtoMessage() {}
 
 func (x *MemberUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12175,7 +12240,7 @@ func (x *MemberUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberUsage.ProtoReflect.Descriptor instead.
 func (*MemberUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *MemberUsage) GetFileBytes() int64 {
@@ -12263,7 +12328,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12275,7 +12340,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12288,7 +12353,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -12394,7 +12459,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12406,7 +12471,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12419,7 +12484,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -12542,7 +12607,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12554,7 +12619,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12567,7 +12632,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -12615,7 +12680,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12627,7 +12692,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12640,7 +12705,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -12686,7 +12751,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12698,7 +12763,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12711,7 +12776,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -12843,7 +12908,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12855,7 +12920,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12868,7 +12933,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -12999,7 +13064,7 @@ type LaterEpoch struct {
 
 func (x *LaterEpoch) Reset() {
 	*x = LaterEpoch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13011,7 +13076,7 @@ func (x *LaterEpoch) String() string {
 func (*LaterEpoch) ProtoMessage() {}
 
 func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13024,7 +13089,7 @@ func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LaterEpoch.ProtoReflect.Descriptor instead.
 func (*LaterEpoch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *LaterEpoch) GetHistory() string {
@@ -13089,7 +13154,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13101,7 +13166,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13114,7 +13179,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -13153,7 +13218,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13165,7 +13230,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13178,7 +13243,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -13241,7 +13306,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13253,7 +13318,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13266,7 +13331,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -13383,7 +13448,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13395,7 +13460,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13408,7 +13473,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -13432,7 +13497,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13444,7 +13509,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13457,7 +13522,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -13520,7 +13585,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13532,7 +13597,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13545,7 +13610,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -13634,7 +13699,7 @@ type Hint struct {
 
 func (x *Hint) Reset() {
 	*x = Hint{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13646,7 +13711,7 @@ func (x *Hint) String() string {
 func (*Hint) ProtoMessage() {}
 
 func (x *Hint) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13659,7 +13724,7 @@ func (x *Hint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hint.ProtoReflect.Descriptor instead.
 func (*Hint) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *Hint) GetGiven() string {
@@ -13779,7 +13844,7 @@ type HintCondition struct {
 
 func (x *HintCondition) Reset() {
 	*x = HintCondition{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13791,7 +13856,7 @@ func (x *HintCondition) String() string {
 func (*HintCondition) ProtoMessage() {}
 
 func (x *HintCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13804,7 +13869,7 @@ func (x *HintCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintCondition.ProtoReflect.Descriptor instead.
 func (*HintCondition) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *HintCondition) GetLabel() string {
@@ -13840,7 +13905,7 @@ type SendersRequest struct {
 
 func (x *SendersRequest) Reset() {
 	*x = SendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13852,7 +13917,7 @@ func (x *SendersRequest) String() string {
 func (*SendersRequest) ProtoMessage() {}
 
 func (x *SendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13865,7 +13930,7 @@ func (x *SendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersRequest.ProtoReflect.Descriptor instead.
 func (*SendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *SendersRequest) GetName() string {
@@ -13896,7 +13961,7 @@ type SendersResponse struct {
 
 func (x *SendersResponse) Reset() {
 	*x = SendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13908,7 +13973,7 @@ func (x *SendersResponse) String() string {
 func (*SendersResponse) ProtoMessage() {}
 
 func (x *SendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13921,7 +13986,7 @@ func (x *SendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersResponse.ProtoReflect.Descriptor instead.
 func (*SendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
@@ -13980,7 +14045,7 @@ type SenderOutcome struct {
 
 func (x *SenderOutcome) Reset() {
 	*x = SenderOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13992,7 +14057,7 @@ func (x *SenderOutcome) String() string {
 func (*SenderOutcome) ProtoMessage() {}
 
 func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14005,7 +14070,7 @@ func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SenderOutcome.ProtoReflect.Descriptor instead.
 func (*SenderOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *SenderOutcome) GetName() string {
@@ -14120,7 +14185,7 @@ type SendersMember struct {
 
 func (x *SendersMember) Reset() {
 	*x = SendersMember{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14132,7 +14197,7 @@ func (x *SendersMember) String() string {
 func (*SendersMember) ProtoMessage() {}
 
 func (x *SendersMember) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14145,7 +14210,7 @@ func (x *SendersMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersMember.ProtoReflect.Descriptor instead.
 func (*SendersMember) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{169}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *SendersMember) GetId() string {
@@ -14182,7 +14247,7 @@ type PeerSendersRequest struct {
 
 func (x *PeerSendersRequest) Reset() {
 	*x = PeerSendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14194,7 +14259,7 @@ func (x *PeerSendersRequest) String() string {
 func (*PeerSendersRequest) ProtoMessage() {}
 
 func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14207,7 +14272,7 @@ func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersRequest.ProtoReflect.Descriptor instead.
 func (*PeerSendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{170}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *PeerSendersRequest) GetClusterId() string {
@@ -14241,7 +14306,7 @@ type PeerSendersResponse struct {
 
 func (x *PeerSendersResponse) Reset() {
 	*x = PeerSendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14253,7 +14318,7 @@ func (x *PeerSendersResponse) String() string {
 func (*PeerSendersResponse) ProtoMessage() {}
 
 func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14266,7 +14331,7 @@ func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersResponse.ProtoReflect.Descriptor instead.
 func (*PeerSendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{171}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *PeerSendersResponse) GetOutcomes() []*SenderOutcome {
@@ -14316,7 +14381,7 @@ type ChangesRequest struct {
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14328,7 +14393,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14341,7 +14406,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{172}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *ChangesRequest) GetNames() []string {
@@ -14471,7 +14536,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14483,7 +14548,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14496,7 +14561,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{173}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *ChangesResponse) GetChanges() []*MetricChange {
@@ -14633,7 +14698,7 @@ type Disruption struct {
 
 func (x *Disruption) Reset() {
 	*x = Disruption{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14645,7 +14710,7 @@ func (x *Disruption) String() string {
 func (*Disruption) ProtoMessage() {}
 
 func (x *Disruption) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14658,7 +14723,7 @@ func (x *Disruption) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disruption.ProtoReflect.Descriptor instead.
 func (*Disruption) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{174}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *Disruption) GetName() string {
@@ -14752,7 +14817,7 @@ type Requests struct {
 
 func (x *Requests) Reset() {
 	*x = Requests{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14764,7 +14829,7 @@ func (x *Requests) String() string {
 func (*Requests) ProtoMessage() {}
 
 func (x *Requests) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14777,7 +14842,7 @@ func (x *Requests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requests.ProtoReflect.Descriptor instead.
 func (*Requests) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{175}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *Requests) GetFrom() *timestamppb.Timestamp {
@@ -14842,7 +14907,7 @@ type MetricChange struct {
 
 func (x *MetricChange) Reset() {
 	*x = MetricChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14854,7 +14919,7 @@ func (x *MetricChange) String() string {
 func (*MetricChange) ProtoMessage() {}
 
 func (x *MetricChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14867,7 +14932,7 @@ func (x *MetricChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricChange.ProtoReflect.Descriptor instead.
 func (*MetricChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{176}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *MetricChange) GetName() string {
@@ -14982,7 +15047,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14994,7 +15059,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15007,7 +15072,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{177}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *Period) GetFrom() *timestamppb.Timestamp {
@@ -15249,7 +15314,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x12ImportLoadResponse\x12#\n" +
 	"\rapplied_index\x18\x01 \x01(\x04R\fappliedIndex\x12\x12\n" +
 	"\x04busy\x18\x02 \x01(\bR\x04busy\x12\x1a\n" +
-	"\barchives\x18\x03 \x01(\bR\barchives\"\xde\a\n" +
+	"\barchives\x18\x03 \x01(\bR\barchives\"\x95\b\n" +
 	"\fQueryRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -15289,12 +15354,17 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"nodeSyntax\x88\x01\x01\x12\x1d\n" +
 	"\apartial\x18' \x01(\bH\x02R\apartial\x88\x01\x01\x12)\n" +
 	"\x10missing_clusters\x18( \x03(\tR\x0fmissingClusters\x12(\n" +
-	"\rpresence_only\x18) \x01(\bH\x03R\fpresenceOnly\x88\x01\x01B\t\n" +
+	"\rpresence_only\x18) \x01(\bH\x03R\fpresenceOnly\x88\x01\x01\x125\n" +
+	"\vonly_series\x18* \x03(\v2\x14.dmt.v1.ResultSeriesR\n" +
+	"onlySeriesB\t\n" +
 	"\a_closedB\x0e\n" +
 	"\f_node_syntaxB\n" +
 	"\n" +
 	"\b_partialB\x10\n" +
-	"\x0e_presence_only\"\xbf\b\n" +
+	"\x0e_presence_only\":\n" +
+	"\fResultSeries\x12\x16\n" +
+	"\x06values\x18\x01 \x03(\tR\x06values\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\"\xbf\b\n" +
 	"\rQueryResponse\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -16520,7 +16590,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 186)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 187)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -16559,167 +16629,168 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*ImportLoadRequest)(nil),       // 34: dmt.v1.ImportLoadRequest
 	(*ImportLoadResponse)(nil),      // 35: dmt.v1.ImportLoadResponse
 	(*QueryRequest)(nil),            // 36: dmt.v1.QueryRequest
-	(*QueryResponse)(nil),           // 37: dmt.v1.QueryResponse
-	(*Calendar)(nil),                // 38: dmt.v1.Calendar
-	(*NodeMatches)(nil),             // 39: dmt.v1.NodeMatches
-	(*NodeMatch)(nil),               // 40: dmt.v1.NodeMatch
-	(*MatchNodesRequest)(nil),       // 41: dmt.v1.MatchNodesRequest
-	(*MatchNodesResponse)(nil),      // 42: dmt.v1.MatchNodesResponse
-	(*QueryStreamResponse)(nil),     // 43: dmt.v1.QueryStreamResponse
-	(*QueryStreamEnd)(nil),          // 44: dmt.v1.QueryStreamEnd
-	(*Completeness)(nil),            // 45: dmt.v1.Completeness
-	(*ReplacedNodes)(nil),           // 46: dmt.v1.ReplacedNodes
-	(*MissingNode)(nil),             // 47: dmt.v1.MissingNode
-	(*Result)(nil),                  // 48: dmt.v1.Result
-	(*Extremes)(nil),                // 49: dmt.v1.Extremes
-	(*Resolutions)(nil),             // 50: dmt.v1.Resolutions
-	(*Resolution)(nil),              // 51: dmt.v1.Resolution
-	(*Votes)(nil),                   // 52: dmt.v1.Votes
-	(*Shape)(nil),                   // 53: dmt.v1.Shape
-	(*RangeCount)(nil),              // 54: dmt.v1.RangeCount
-	(*StatEstimate)(nil),            // 55: dmt.v1.StatEstimate
-	(*Histogram)(nil),               // 56: dmt.v1.Histogram
-	(*BinCount)(nil),                // 57: dmt.v1.BinCount
-	(*QuantileEstimate)(nil),        // 58: dmt.v1.QuantileEstimate
-	(*WatchRequest)(nil),            // 59: dmt.v1.WatchRequest
-	(*WatchResponse)(nil),           // 60: dmt.v1.WatchResponse
-	(*MetricsRequest)(nil),          // 61: dmt.v1.MetricsRequest
-	(*MetricsResponse)(nil),         // 62: dmt.v1.MetricsResponse
-	(*LabelNames)(nil),              // 63: dmt.v1.LabelNames
-	(*LabelSetMatch)(nil),           // 64: dmt.v1.LabelSetMatch
-	(*LabelSetCount)(nil),           // 65: dmt.v1.LabelSetCount
-	(*MetricInfo)(nil),              // 66: dmt.v1.MetricInfo
-	(*NodesRequest)(nil),            // 67: dmt.v1.NodesRequest
-	(*NodesResponse)(nil),           // 68: dmt.v1.NodesResponse
-	(*NodeInfo)(nil),                // 69: dmt.v1.NodeInfo
-	(*SketchesRequest)(nil),         // 70: dmt.v1.SketchesRequest
-	(*SketchesResponse)(nil),        // 71: dmt.v1.SketchesResponse
-	(*BucketSketch)(nil),            // 72: dmt.v1.BucketSketch
-	(*DeleteRequest)(nil),           // 73: dmt.v1.DeleteRequest
-	(*DeleteResponse)(nil),          // 74: dmt.v1.DeleteResponse
-	(*LostResolution)(nil),          // 75: dmt.v1.LostResolution
-	(*QuarantineRequest)(nil),       // 76: dmt.v1.QuarantineRequest
-	(*QuarantineResponse)(nil),      // 77: dmt.v1.QuarantineResponse
-	(*QuarantinesRequest)(nil),      // 78: dmt.v1.QuarantinesRequest
-	(*QuarantinesResponse)(nil),     // 79: dmt.v1.QuarantinesResponse
-	(*QuarantineInfo)(nil),          // 80: dmt.v1.QuarantineInfo
-	(*OutliersRequest)(nil),         // 81: dmt.v1.OutliersRequest
-	(*OutliersResponse)(nil),        // 82: dmt.v1.OutliersResponse
-	(*Outlier)(nil),                 // 83: dmt.v1.Outlier
-	(*Interval)(nil),                // 84: dmt.v1.Interval
-	(*ExplainRequest)(nil),          // 85: dmt.v1.ExplainRequest
-	(*ExplainResponse)(nil),         // 86: dmt.v1.ExplainResponse
-	(*ComparedWindow)(nil),          // 87: dmt.v1.ComparedWindow
-	(*Cause)(nil),                   // 88: dmt.v1.Cause
-	(*Mover)(nil),                   // 89: dmt.v1.Mover
-	(*QuantileChange)(nil),          // 90: dmt.v1.QuantileChange
-	(*Comparison)(nil),              // 91: dmt.v1.Comparison
-	(*Portion)(nil),                 // 92: dmt.v1.Portion
-	(*StatusRequest)(nil),           // 93: dmt.v1.StatusRequest
-	(*StatusResponse)(nil),          // 94: dmt.v1.StatusResponse
-	(*GatewayStatus)(nil),           // 95: dmt.v1.GatewayStatus
-	(*ClusterStatus)(nil),           // 96: dmt.v1.ClusterStatus
-	(*SharedSeriesRequest)(nil),     // 97: dmt.v1.SharedSeriesRequest
-	(*SharedSeriesResponse)(nil),    // 98: dmt.v1.SharedSeriesResponse
-	(*SharedSeries)(nil),            // 99: dmt.v1.SharedSeries
-	(*LogHold)(nil),                 // 100: dmt.v1.LogHold
-	(*AlarmDetail)(nil),             // 101: dmt.v1.AlarmDetail
-	(*HeldBack)(nil),                // 102: dmt.v1.HeldBack
-	(*Limit)(nil),                   // 103: dmt.v1.Limit
-	(*Tier)(nil),                    // 104: dmt.v1.Tier
-	(*Member)(nil),                  // 105: dmt.v1.Member
-	(*JoinRequest)(nil),             // 106: dmt.v1.JoinRequest
-	(*JoinResponse)(nil),            // 107: dmt.v1.JoinResponse
-	(*RemoveRequest)(nil),           // 108: dmt.v1.RemoveRequest
-	(*RemoveResponse)(nil),          // 109: dmt.v1.RemoveResponse
-	(*TransferRequest)(nil),         // 110: dmt.v1.TransferRequest
-	(*TransferResponse)(nil),        // 111: dmt.v1.TransferResponse
-	(*TokensRequest)(nil),           // 112: dmt.v1.TokensRequest
-	(*TokensResponse)(nil),          // 113: dmt.v1.TokensResponse
-	(*Token)(nil),                   // 114: dmt.v1.Token
-	(*SetTokenRequest)(nil),         // 115: dmt.v1.SetTokenRequest
-	(*RevokeTokenRequest)(nil),      // 116: dmt.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),     // 117: dmt.v1.RevokeTokenResponse
-	(*PeerExportRequest)(nil),       // 118: dmt.v1.PeerExportRequest
-	(*PeerExportResponse)(nil),      // 119: dmt.v1.PeerExportResponse
-	(*PeerRefusal)(nil),             // 120: dmt.v1.PeerRefusal
-	(*PeerResetTokenRequest)(nil),   // 121: dmt.v1.PeerResetTokenRequest
-	(*PeerResetTokenResponse)(nil),  // 122: dmt.v1.PeerResetTokenResponse
-	(*RetentionRequest)(nil),        // 123: dmt.v1.RetentionRequest
-	(*SetRetentionRequest)(nil),     // 124: dmt.v1.SetRetentionRequest
-	(*RetentionResponse)(nil),       // 125: dmt.v1.RetentionResponse
-	(*RetentionRule)(nil),           // 126: dmt.v1.RetentionRule
-	(*RetentionRulesRequest)(nil),   // 127: dmt.v1.RetentionRulesRequest
-	(*SetRetentionRuleRequest)(nil), // 128: dmt.v1.SetRetentionRuleRequest
-	(*RetentionRulesResponse)(nil),  // 129: dmt.v1.RetentionRulesResponse
-	(*NameRetention)(nil),           // 130: dmt.v1.NameRetention
-	(*KeptTier)(nil),                // 131: dmt.v1.KeptTier
-	(*ClockRequest)(nil),            // 132: dmt.v1.ClockRequest
-	(*ClockResponse)(nil),           // 133: dmt.v1.ClockResponse
-	(*AcceptClockRequest)(nil),      // 134: dmt.v1.AcceptClockRequest
-	(*SetClockRequest)(nil),         // 135: dmt.v1.SetClockRequest
-	(*VerifyRequest)(nil),           // 136: dmt.v1.VerifyRequest
-	(*VerifyResponse)(nil),          // 137: dmt.v1.VerifyResponse
-	(*VerificationRequest)(nil),     // 138: dmt.v1.VerificationRequest
-	(*VerificationResponse)(nil),    // 139: dmt.v1.VerificationResponse
-	(*MemberVerification)(nil),      // 140: dmt.v1.MemberVerification
-	(*DamagedRecord)(nil),           // 141: dmt.v1.DamagedRecord
-	(*CompactRequest)(nil),          // 142: dmt.v1.CompactRequest
-	(*CompactResponse)(nil),         // 143: dmt.v1.CompactResponse
-	(*BackupRequest)(nil),           // 144: dmt.v1.BackupRequest
-	(*BackupResponse)(nil),          // 145: dmt.v1.BackupResponse
-	(*BackupHead)(nil),              // 146: dmt.v1.BackupHead
-	(*BackupEnd)(nil),               // 147: dmt.v1.BackupEnd
-	(*UsageRequest)(nil),            // 148: dmt.v1.UsageRequest
-	(*UsageResponse)(nil),           // 149: dmt.v1.UsageResponse
-	(*NameUsage)(nil),               // 150: dmt.v1.NameUsage
-	(*MemberUsage)(nil),             // 151: dmt.v1.MemberUsage
-	(*StoredFile)(nil),              // 152: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 153: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 154: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 155: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 156: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 157: dmt.v1.HelloResponse
-	(*LaterEpoch)(nil),              // 158: dmt.v1.LaterEpoch
-	(*EntryMark)(nil),               // 159: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 160: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 161: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 162: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 163: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 164: dmt.v1.ErrorDetail
-	(*Hint)(nil),                    // 165: dmt.v1.Hint
-	(*HintCondition)(nil),           // 166: dmt.v1.HintCondition
-	(*SendersRequest)(nil),          // 167: dmt.v1.SendersRequest
-	(*SendersResponse)(nil),         // 168: dmt.v1.SendersResponse
-	(*SenderOutcome)(nil),           // 169: dmt.v1.SenderOutcome
-	(*SendersMember)(nil),           // 170: dmt.v1.SendersMember
-	(*PeerSendersRequest)(nil),      // 171: dmt.v1.PeerSendersRequest
-	(*PeerSendersResponse)(nil),     // 172: dmt.v1.PeerSendersResponse
-	(*ChangesRequest)(nil),          // 173: dmt.v1.ChangesRequest
-	(*ChangesResponse)(nil),         // 174: dmt.v1.ChangesResponse
-	(*Disruption)(nil),              // 175: dmt.v1.Disruption
-	(*Requests)(nil),                // 176: dmt.v1.Requests
-	(*MetricChange)(nil),            // 177: dmt.v1.MetricChange
-	(*Period)(nil),                  // 178: dmt.v1.Period
-	nil,                             // 179: dmt.v1.PlanImportResponse.KeptFromByWidthEntry
-	nil,                             // 180: dmt.v1.Cause.LabelsEntry
-	nil,                             // 181: dmt.v1.Cause.AliasesEntry
-	nil,                             // 182: dmt.v1.Mover.LabelsEntry
-	nil,                             // 183: dmt.v1.Mover.AliasesEntry
-	nil,                             // 184: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 185: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	nil,                             // 186: dmt.v1.Disruption.FailedLabelsEntry
-	(*timestamppb.Timestamp)(nil),   // 187: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 188: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 189: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 190: google.protobuf.Struct
+	(*ResultSeries)(nil),            // 37: dmt.v1.ResultSeries
+	(*QueryResponse)(nil),           // 38: dmt.v1.QueryResponse
+	(*Calendar)(nil),                // 39: dmt.v1.Calendar
+	(*NodeMatches)(nil),             // 40: dmt.v1.NodeMatches
+	(*NodeMatch)(nil),               // 41: dmt.v1.NodeMatch
+	(*MatchNodesRequest)(nil),       // 42: dmt.v1.MatchNodesRequest
+	(*MatchNodesResponse)(nil),      // 43: dmt.v1.MatchNodesResponse
+	(*QueryStreamResponse)(nil),     // 44: dmt.v1.QueryStreamResponse
+	(*QueryStreamEnd)(nil),          // 45: dmt.v1.QueryStreamEnd
+	(*Completeness)(nil),            // 46: dmt.v1.Completeness
+	(*ReplacedNodes)(nil),           // 47: dmt.v1.ReplacedNodes
+	(*MissingNode)(nil),             // 48: dmt.v1.MissingNode
+	(*Result)(nil),                  // 49: dmt.v1.Result
+	(*Extremes)(nil),                // 50: dmt.v1.Extremes
+	(*Resolutions)(nil),             // 51: dmt.v1.Resolutions
+	(*Resolution)(nil),              // 52: dmt.v1.Resolution
+	(*Votes)(nil),                   // 53: dmt.v1.Votes
+	(*Shape)(nil),                   // 54: dmt.v1.Shape
+	(*RangeCount)(nil),              // 55: dmt.v1.RangeCount
+	(*StatEstimate)(nil),            // 56: dmt.v1.StatEstimate
+	(*Histogram)(nil),               // 57: dmt.v1.Histogram
+	(*BinCount)(nil),                // 58: dmt.v1.BinCount
+	(*QuantileEstimate)(nil),        // 59: dmt.v1.QuantileEstimate
+	(*WatchRequest)(nil),            // 60: dmt.v1.WatchRequest
+	(*WatchResponse)(nil),           // 61: dmt.v1.WatchResponse
+	(*MetricsRequest)(nil),          // 62: dmt.v1.MetricsRequest
+	(*MetricsResponse)(nil),         // 63: dmt.v1.MetricsResponse
+	(*LabelNames)(nil),              // 64: dmt.v1.LabelNames
+	(*LabelSetMatch)(nil),           // 65: dmt.v1.LabelSetMatch
+	(*LabelSetCount)(nil),           // 66: dmt.v1.LabelSetCount
+	(*MetricInfo)(nil),              // 67: dmt.v1.MetricInfo
+	(*NodesRequest)(nil),            // 68: dmt.v1.NodesRequest
+	(*NodesResponse)(nil),           // 69: dmt.v1.NodesResponse
+	(*NodeInfo)(nil),                // 70: dmt.v1.NodeInfo
+	(*SketchesRequest)(nil),         // 71: dmt.v1.SketchesRequest
+	(*SketchesResponse)(nil),        // 72: dmt.v1.SketchesResponse
+	(*BucketSketch)(nil),            // 73: dmt.v1.BucketSketch
+	(*DeleteRequest)(nil),           // 74: dmt.v1.DeleteRequest
+	(*DeleteResponse)(nil),          // 75: dmt.v1.DeleteResponse
+	(*LostResolution)(nil),          // 76: dmt.v1.LostResolution
+	(*QuarantineRequest)(nil),       // 77: dmt.v1.QuarantineRequest
+	(*QuarantineResponse)(nil),      // 78: dmt.v1.QuarantineResponse
+	(*QuarantinesRequest)(nil),      // 79: dmt.v1.QuarantinesRequest
+	(*QuarantinesResponse)(nil),     // 80: dmt.v1.QuarantinesResponse
+	(*QuarantineInfo)(nil),          // 81: dmt.v1.QuarantineInfo
+	(*OutliersRequest)(nil),         // 82: dmt.v1.OutliersRequest
+	(*OutliersResponse)(nil),        // 83: dmt.v1.OutliersResponse
+	(*Outlier)(nil),                 // 84: dmt.v1.Outlier
+	(*Interval)(nil),                // 85: dmt.v1.Interval
+	(*ExplainRequest)(nil),          // 86: dmt.v1.ExplainRequest
+	(*ExplainResponse)(nil),         // 87: dmt.v1.ExplainResponse
+	(*ComparedWindow)(nil),          // 88: dmt.v1.ComparedWindow
+	(*Cause)(nil),                   // 89: dmt.v1.Cause
+	(*Mover)(nil),                   // 90: dmt.v1.Mover
+	(*QuantileChange)(nil),          // 91: dmt.v1.QuantileChange
+	(*Comparison)(nil),              // 92: dmt.v1.Comparison
+	(*Portion)(nil),                 // 93: dmt.v1.Portion
+	(*StatusRequest)(nil),           // 94: dmt.v1.StatusRequest
+	(*StatusResponse)(nil),          // 95: dmt.v1.StatusResponse
+	(*GatewayStatus)(nil),           // 96: dmt.v1.GatewayStatus
+	(*ClusterStatus)(nil),           // 97: dmt.v1.ClusterStatus
+	(*SharedSeriesRequest)(nil),     // 98: dmt.v1.SharedSeriesRequest
+	(*SharedSeriesResponse)(nil),    // 99: dmt.v1.SharedSeriesResponse
+	(*SharedSeries)(nil),            // 100: dmt.v1.SharedSeries
+	(*LogHold)(nil),                 // 101: dmt.v1.LogHold
+	(*AlarmDetail)(nil),             // 102: dmt.v1.AlarmDetail
+	(*HeldBack)(nil),                // 103: dmt.v1.HeldBack
+	(*Limit)(nil),                   // 104: dmt.v1.Limit
+	(*Tier)(nil),                    // 105: dmt.v1.Tier
+	(*Member)(nil),                  // 106: dmt.v1.Member
+	(*JoinRequest)(nil),             // 107: dmt.v1.JoinRequest
+	(*JoinResponse)(nil),            // 108: dmt.v1.JoinResponse
+	(*RemoveRequest)(nil),           // 109: dmt.v1.RemoveRequest
+	(*RemoveResponse)(nil),          // 110: dmt.v1.RemoveResponse
+	(*TransferRequest)(nil),         // 111: dmt.v1.TransferRequest
+	(*TransferResponse)(nil),        // 112: dmt.v1.TransferResponse
+	(*TokensRequest)(nil),           // 113: dmt.v1.TokensRequest
+	(*TokensResponse)(nil),          // 114: dmt.v1.TokensResponse
+	(*Token)(nil),                   // 115: dmt.v1.Token
+	(*SetTokenRequest)(nil),         // 116: dmt.v1.SetTokenRequest
+	(*RevokeTokenRequest)(nil),      // 117: dmt.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),     // 118: dmt.v1.RevokeTokenResponse
+	(*PeerExportRequest)(nil),       // 119: dmt.v1.PeerExportRequest
+	(*PeerExportResponse)(nil),      // 120: dmt.v1.PeerExportResponse
+	(*PeerRefusal)(nil),             // 121: dmt.v1.PeerRefusal
+	(*PeerResetTokenRequest)(nil),   // 122: dmt.v1.PeerResetTokenRequest
+	(*PeerResetTokenResponse)(nil),  // 123: dmt.v1.PeerResetTokenResponse
+	(*RetentionRequest)(nil),        // 124: dmt.v1.RetentionRequest
+	(*SetRetentionRequest)(nil),     // 125: dmt.v1.SetRetentionRequest
+	(*RetentionResponse)(nil),       // 126: dmt.v1.RetentionResponse
+	(*RetentionRule)(nil),           // 127: dmt.v1.RetentionRule
+	(*RetentionRulesRequest)(nil),   // 128: dmt.v1.RetentionRulesRequest
+	(*SetRetentionRuleRequest)(nil), // 129: dmt.v1.SetRetentionRuleRequest
+	(*RetentionRulesResponse)(nil),  // 130: dmt.v1.RetentionRulesResponse
+	(*NameRetention)(nil),           // 131: dmt.v1.NameRetention
+	(*KeptTier)(nil),                // 132: dmt.v1.KeptTier
+	(*ClockRequest)(nil),            // 133: dmt.v1.ClockRequest
+	(*ClockResponse)(nil),           // 134: dmt.v1.ClockResponse
+	(*AcceptClockRequest)(nil),      // 135: dmt.v1.AcceptClockRequest
+	(*SetClockRequest)(nil),         // 136: dmt.v1.SetClockRequest
+	(*VerifyRequest)(nil),           // 137: dmt.v1.VerifyRequest
+	(*VerifyResponse)(nil),          // 138: dmt.v1.VerifyResponse
+	(*VerificationRequest)(nil),     // 139: dmt.v1.VerificationRequest
+	(*VerificationResponse)(nil),    // 140: dmt.v1.VerificationResponse
+	(*MemberVerification)(nil),      // 141: dmt.v1.MemberVerification
+	(*DamagedRecord)(nil),           // 142: dmt.v1.DamagedRecord
+	(*CompactRequest)(nil),          // 143: dmt.v1.CompactRequest
+	(*CompactResponse)(nil),         // 144: dmt.v1.CompactResponse
+	(*BackupRequest)(nil),           // 145: dmt.v1.BackupRequest
+	(*BackupResponse)(nil),          // 146: dmt.v1.BackupResponse
+	(*BackupHead)(nil),              // 147: dmt.v1.BackupHead
+	(*BackupEnd)(nil),               // 148: dmt.v1.BackupEnd
+	(*UsageRequest)(nil),            // 149: dmt.v1.UsageRequest
+	(*UsageResponse)(nil),           // 150: dmt.v1.UsageResponse
+	(*NameUsage)(nil),               // 151: dmt.v1.NameUsage
+	(*MemberUsage)(nil),             // 152: dmt.v1.MemberUsage
+	(*StoredFile)(nil),              // 153: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 154: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 155: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 156: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 157: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 158: dmt.v1.HelloResponse
+	(*LaterEpoch)(nil),              // 159: dmt.v1.LaterEpoch
+	(*EntryMark)(nil),               // 160: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 161: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 162: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 163: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 164: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 165: dmt.v1.ErrorDetail
+	(*Hint)(nil),                    // 166: dmt.v1.Hint
+	(*HintCondition)(nil),           // 167: dmt.v1.HintCondition
+	(*SendersRequest)(nil),          // 168: dmt.v1.SendersRequest
+	(*SendersResponse)(nil),         // 169: dmt.v1.SendersResponse
+	(*SenderOutcome)(nil),           // 170: dmt.v1.SenderOutcome
+	(*SendersMember)(nil),           // 171: dmt.v1.SendersMember
+	(*PeerSendersRequest)(nil),      // 172: dmt.v1.PeerSendersRequest
+	(*PeerSendersResponse)(nil),     // 173: dmt.v1.PeerSendersResponse
+	(*ChangesRequest)(nil),          // 174: dmt.v1.ChangesRequest
+	(*ChangesResponse)(nil),         // 175: dmt.v1.ChangesResponse
+	(*Disruption)(nil),              // 176: dmt.v1.Disruption
+	(*Requests)(nil),                // 177: dmt.v1.Requests
+	(*MetricChange)(nil),            // 178: dmt.v1.MetricChange
+	(*Period)(nil),                  // 179: dmt.v1.Period
+	nil,                             // 180: dmt.v1.PlanImportResponse.KeptFromByWidthEntry
+	nil,                             // 181: dmt.v1.Cause.LabelsEntry
+	nil,                             // 182: dmt.v1.Cause.AliasesEntry
+	nil,                             // 183: dmt.v1.Mover.LabelsEntry
+	nil,                             // 184: dmt.v1.Mover.AliasesEntry
+	nil,                             // 185: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 186: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	nil,                             // 187: dmt.v1.Disruption.FailedLabelsEntry
+	(*timestamppb.Timestamp)(nil),   // 188: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 189: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 190: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 191: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	6,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
 	2,   // 1: dmt.v1.IngestRequest.clock:type_name -> dmt.v1.ClockReport
 	1,   // 2: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	5,   // 3: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	164, // 4: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	165, // 4: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	10,  // 5: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	9,   // 6: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	8,   // 7: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -16742,355 +16813,356 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	28,  // 24: dmt.v1.ImportSeries.layouts:type_name -> dmt.v1.ImportLayout
 	33,  // 25: dmt.v1.PlanImportResponse.skipped:type_name -> dmt.v1.ImportOutcome
 	26,  // 26: dmt.v1.PlanImportResponse.runs:type_name -> dmt.v1.StoredRun
-	179, // 27: dmt.v1.PlanImportResponse.kept_from_by_width:type_name -> dmt.v1.PlanImportResponse.KeptFromByWidthEntry
+	180, // 27: dmt.v1.PlanImportResponse.kept_from_by_width:type_name -> dmt.v1.PlanImportResponse.KeptFromByWidthEntry
 	29,  // 28: dmt.v1.ImportRequest.series:type_name -> dmt.v1.ImportSeries
 	33,  // 29: dmt.v1.ImportResponse.outcomes:type_name -> dmt.v1.ImportOutcome
 	27,  // 30: dmt.v1.ImportResponse.span:type_name -> dmt.v1.ImportSpan
-	187, // 31: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	187, // 32: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	187, // 33: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	187, // 34: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
-	48,  // 35: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
-	45,  // 36: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
-	38,  // 37: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
-	187, // 38: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	188, // 39: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
-	39,  // 40: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	188, // 41: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	188, // 42: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	187, // 43: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
-	165, // 44: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
-	40,  // 45: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
-	39,  // 46: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
-	37,  // 47: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
-	48,  // 48: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
-	44,  // 49: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	187, // 50: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	187, // 51: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
-	47,  // 52: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	189, // 53: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	189, // 54: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	189, // 55: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	46,  // 56: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
-	47,  // 57: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
-	187, // 58: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	187, // 59: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	187, // 60: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	189, // 61: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	189, // 62: dmt.v1.Result.max:type_name -> google.protobuf.Value
-	58,  // 63: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	190, // 64: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
-	53,  // 65: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
-	52,  // 66: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
-	49,  // 67: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
-	50,  // 68: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	188, // 69: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
-	58,  // 70: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
-	58,  // 71: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
-	51,  // 72: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
-	58,  // 73: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
-	54,  // 74: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
-	55,  // 75: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
-	56,  // 76: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	189, // 77: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	189, // 78: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	189, // 79: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	189, // 80: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	189, // 81: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
-	57,  // 82: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
-	57,  // 83: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	189, // 84: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	189, // 85: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	189, // 86: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	189, // 87: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
-	36,  // 88: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
-	37,  // 89: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
-	66,  // 90: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	188, // 91: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	165, // 92: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
-	64,  // 93: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
-	63,  // 94: dmt.v1.MetricsResponse.label_names:type_name -> dmt.v1.LabelNames
-	65,  // 95: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
-	65,  // 96: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
-	187, // 97: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	187, // 98: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
-	69,  // 99: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	188, // 100: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
-	188, // 101: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	187, // 102: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	187, // 103: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
-	72,  // 104: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
-	39,  // 105: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	188, // 106: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	165, // 107: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
-	187, // 108: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
-	187, // 109: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	187, // 110: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	75,  // 111: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	39,  // 112: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	187, // 113: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	187, // 114: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	187, // 115: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	187, // 116: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	75,  // 117: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	39,  // 118: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
-	80,  // 119: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	188, // 120: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	187, // 121: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	187, // 122: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	187, // 123: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	187, // 124: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	187, // 125: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	187, // 126: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	187, // 127: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	187, // 128: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	58,  // 129: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	84,  // 130: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	84,  // 131: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	83,  // 132: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	50,  // 133: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	39,  // 134: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	188, // 135: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	188, // 136: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	188, // 137: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	187, // 138: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
-	188, // 139: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
-	165, // 140: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
-	58,  // 141: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	58,  // 142: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	84,  // 143: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	189, // 144: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	189, // 145: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	189, // 146: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	189, // 147: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	88,  // 148: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
-	87,  // 149: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
-	87,  // 150: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
-	91,  // 151: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
-	91,  // 152: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	188, // 153: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	188, // 154: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
-	188, // 155: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	89,  // 156: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
-	90,  // 157: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	188, // 158: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
-	165, // 159: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
-	187, // 160: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	187, // 161: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	187, // 162: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	187, // 163: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
-	39,  // 164: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	187, // 165: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
-	180, // 166: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	181, // 167: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
-	91,  // 168: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
-	91,  // 169: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	182, // 170: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	183, // 171: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
-	91,  // 172: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
-	91,  // 173: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
-	92,  // 174: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
-	92,  // 175: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
-	58,  // 176: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	187, // 177: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	104, // 178: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	105, // 179: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	102, // 180: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	103, // 181: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	101, // 182: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	187, // 183: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	100, // 184: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	95,  // 185: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	96,  // 186: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	94,  // 187: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	99,  // 188: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	187, // 189: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	184, // 190: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	105, // 191: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	114, // 192: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	187, // 193: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	187, // 194: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	187, // 195: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	114, // 196: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	120, // 197: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	131, // 198: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	126, // 199: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	126, // 200: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	126, // 201: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	130, // 202: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	187, // 203: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	187, // 204: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	187, // 205: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	187, // 206: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	187, // 207: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	187, // 208: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	187, // 209: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	187, // 210: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	105, // 211: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	140, // 212: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	141, // 213: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	146, // 214: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	147, // 215: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	187, // 216: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	150, // 217: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	151, // 218: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	187, // 219: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	104, // 220: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	66,  // 221: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	187, // 222: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	187, // 223: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	189, // 224: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	189, // 225: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	154, // 226: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	49,  // 227: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	50,  // 228: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	189, // 229: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	189, // 230: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	159, // 231: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	158, // 232: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	159, // 233: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	158, // 234: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	185, // 235: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	159, // 236: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	101, // 237: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	159, // 238: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	165, // 239: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
-	166, // 240: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
-	169, // 241: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	170, // 242: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	188, // 243: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	187, // 244: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	187, // 245: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	169, // 246: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	187, // 247: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	177, // 248: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	187, // 249: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	187, // 250: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	188, // 251: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	188, // 252: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	188, // 253: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
-	175, // 254: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
-	188, // 255: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
-	187, // 256: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
-	176, // 257: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
-	176, // 258: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
-	186, // 259: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
-	187, // 260: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
-	187, // 261: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
-	187, // 262: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	178, // 263: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	178, // 264: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	88,  // 265: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	89,  // 266: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	187, // 267: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	187, // 268: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	58,  // 269: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	58,  // 270: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 271: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	22,  // 272: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	36,  // 273: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	36,  // 274: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	59,  // 275: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	61,  // 276: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	67,  // 277: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	67,  // 278: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	70,  // 279: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	73,  // 280: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	76,  // 281: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	41,  // 282: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	78,  // 283: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	167, // 284: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	13,  // 285: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	18,  // 286: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	24,  // 287: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
-	31,  // 288: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
-	81,  // 289: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	85,  // 290: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	173, // 291: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	93,  // 292: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	106, // 293: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	108, // 294: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	110, // 295: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	123, // 296: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	124, // 297: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	127, // 298: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	128, // 299: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	132, // 300: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	134, // 301: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	135, // 302: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	112, // 303: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	115, // 304: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	116, // 305: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	136, // 306: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	138, // 307: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	97,  // 308: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	148, // 309: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	142, // 310: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	144, // 311: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	156, // 312: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	160, // 313: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	162, // 314: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	3,   // 315: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	155, // 316: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	118, // 317: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	121, // 318: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	171, // 319: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	34,  // 320: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
-	10,  // 321: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	23,  // 322: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	37,  // 323: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	43,  // 324: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	60,  // 325: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	62,  // 326: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	68,  // 327: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	68,  // 328: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	71,  // 329: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	74,  // 330: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	77,  // 331: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	42,  // 332: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	79,  // 333: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	168, // 334: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	16,  // 335: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	20,  // 336: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	30,  // 337: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
-	32,  // 338: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
-	82,  // 339: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	86,  // 340: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	174, // 341: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	94,  // 342: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	107, // 343: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	109, // 344: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	111, // 345: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	125, // 346: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	125, // 347: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	129, // 348: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	129, // 349: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	133, // 350: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	133, // 351: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	133, // 352: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	113, // 353: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	114, // 354: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	117, // 355: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	137, // 356: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	139, // 357: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	98,  // 358: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	149, // 359: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	143, // 360: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	145, // 361: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	157, // 362: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	161, // 363: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	163, // 364: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	4,   // 365: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	140, // 366: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	119, // 367: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	122, // 368: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	172, // 369: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	35,  // 370: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
-	321, // [321:371] is the sub-list for method output_type
-	271, // [271:321] is the sub-list for method input_type
-	271, // [271:271] is the sub-list for extension type_name
-	271, // [271:271] is the sub-list for extension extendee
-	0,   // [0:271] is the sub-list for field type_name
+	37,  // 31: dmt.v1.QueryRequest.only_series:type_name -> dmt.v1.ResultSeries
+	188, // 32: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	188, // 33: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	188, // 34: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	188, // 35: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	49,  // 36: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
+	46,  // 37: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
+	39,  // 38: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
+	188, // 39: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	189, // 40: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	40,  // 41: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	189, // 42: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	189, // 43: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	188, // 44: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
+	166, // 45: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
+	41,  // 46: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
+	40,  // 47: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
+	38,  // 48: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
+	49,  // 49: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
+	45,  // 50: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
+	188, // 51: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	188, // 52: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	48,  // 53: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
+	190, // 54: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	190, // 55: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	190, // 56: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	47,  // 57: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
+	48,  // 58: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
+	188, // 59: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	188, // 60: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	188, // 61: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	190, // 62: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	190, // 63: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	59,  // 64: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
+	191, // 65: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	54,  // 66: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
+	53,  // 67: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
+	50,  // 68: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
+	51,  // 69: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
+	189, // 70: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
+	59,  // 71: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
+	59,  // 72: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
+	52,  // 73: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
+	59,  // 74: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
+	55,  // 75: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
+	56,  // 76: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
+	57,  // 77: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
+	190, // 78: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	190, // 79: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	190, // 80: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	190, // 81: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	190, // 82: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	58,  // 83: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
+	58,  // 84: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
+	190, // 85: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	190, // 86: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	190, // 87: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	190, // 88: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	36,  // 89: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
+	38,  // 90: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
+	67,  // 91: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
+	189, // 92: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	166, // 93: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
+	65,  // 94: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
+	64,  // 95: dmt.v1.MetricsResponse.label_names:type_name -> dmt.v1.LabelNames
+	66,  // 96: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
+	66,  // 97: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
+	188, // 98: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	188, // 99: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	70,  // 100: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
+	189, // 101: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
+	189, // 102: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	188, // 103: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	188, // 104: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	73,  // 105: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
+	40,  // 106: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	189, // 107: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	166, // 108: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
+	188, // 109: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
+	188, // 110: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	188, // 111: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	76,  // 112: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	40,  // 113: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
+	188, // 114: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	188, // 115: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	188, // 116: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	188, // 117: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	76,  // 118: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	40,  // 119: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
+	81,  // 120: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	189, // 121: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	188, // 122: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	188, // 123: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	188, // 124: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	188, // 125: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	188, // 126: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	188, // 127: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	188, // 128: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	188, // 129: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	59,  // 130: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	85,  // 131: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	85,  // 132: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	84,  // 133: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	51,  // 134: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	40,  // 135: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	189, // 136: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	189, // 137: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	189, // 138: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	188, // 139: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	189, // 140: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	166, // 141: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
+	59,  // 142: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	59,  // 143: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	85,  // 144: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	190, // 145: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	190, // 146: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	190, // 147: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	190, // 148: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	89,  // 149: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
+	88,  // 150: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
+	88,  // 151: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
+	92,  // 152: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	92,  // 153: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	189, // 154: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	189, // 155: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
+	189, // 156: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	90,  // 157: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
+	91,  // 158: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
+	189, // 159: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	166, // 160: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
+	188, // 161: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	188, // 162: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	188, // 163: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	188, // 164: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	40,  // 165: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	188, // 166: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	181, // 167: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	182, // 168: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	92,  // 169: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	92,  // 170: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	183, // 171: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	184, // 172: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	92,  // 173: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
+	92,  // 174: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
+	93,  // 175: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	93,  // 176: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	59,  // 177: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	188, // 178: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	105, // 179: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	106, // 180: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	103, // 181: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	104, // 182: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	102, // 183: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	188, // 184: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	101, // 185: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	96,  // 186: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	97,  // 187: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	95,  // 188: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	100, // 189: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	188, // 190: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	185, // 191: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	106, // 192: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	115, // 193: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	188, // 194: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	188, // 195: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	188, // 196: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	115, // 197: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	121, // 198: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	132, // 199: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	127, // 200: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	127, // 201: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	127, // 202: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	131, // 203: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	188, // 204: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	188, // 205: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	188, // 206: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	188, // 207: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	188, // 208: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	188, // 209: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	188, // 210: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	188, // 211: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	106, // 212: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	141, // 213: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	142, // 214: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	147, // 215: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	148, // 216: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	188, // 217: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	151, // 218: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	152, // 219: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	188, // 220: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	105, // 221: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	67,  // 222: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	188, // 223: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	188, // 224: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	190, // 225: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	190, // 226: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	155, // 227: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	50,  // 228: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	51,  // 229: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	190, // 230: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	190, // 231: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	160, // 232: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	159, // 233: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	160, // 234: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	159, // 235: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	186, // 236: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	160, // 237: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	102, // 238: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	160, // 239: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	166, // 240: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
+	167, // 241: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
+	170, // 242: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	171, // 243: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	189, // 244: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	188, // 245: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	188, // 246: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	170, // 247: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	188, // 248: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	178, // 249: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	188, // 250: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	188, // 251: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	189, // 252: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	189, // 253: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	189, // 254: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
+	176, // 255: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
+	189, // 256: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
+	188, // 257: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
+	177, // 258: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
+	177, // 259: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
+	187, // 260: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
+	188, // 261: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
+	188, // 262: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
+	188, // 263: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	179, // 264: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	179, // 265: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	89,  // 266: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	90,  // 267: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	188, // 268: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	188, // 269: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	59,  // 270: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	59,  // 271: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 272: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	22,  // 273: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	36,  // 274: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	36,  // 275: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	60,  // 276: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	62,  // 277: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	68,  // 278: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	68,  // 279: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	71,  // 280: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	74,  // 281: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	77,  // 282: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	42,  // 283: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	79,  // 284: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	168, // 285: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	13,  // 286: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	18,  // 287: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	24,  // 288: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
+	31,  // 289: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
+	82,  // 290: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	86,  // 291: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	174, // 292: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	94,  // 293: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	107, // 294: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	109, // 295: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	111, // 296: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	124, // 297: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	125, // 298: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	128, // 299: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	129, // 300: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	133, // 301: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	135, // 302: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	136, // 303: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	113, // 304: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	116, // 305: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	117, // 306: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	137, // 307: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	139, // 308: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	98,  // 309: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	149, // 310: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	143, // 311: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	145, // 312: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	157, // 313: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	161, // 314: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	163, // 315: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	3,   // 316: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	156, // 317: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	119, // 318: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	122, // 319: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	172, // 320: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	34,  // 321: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
+	10,  // 322: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	23,  // 323: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	38,  // 324: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	44,  // 325: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	61,  // 326: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	63,  // 327: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	69,  // 328: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	69,  // 329: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	72,  // 330: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	75,  // 331: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	78,  // 332: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	43,  // 333: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	80,  // 334: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	169, // 335: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	16,  // 336: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	20,  // 337: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	30,  // 338: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
+	32,  // 339: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
+	83,  // 340: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	87,  // 341: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	175, // 342: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	95,  // 343: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	108, // 344: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	110, // 345: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	112, // 346: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	126, // 347: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	126, // 348: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	130, // 349: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	130, // 350: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	134, // 351: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	134, // 352: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	134, // 353: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	114, // 354: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	115, // 355: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	118, // 356: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	138, // 357: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	140, // 358: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	99,  // 359: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	150, // 360: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	144, // 361: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	146, // 362: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	158, // 363: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	162, // 364: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	164, // 365: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	4,   // 366: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	141, // 367: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	120, // 368: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	123, // 369: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	173, // 370: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	35,  // 371: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
+	322, // [322:372] is the sub-list for method output_type
+	272, // [272:322] is the sub-list for method input_type
+	272, // [272:272] is the sub-list for extension type_name
+	272, // [272:272] is the sub-list for extension extendee
+	0,   // [0:272] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -17101,57 +17173,57 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[9].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[31].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[35].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[36].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[37].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[39].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[38].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[40].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[44].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[47].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[50].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[54].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[41].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[45].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[48].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[51].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[55].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[57].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[60].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[56].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[58].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[61].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[65].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[62].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[66].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[69].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[72].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[67].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[70].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[73].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[75].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[77].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[79].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[74].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[76].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[78].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[80].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[83].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[81].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[84].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[85].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[87].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[86].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[88].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[92].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[89].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[93].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[139].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[142].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[149].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[94].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[140].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[143].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[150].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[152].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[151].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[153].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[159].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[154].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[160].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[163].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[161].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[164].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[166].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[168].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[172].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[165].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[167].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[169].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[173].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[175].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[174].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[176].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[177].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   186,
+			NumMessages:   187,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
