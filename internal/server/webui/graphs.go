@@ -22,6 +22,7 @@ import (
 type metricGraphs struct {
 	series  plot.Series
 	heatmap *plot.Heatmap // nil if no heat map was requested, or the result has no histogram
+	steps   []window.Result
 	// expiredBefore is that of the result. It is also set with an error.
 	expiredBefore int64
 	// isWidened is set if the window, or a step that the user has chosen, has such a warning.
@@ -92,6 +93,7 @@ func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeatmap bool
 		return g, err
 	}
 	g.series.Unit = plot.CommonUnit(res.Metric.Name(), res.AllUnits())
+	g.steps = res.Results
 	g.series.Zone = q.Zone
 	g.utcDaysUntil = res.UTCUntil
 	if withHeatmap {

@@ -105,8 +105,8 @@ type quantileRow struct{ Name, Value, Lower, Upper string }
 // three pixels.
 const medianChartHeight, heatmapHeight = 250, 440
 
-// compareAllParam is the URL parameter that requests the node comparison even if there are more
-// than maxAutoCompareNodes nodes.
+// compareAllParam is the URL parameter that requests the node comparison even beyond
+// maxAutoCompareNodes or maxAutoCompareBuckets.
 const compareAllParam = "compare"
 
 // pageTitleOf returns the page title for a selector. For a single metric, it omits the prefix of
@@ -297,7 +297,7 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 		tableQuery.Last, tableQuery.Period = "", ""
 		tableQuery.From, tableQuery.To = formatURLTime(marked.From), formatURLTime(marked.To)
 	}
-	if err := ui.fillSummary(ctx, v, form, tableQuery, compare); err != nil {
+	if err := ui.fillSummary(ctx, v, form, tableQuery, g.steps, compare); err != nil {
 		return err
 	}
 
@@ -369,6 +369,7 @@ func (ui *UI) fillSummary(
 	v *metricView,
 	form url.Values,
 	tableQuery *dmtv1.QueryRequest,
+	graphSteps []window.Result,
 	compare bool,
 ) error {
 	tableQuery.Quantiles = []float64{0.5, 0.25, 0.75, 0.9, 0.99}
@@ -419,7 +420,7 @@ func (ui *UI) fillSummary(
 		widths = v.Groups.Widths
 	}
 	v.Wide = widths.Line()
-	if r.Nodes > maxAutoCompareNodes {
+	if r.Nodes > maxAutoCompareNodes || estimateNodeBuckets(r, graphSteps) > maxAutoCompareBuckets {
 		if !compare {
 			v.Compared = &nodesView{Link: "./metric?" + compareAllParam + "&" + form.Encode()}
 			return nil

@@ -25,6 +25,10 @@ const (
 	// Each node costs 0.1 ms per hour of data on every refresh.
 	maxAutoCompareNodes = 2000
 
+	// maxAutoCompareBuckets is the same limit for long windows, in the unit of estimateNodeBuckets. A larger
+	// one slows their pages, and a smaller one hides the table of smaller fleets behind a link.
+	maxAutoCompareBuckets = 20_000
+
 	// maxNodeRows limits the rows of the node comparison, and maxMissingRows limits the rows of the
 	// table of missing nodes.
 	maxNodeRows    = 20
@@ -129,6 +133,27 @@ func (n comparedNode) quantileOrZero() sketch.Estimate {
 		return sketch.Estimate{}
 	}
 	return *n.quantile
+}
+
+// estimateNodeBuckets estimates the rows that a comparison of a result's nodes reads: one for each node and day,
+// and hours instead for one of the days. The steps of the graph show how many nodes had values at each time.
+func estimateNodeBuckets(whole window.Result, steps []window.Result) (buckets uint64) {
+	rest := whole.Span
+	for _, step := range steps {
+		span := step.Span.Intersect(rest)
+		if span.Empty() {
+			continue
+		}
+
+		width := window.Day
+		if whole.Span.To-span.From <= int64(window.Day) {
+			width = window.Hour
+		}
+		span = span.Outward(width)
+		buckets += uint64(step.Nodes) * uint64(span.Seconds()/int64(width))
+		rest.From = span.To
+	}
+	return min(buckets, whole.Count)
 }
 
 // compareNodes builds the table that ranks the nodes of a query by s, the highest first.
