@@ -217,10 +217,13 @@ func readRice(tmp *scratchBuffers, b []byte, numValues uint64, firstIndex, index
 		bitReader: bitReader{input: b}, riceModel: m, bins: bins,
 		remainingValues: numValues, nextEncodedIndex: uint64(firstIndex), lastEncodedIndex: uint64(firstIndex) + uint64(indexSpan), maxGap: uint64(indexSpan),
 	}
+	table := loadRiceTable()
 	for to.remainingValues > 0 {
 		if to.meanCount < denseModeThreshold {
+			to.readShortSparse(table)
 			ok = to.readSparse()
 		} else {
+			to.readShortDense(table)
 			ok = to.readDense()
 		}
 		if !ok {
@@ -244,8 +247,8 @@ type riceReader struct {
 	nextEncodedIndex, lastEncodedIndex, maxGap uint64
 }
 
-// readSparse decodes gaps and counts until the bins become dense. It returns false for invalid
-// input.
+// readSparse decodes gaps and counts until the bins become dense, or riceTable applies again. It
+// returns false for invalid input.
 func (r *riceReader) readSparse() bool {
 	density, gaps, extras := r.meanCount, r.meanGap, r.meanCountMinusOne
 	acc, held := r.bitBuffer, r.bitCount
@@ -282,14 +285,17 @@ func (r *riceReader) readSparse() bool {
 		r.numBins++
 		r.remainingValues -= n
 		r.nextEncodedIndex++
+		if max(gaps, extras) < shortCodeMeans {
+			break
+		}
 	}
 	r.meanCount, r.meanGap, r.meanCountMinusOne = density, gaps, extras
 	r.bitBuffer, r.bitCount = acc, held
 	return true
 }
 
-// readDense decodes the count of every bin until the bins become sparse. It returns false for
-// invalid input.
+// readDense decodes the count of every bin until the bins become sparse, or riceTable applies again.
+// It returns false for invalid input.
 func (r *riceReader) readDense() bool {
 	density, spread := r.meanCount, r.meanDeviation
 	acc, held := r.bitBuffer, r.bitCount
@@ -321,6 +327,9 @@ func (r *riceReader) readDense() bool {
 		}
 		r.remainingValues -= n
 		r.nextEncodedIndex++
+		if spread < shortCodeMeans {
+			break
+		}
 	}
 	r.meanCount, r.meanDeviation = density, spread
 	r.bitBuffer, r.bitCount = acc, held
