@@ -89,6 +89,15 @@ func (db *DB) StreamFamily(family uint64, limit int) ([]metricstream.Ref, int) {
 	return db.marks.Family(family, limit)
 }
 
+// CurrentMarkHash returns the MarkHash of a stream's checkpoint, without reading the file.
+func (db *DB) CurrentMarkHash(key MarkKey) uint64 {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+
+	hash, _ := db.marks.Find(key, db.markExpiryClockMs())
+	return hash
+}
+
 // MarkCount returns how many streams have a checkpoint. Before ClusterFormat2, an expired
 // checkpoint may still be counted for up to an hour.
 func (db *DB) MarkCount() int {

@@ -47,6 +47,8 @@ type Result struct {
 
 	reason    *outcome.Reason // nil if the verdict implies the reason
 	nextState streamState
+	// checkpointAt is the time of the point that a cumulative point was compared with.
+	checkpointAt int64
 	// stepValues is the number of new values of a cumulative point, whether counted or held.
 	stepValues uint64
 	// confirmsRestart is true if Confirmed holds an ignored fall that was a restart.

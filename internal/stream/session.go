@@ -366,6 +366,7 @@ func (s *Session) subtractCheckpoint(sender uint64, p Point, r *Result) error {
 	}
 
 	n.evidence = c.encode()
+	r.checkpointAt = c.last.lastPointAt
 	r.setDecision(&d, p.At)
 	r.confirm(c.confirmed)
 	if d.verdict == Repeated && areDifferent(all.sum, c.last.lastHistogram.sum) {

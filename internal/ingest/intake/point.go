@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"math"
+	"sync/atomic"
 
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
@@ -23,7 +24,18 @@ type Point struct {
 	// Stream locates the checkpoint of the stream.
 	Stream stream.Identity
 
+	// LastIdle, if not nil, is shared by the native histograms of one series and replica. ContentHash then
+	// identifies the histogram as it was sent, without its timestamp.
+	LastIdle    *atomic.Pointer[IdlePoint]
+	ContentHash uint64
+
 	stream.Point
+}
+
+// IdlePoint is a stream.Idle with the hashes of its histogram and its checkpoint.
+type IdlePoint struct {
+	stream.Idle
+	ContentHash, CheckpointHash uint64
 }
 
 // Describe returns the point's description for an outcome.Tally.

@@ -334,7 +334,7 @@ func FuzzDecodeV2(f *testing.F) {
 // checkDecoded checks that all points of a request, including assembled classic histograms, are
 // well formed.
 func checkDecoded(t *testing.T, decode func([]byte, Options) (*Request, error), b []byte) {
-	r, err := decode(b, Options{})
+	r, err := decode(b, Options{Table: &SeriesTable{MaxBytes: 1 << 10}})
 	if err != nil {
 		return
 	}

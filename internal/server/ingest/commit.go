@@ -85,15 +85,19 @@ func (in *Ingester) proposeProducerBatches(ctx context.Context, batches []*valid
 // storage.Duplicate.
 func (in *Ingester) proposeStreamBatches(ctx context.Context, batches []*validate.Batch) ([]storage.Outcome, error) {
 	outcomes := make([]storage.Outcome, len(batches))
-	list, indexes := make([]storage.Marked, 0, len(batches)), make([]int, 0, len(batches))
+	indexes := make([]int, 0, len(batches))
 	for i, b := range batches {
 		if b.Rejected() || len(b.Checkpoints)+len(b.StreamFields.Reports) == 0 {
 			outcomes[i].Status = storage.Duplicate
 			continue
 		}
-		m := b.StreamFields
-		m.Marks, m.Deltas = b.Checkpoints, b.Data.Deltas
-		list, indexes = append(list, m), append(indexes, i)
+		indexes = append(indexes, i)
+	}
+
+	list := make([]storage.Marked, len(indexes))
+	for k, i := range indexes {
+		list[k] = batches[i].StreamFields
+		list[k].Marks, list[k].Deltas = batches[i].Checkpoints, batches[i].Data.Deltas
 	}
 	proposed, err := in.raftNode.IngestMarked(ctx, list)
 	if err != nil {

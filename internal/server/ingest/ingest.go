@@ -3,6 +3,7 @@
 package ingest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -12,6 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/ingest/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
@@ -63,6 +65,7 @@ type Ingester struct {
 	heldPoints       heldPoints
 	requestIDQuota   requestIDQuota
 	assembler        assembly.Assembler // rebuilds classic histograms from their series; used only on the leader
+	seriesTable      remotewrite.SeriesTable
 
 	mergeRules   intake.MergeRules
 	ignoreRules  intake.IgnoreRules
@@ -82,6 +85,7 @@ func New(cfg Config) *Ingester {
 		protocolsByName: make(map[string]Protocol),
 		producers:       producerPool{now: cfg.Node.Now},
 		assembler:       assembly.Assembler{MaxBytes: cfg.AssemblyBytes},
+		seriesTable:     remotewrite.SeriesTable{MaxBytes: cmp.Or(cfg.AssemblyBytes, assembly.DefaultMaxBytes) / seriesTableDivisor},
 		mergeRules:      cfg.MergeRules,
 		ignoreRules:     cfg.IgnoreRules,
 		evictionLock:    make(chan struct{}, 1),
@@ -97,6 +101,7 @@ func New(cfg Config) *Ingester {
 	in.backgroundTasks.Go(func() { in.runStreamExpiryLoop(ctx) })
 	in.backgroundTasks.Go(func() { in.runAssemblyLoop(ctx) })
 	in.backgroundTasks.Go(func() { in.runRecheckLoop(ctx) })
+	in.backgroundTasks.Go(func() { in.runTableExpiryLoop(ctx) })
 	if in.hasImportRules() {
 		in.backgroundTasks.Go(func() { in.runRetirementLoop(ctx) })
 	}

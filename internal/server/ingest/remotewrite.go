@@ -57,6 +57,9 @@ func (in *Ingester) RemoteWriteHandler(o remotewrite.Options) http.Handler {
 		return func(p Payload) ([]intake.Point, Report, error) {
 			o := o
 			o.Flat, o.Buffers = !in.raftNode.FormatEnabled(storage.ClusterFormat3), p.Buffers
+			if in.raftNode.FormatEnabled(storage.ClusterFormat7) { // earlier formats compare points by other rules
+				o.Table = &in.seriesTable
+			}
 			r, err := decode(p.Body, o)
 			switch {
 			case errors.Is(err, intake.ErrTooLarge):

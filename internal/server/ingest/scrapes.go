@@ -34,6 +34,12 @@ func (in *Ingester) recordArrivals(points []intake.Point) {
 	}
 }
 
+// knowsScrape reports whether the monitor knows that the source of p was scraped at a checkpoint's time.
+func (in *Ingester) knowsScrape(p *intake.Point, lastMs int64) bool {
+	roundedUp := lastMs * int64(time.Millisecond)
+	return roundedUp-in.monitor.ScrapedUntil(sourceOf(p), roundedUp) < int64(time.Millisecond)
+}
+
 // recoverScrapes adds the scrapes that only the replicated state shows, given the updates'
 // checkpoints. Without them, a series that appears just after a leader change would get a gap back
 // to its sender's first scrape.
@@ -42,8 +48,7 @@ func (in *Ingester) recoverScrapes(base window.Width, updates []*streamUpdate, c
 		// Normally this leader has received the checkpoint's point, and need not decode it.
 		p := &u.points[0]
 		header, _ := stream.Split(checkpoints[i].Value)
-		roundedUp := header.LastMs * int64(time.Millisecond)
-		if !isScraped(p) || roundedUp-in.monitor.ScrapedUntil(sourceOf(p), roundedUp) < int64(time.Millisecond) {
+		if !isScraped(p) || in.knowsScrape(p, header.LastMs) {
 			continue
 		}
 

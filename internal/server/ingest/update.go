@@ -77,8 +77,9 @@ func (u *streamUpdate) prepareBatch(in *Ingester, v *entryLimits, stored storage
 		return err
 	}
 	var reports []storage.SeriesReport
+	var r stream.Result
 	for i, p := range u.points {
-		r, err := st.Next(p.Point)
+		r, err = st.Next(p.Point)
 		if err != nil {
 			return err
 		}
@@ -88,14 +89,21 @@ func (u *streamUpdate) prepareBatch(in *Ingester, v *entryLimits, stored storage
 			continue
 		}
 		st.Accept(r)
-		if start := bucketStartOf(v.Validator, p); r.Invalid == nil && p.IsLivenessReport(r.Verdict) && start >= v.OldestStart {
-			reports = append(reports, storage.SeriesReport{Metric: string(p.Metric), Node: p.Node, At: start, Ended: p.End})
+		if r.Invalid == nil && p.IsLivenessReport(r.Verdict) {
+			reports = appendReport(reports, v.Validator, &p)
 		}
 	}
 	change, err := st.Change()
 	if err != nil {
 		return err
 	}
+
+	if p := &u.points[0]; p.LastIdle != nil && len(u.points) == 1 {
+		if idle, ok := st.Idle(&p.Point, &r, change); ok {
+			p.LastIdle.Store(&intake.IdlePoint{Idle: idle, ContentHash: p.ContentHash, CheckpointHash: stored.Before})
+		}
+	}
+
 	u.batch.StreamFields = storage.Marked{Sender: streamWriteToMark(change.Sender), Family: change.Family, FamilySize: uint32(change.FamilySize)}
 	if len(reports) > 0 {
 		u.batch.StreamFields.Reports = in.raftNode.Store().NeededReports(reports)
