@@ -1,9 +1,5 @@
 package raftfsm
 
-import (
-	"github.com/distributed-median-tracker/dmt/internal/base/storagehook"
-)
-
 // Every flush rewrites the checkpoint of each changed stream, so a flush should cover several scrapes. A full head
 // and a full log both force one. For a large fleet, a member therefore adds the same number of bytes to both
 // limits: the growth. It decides alone, from its own memory and disk.
@@ -50,5 +46,5 @@ func (t *truncator) adaptGrowth(liveStreams int, spareMemoryBytes int64) {
 	growth := max(0, min(needed, byMemory, byDisk, t.o.maxGrowth()))
 
 	t.growthBytes.Store(growth)
-	storagehook.SetHeadGrowth(t.db, growth)
+	t.db.SetHeadGrowth(growth)
 }

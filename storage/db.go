@@ -80,7 +80,7 @@ type DB struct {
 	file *boltfile.File // nil while the state file is too damaged to load
 	memoryState
 	unbuiltTotalSetCount int
-	headGrowthBytes      int64 // added to headLimitBytes; see storagehook.SetHeadGrowth
+	headGrowthBytes      int64 // added to headLimitBytes; see SetHeadGrowth
 	maintenanceRunning   bool  // maintenance or compaction is running, so the next flush must wait
 	waiters              []*waiter
 

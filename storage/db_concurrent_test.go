@@ -214,7 +214,7 @@ func TestQuery_Limits(t *testing.T) {
 func TestHeadGrowth_RaisesEveryThresholdOnce(t *testing.T) {
 	db := newDB(t)
 	db.headLimitBytes = 1000
-	db.setHeadGrowth(5000)
+	db.SetHeadGrowth(5000)
 	if _, limit := db.HeadBytes(); limit != 6000 {
 		t.Errorf("the limit is %d, want 6000", limit)
 	}

@@ -242,7 +242,9 @@ func (db *DB) HeadBytes() (current, limit int64) {
 // fullHeadBytes returns the head size that triggers a flush. DB.mu is held.
 func (db *DB) fullHeadBytes() int64 { return db.headLimitBytes + db.headGrowthBytes }
 
-func (db *DB) setHeadGrowth(bytes int64) {
+// SetHeadGrowth makes the head larger than Options.HeadLimit by the given size. The sizes at which writes are
+// rejected and at which Apply blocks rise by the same number of bytes.
+func (db *DB) SetHeadGrowth(bytes int64) {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	db.headGrowthBytes = bytes

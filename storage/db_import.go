@@ -5,29 +5,25 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
-	"github.com/distributed-median-tracker/dmt/internal/base/storagehook"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/pastdata"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-func init() {
-	storagehook.PastOf = func(db any) storagehook.Past { return pastReader{db.(*DB)} }
-	storagehook.SetHeadGrowth = func(db any, bytes int64) { db.(*DB).setHeadGrowth(bytes) }
-}
+// These methods answer the questions of "dmt import" from the applied state.
 
-// pastReader implements storagehook.Past. Its methods are those of DB that only this module may call.
-type pastReader struct{ db *DB }
-
-func (p pastReader) Seams(ctx context.Context, series []storagehook.Series) (seams []storagehook.Seam, err error) {
-	err = p.withSeams(ctx, series, func(v *view, read []storagehook.Seam) error {
+// SeamsOf returns the seam of each series. It waits for the deletes and quarantines of their names.
+func (db *DB) SeamsOf(ctx context.Context, series []pastdata.Series) (seams []pastdata.Seam, err error) {
+	err = db.withSeams(ctx, series, func(v *view, read []pastdata.Seam) error {
 		seams = read
 		return addDeletedSpans(seams, series, v.snapshotState.pastDeletes)
 	})
 	return seams, err
 }
 
-func (p pastReader) Runs(ctx context.Context, series []storagehook.Series) ([][]storagehook.Run, error) {
-	runs := make([][]storagehook.Run, len(series))
-	return runs, p.withSeams(ctx, series, func(v *view, seams []storagehook.Seam) (err error) {
+// RunsOf returns the runs of each series in time order. Between them, the series has no values.
+func (db *DB) RunsOf(ctx context.Context, series []pastdata.Series) ([][]pastdata.Run, error) {
+	runs := make([][]pastdata.Run, len(series))
+	return runs, db.withSeams(ctx, series, func(v *view, seams []pastdata.Seam) (err error) {
 		s := newScanner(ctx, v, defaultQueryLimits.withoutRowLimit())
 		for i := 0; i < len(series) && err == nil; i++ {
 			runs[i], err = s.readRuns(series[i], seams[i])
@@ -36,13 +32,13 @@ func (p pastReader) Runs(ctx context.Context, series []storagehook.Series) ([][]
 	})
 }
 
-func (p pastReader) withSeams(ctx context.Context, series []storagehook.Series, use func(*view, []storagehook.Seam) error) error {
+func (db *DB) withSeams(ctx context.Context, series []pastdata.Series, use func(*view, []pastdata.Seam) error) error {
 	if len(series) == 0 {
 		return nil
 	}
-	names := lists.Map(series, func(s storagehook.Series) string { return s.Metric.Name() })
+	names := lists.Map(series, func(s pastdata.Series) string { return s.Metric.Name() })
 
-	v, _, err := p.db.openListingView(ctx, slices.Compact(names), nil)
+	v, _, err := db.openListingView(ctx, slices.Compact(names), nil)
 	if err != nil {
 		return err
 	}
@@ -57,16 +53,19 @@ func (p pastReader) withSeams(ctx context.Context, series []storagehook.Series, 
 	})
 }
 
-func (p pastReader) EachSeries(ctx context.Context, name string, span window.Span, onNode func(string) bool, visit func(storagehook.Series, int64)) error {
-	return p.db.eachFamily(ctx, Filter{Names: []string{name}, Span: span, Node: onNode}, nil, func(l *familyLister) error {
+// EachPastSeries visits the series of a name that have values in a span, or are live in it between two
+// values. It also passes the time of the first value. onNode selects nodes, unless it is nil.
+func (db *DB) EachPastSeries(ctx context.Context, name string, span window.Span, onNode func(string) bool, visit func(pastdata.Series, int64)) error {
+	return db.eachFamily(ctx, Filter{Names: []string{name}, Span: span, Node: onNode}, nil, func(l *familyLister) error {
 		return l.eachSeriesIn(ctx, span, visit)
 	})
 }
 
-func (p pastReader) Archiving() (isPossible, isBehind bool) {
-	p.db.mu.RLock()
-	defer p.db.mu.RUnlock()
+// Archiving reports whether past label sets can leave memory, and whether too many are waiting for that.
+func (db *DB) Archiving() (isPossible, isBehind bool) {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
 
-	isPossible = !p.db.holdsLayout || p.db.catalogue.archiveVersion > 0
-	return isPossible, isPossible && p.db.isArchivingBehind(p.db.archivePolicy)
+	isPossible = !db.holdsLayout || db.catalogue.archiveVersion > 0
+	return isPossible, isPossible && db.isArchivingBehind(db.archivePolicy)
 }

@@ -6,16 +6,16 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
-	"github.com/distributed-median-tracker/dmt/internal/base/storagehook"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/pastdata"
 	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-func (v *view) readSeams(ctx context.Context, series []storagehook.Series) ([]storagehook.Seam, error) {
-	seams := make([]storagehook.Seam, len(series))
+func (v *view) readSeams(ctx context.Context, series []pastdata.Series) ([]pastdata.Seam, error) {
+	seams := make([]pastdata.Seam, len(series))
 	byIndex := make(map[int]Series)
 	indexByNodeByMetric := make(map[string]map[uint32]int)
 	for i, s := range series {
@@ -69,7 +69,7 @@ func (v *view) readSeams(ctx context.Context, series []storagehook.Series) ([]st
 }
 
 // extendSeam makes the stored time of a series reach its first and last value.
-func extendSeam(seam *storagehook.Seam, values window.Span) {
+func extendSeam(seam *pastdata.Seam, values window.Span) {
 	if len(seam.Stored) == 0 {
 		seam.Stored = spanset.Set{values}
 	}
@@ -82,8 +82,8 @@ func extendSeam(seam *storagehook.Seam, values window.Span) {
 	}
 }
 
-// readRuns implements storagehook.Past.Runs for one series.
-func (s *scanner) readRuns(series storagehook.Series, seam storagehook.Seam) (runs []storagehook.Run, err error) {
+// readRuns implements DB.RunsOf for one series.
+func (s *scanner) readRuns(series pastdata.Series, seam pastdata.Seam) (runs []pastdata.Run, err error) {
 	s.restrictToName(series.Metric.Name())
 	grid := s.newRowGrid(nodeRows, nil)
 	for i, span := range seam.Stored {
@@ -102,7 +102,7 @@ func (s *scanner) readRuns(series storagehook.Series, seam storagehook.Seam) (ru
 
 		// The first points after a silence may be incomplete or held, and leave their values to a later one.
 		first := grid.alignOutward(window.Span{From: span.From, To: min(span.To, span.From+maxLiveGapSeconds)})
-		run := storagehook.Run{Span: span, FirstRows: slices.Collect(spanset.Within(seam.Stored[i:], first))}
+		run := pastdata.Run{Span: span, FirstRows: slices.Collect(spanset.Within(seam.Stored[i:], first))}
 		if i > 0 || seam.HasValues {
 			if run.FirstValues, err = s.countValues(series, grid.cover(first)); err != nil {
 				return nil, err
@@ -114,7 +114,7 @@ func (s *scanner) readRuns(series storagehook.Series, seam storagehook.Seam) (ru
 }
 
 // countValues returns the number of a series' values in some buckets, including the quarantined ones.
-func (s *scanner) countValues(series storagehook.Series, cover []window.Run) (n uint64, _ error) {
+func (s *scanner) countValues(series pastdata.Series, cover []window.Run) (n uint64, _ error) {
 	nodes, err := s.lookUpNodes(series.Node)
 	if err != nil {
 		return 0, err
@@ -145,7 +145,7 @@ func (s *scanner) countValues(series storagehook.Series, cover []window.Run) (n 
 	return n, nil
 }
 
-func addDeletedSpans(seams []storagehook.Seam, series []storagehook.Series, history deleteHistory) error {
+func addDeletedSpans(seams []pastdata.Seam, series []pastdata.Series, history deleteHistory) error {
 	for _, d := range history {
 		selector, err := window.ParseSelector(d.Metric)
 		if err != nil {
@@ -165,8 +165,8 @@ func addDeletedSpans(seams []storagehook.Seam, series []storagehook.Series, hist
 	return nil
 }
 
-// eachSeriesIn implements storagehook.Past.EachSeries for one part of a name.
-func (l *familyLister) eachSeriesIn(ctx context.Context, span window.Span, visit func(storagehook.Series, int64)) error {
+// eachSeriesIn implements DB.EachPastSeries for one part of a name.
+func (l *familyLister) eachSeriesIn(ctx context.Context, span window.Span, visit func(pastdata.Series, int64)) error {
 	metrics, err := metricsAt(l.sets, l.selected)
 	if err != nil {
 		return err
@@ -184,7 +184,7 @@ func (l *familyLister) eachSeriesIn(ctx context.Context, span window.Span, visit
 		for node, values := range valuesByNode {
 			s := Series{m.nameWithLabels(), l.nodes.ID(node)}
 			if span.Contains(values.From) || span.Contains(values.To-1) {
-				visit(storagehook.Series(s), values.From)
+				visit(pastdata.Series(s), values.From)
 			} else if values.Overlaps(span) {
 				enclosing[len(firsts)] = s
 				firsts = append(firsts, values.From)
@@ -198,7 +198,7 @@ func (l *familyLister) eachSeriesIn(ctx context.Context, span window.Span, visit
 			spans = spans[len(spans)-arrival.ExactLiveSpans:]
 		}
 		if slices.ContainsFunc(spans, func(s rows.LiveSpan) bool { return s.First < span.To && span.From <= s.Last }) {
-			visit(storagehook.Series(enclosing[i]), firsts[i])
+			visit(pastdata.Series(enclosing[i]), firsts[i])
 		}
 	}
 	return err

@@ -12,9 +12,9 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
-	"github.com/distributed-median-tracker/dmt/internal/base/storagehook"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/pastdata"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -60,10 +60,10 @@ type Event struct {
 
 // Series holds the events of one metric on one node, in time order.
 type Series struct {
-	storagehook.Series
+	pastdata.Series
 
 	// The caller sets these before Slice.Replay.
-	Seam     storagehook.Seam
+	Seam     pastdata.Seam
 	KeptFrom int64 // retention cutoff
 	// If IsExamined is set, the series is filled wherever it is neither stored nor Taken. Otherwise it is filled
 	// only before its first data.
@@ -99,15 +99,15 @@ type Slice struct {
 // NewSlice groups points by series, and retains them. The span must consist of whole base buckets.
 func NewSlice(points []intake.Point, span window.Span, base window.Width) *Slice {
 	s := &Slice{span: span, base: base}
-	byKey := make(map[storagehook.Series]*Series)
+	byKey := make(map[pastdata.Series]*Series)
 	var series *Series
 	for i := range points {
-		key := storagehook.Series{Metric: points[i].Metric, Node: points[i].Node}
+		key := pastdata.Series{Metric: points[i].Metric, Node: points[i].Node}
 		if series == nil || series.Series != key {
 			series = byKey[key]
 		}
 		if series == nil {
-			series = &Series{Series: key, Seam: storagehook.Seam{At: window.MaxTime}}
+			series = &Series{Series: key, Seam: pastdata.Seam{At: window.MaxTime}}
 			byKey[key] = series
 			s.Series = append(s.Series, series)
 		}

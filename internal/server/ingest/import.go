@@ -16,10 +16,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
-	"github.com/distributed-median-tracker/dmt/internal/base/storagehook"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/pastdata"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/replay"
 	"github.com/distributed-median-tracker/dmt/internal/server/admission"
@@ -38,7 +38,7 @@ const importWorkTime = 40 * time.Second
 type Importer struct {
 	in      *Ingester
 	options remotewrite.Options
-	past    storagehook.Past
+	past    *storage.DB
 
 	// mu is held from reading the seams until the fate of the last proposal is known. No request waits for it.
 	mu    sync.Mutex
@@ -47,7 +47,7 @@ type Importer struct {
 
 // NewImporter returns an Importer that decodes like remote write. loadAt calls Load on another member.
 func (in *Ingester) NewImporter(o remotewrite.Options, loadAt func(ctx context.Context, address string) (*dmtv1.ImportLoadResponse, error)) *Importer {
-	im := &Importer{in: in, options: o.WithDefaults(), past: storagehook.PastOf(in.raftNode.Store())}
+	im := &Importer{in: in, options: o.WithDefaults(), past: in.raftNode.Store()}
 	im.pacer = importPacer{members: in.raftNode.Members, ownLoad: im.Load, loadAt: loadAt}
 	return im
 }
@@ -103,7 +103,7 @@ func (im *Importer) catchUp(ctx context.Context) (term uint64, _ error) {
 }
 
 // mayWrite reports whether the named token, if any, permits a series.
-func (im *Importer) mayWrite(token string, s storagehook.Series) bool {
+func (im *Importer) mayWrite(token string, s pastdata.Series) bool {
 	if token == "" {
 		return true
 	}
@@ -148,7 +148,7 @@ func (im *Importer) importAtLeader(ctx context.Context, req *dmtv1.ImportRequest
 	defer release()
 	outcomes := decoded.Report.Outcomes()
 	points := slices.DeleteFunc(decoded.Points, func(p intake.Point) bool {
-		isDenied := !im.mayWrite(req.GetToken(), storagehook.Series{Metric: p.Metric, Node: p.Node})
+		isDenied := !im.mayWrite(req.GetToken(), pastdata.Series{Metric: p.Metric, Node: p.Node})
 		if isDenied && !p.End && span.Contains(bucketStartOf(&validator, p)) {
 			decoded.Report.Reject(p, errOutOfScope)
 		}
@@ -220,7 +220,7 @@ func (im *Importer) decode(ctx context.Context, compressed []byte) (_ *remotewri
 }
 
 func (im *Importer) findSeams(ctx context.Context, series []*replay.Series, oldestStart int64, includesDeleted bool) error {
-	seams, err := im.past.Seams(ctx, lists.Map(series, func(s *replay.Series) storagehook.Series { return s.Series }))
+	seams, err := im.past.SeamsOf(ctx, lists.Map(series, func(s *replay.Series) pastdata.Series { return s.Series }))
 	if err != nil {
 		return err
 	}

@@ -14,9 +14,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
-	"github.com/distributed-median-tracker/dmt/internal/base/storagehook"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/pastdata"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/replay"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
@@ -117,7 +117,7 @@ func (im *Importer) checkName(name, token string) (window.Metric, *outcome.Reaso
 }
 
 // matchOtherSeries returns a test for the series that a request does not list, and that its token may write.
-func (im *Importer) matchOtherSeries(req *dmtv1.PlanImportRequest) (func(storagehook.Series) bool, error) {
+func (im *Importer) matchOtherSeries(req *dmtv1.PlanImportRequest) (func(pastdata.Series) bool, error) {
 	const hashBytes = 8
 	if len(req.GetSeriesHashes())%hashBytes != 0 {
 		return nil, api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, "series_hashes", ""), "each hash has %d bytes", hashBytes)
@@ -129,21 +129,21 @@ func (im *Importer) matchOtherSeries(req *dmtv1.PlanImportRequest) (func(storage
 	}
 	slices.Sort(hashes)
 
-	return func(s storagehook.Series) bool {
+	return func(s pastdata.Series) bool {
 		_, isListed := slices.BinarySearch(hashes, api.HashSeries(s.Metric, s.Node))
 		return !isListed && im.mayWrite(req.GetToken(), s)
 	}, nil
 }
 
 // findOtherSeries looks for stored series that are no partners, and yet may have the values of the source.
-func (im *Importer) findOtherSeries(ctx context.Context, req *dmtv1.PlanImportRequest, name string, isOther func(storagehook.Series) bool, res *dmtv1.PlanImportResponse) error {
+func (im *Importer) findOtherSeries(ctx context.Context, req *dmtv1.PlanImportRequest, name string, isOther func(pastdata.Series) bool, res *dmtv1.PlanImportResponse) error {
 	slices.Sort(req.LabelHashes)
 	sourceHas := func(label, value string) bool {
 		_, ok := slices.BinarySearch(req.LabelHashes, api.HashSeries(window.Metric(label), value))
 		return ok
 	}
 
-	return im.past.EachSeries(ctx, name, window.Span{From: req.GetFrom(), To: req.GetTo()}, nil, func(s storagehook.Series, first int64) {
+	return im.past.EachPastSeries(ctx, name, window.Span{From: req.GetFrom(), To: req.GetTo()}, nil, func(s pastdata.Series, first int64) {
 		if !isOther(s) {
 			return
 		}
@@ -175,8 +175,8 @@ func (im *Importer) findOtherSeries(ctx context.Context, req *dmtv1.PlanImportRe
 
 // listRuns returns the stored runs of the requested series and of their partners. A partner agrees with a
 // series in all labels that both have, and its node is that of the series or the value of one of its labels.
-func (im *Importer) listRuns(ctx context.Context, req *dmtv1.PlanImportRequest, name string, isOther func(storagehook.Series) bool) (list []*dmtv1.StoredRun, _ error) {
-	var stored []storagehook.Series
+func (im *Importer) listRuns(ctx context.Context, req *dmtv1.PlanImportRequest, name string, isOther func(pastdata.Series) bool) (list []*dmtv1.StoredRun, _ error) {
+	var stored []pastdata.Series
 	var users [][]int // of each stored series, as indexes into the request
 	labels := make([][]window.Label, len(req.GetSeries()))
 	indexesByNode := make(map[string][]int)
@@ -185,7 +185,7 @@ func (im *Importer) listRuns(ctx context.Context, req *dmtv1.PlanImportRequest, 
 		if err != nil || metric.Name() != name {
 			return nil, api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, "series", ""), "%.200q is no metric of the name", s.GetMetric())
 		}
-		if own := (storagehook.Series{Metric: metric, Node: s.GetNode()}); im.mayWrite(req.GetToken(), own) {
+		if own := (pastdata.Series{Metric: metric, Node: s.GetNode()}); im.mayWrite(req.GetToken(), own) {
 			stored, users = append(stored, own), append(users, []int{i})
 		}
 
@@ -197,7 +197,7 @@ func (im *Importer) listRuns(ctx context.Context, req *dmtv1.PlanImportRequest, 
 
 	firstPartner := len(stored)
 	onNode := func(node string) bool { return indexesByNode[node] != nil }
-	err := im.past.EachSeries(ctx, name, window.Span{From: req.GetFrom(), To: window.MaxTime}, onNode, func(s storagehook.Series, _ int64) {
+	err := im.past.EachPastSeries(ctx, name, window.Span{From: req.GetFrom(), To: window.MaxTime}, onNode, func(s pastdata.Series, _ int64) {
 		if !isOther(s) {
 			return
 		}
@@ -211,7 +211,7 @@ func (im *Importer) listRuns(ctx context.Context, req *dmtv1.PlanImportRequest, 
 		return nil, err
 	}
 
-	runs, err := im.past.Runs(ctx, stored)
+	runs, err := im.past.RunsOf(ctx, stored)
 	for k, s := range stored {
 		var partner uint64
 		if k >= firstPartner {
@@ -231,7 +231,7 @@ func labelsDiffer(a, b []window.Label) bool {
 }
 
 // appendRuns appends the runs of a stored series, extended by the time that its sender may still deliver.
-func appendRuns(list []*dmtv1.StoredRun, series uint32, partner uint64, runs []storagehook.Run, now time.Time) []*dmtv1.StoredRun {
+func appendRuns(list []*dmtv1.StoredRun, series uint32, partner uint64, runs []pastdata.Run, now time.Time) []*dmtv1.StoredRun {
 	var previousTo int64
 	for i, r := range runs {
 		run := &dmtv1.StoredRun{

@@ -1,0 +1,36 @@
+// Package pastdata describes the stored times of a series, which storage reports and "dmt import" must leave alone.
+package pastdata
+
+import (
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Series is one metric on one node.
+type Series struct {
+	Metric window.Metric
+	Node   string
+}
+
+// Seam describes where the stored data of a series begins.
+type Seam struct {
+	// At is the first base bucket with a value, also a quarantined one, or in a live span. It is
+	// window.MaxTime for an unknown series.
+	At int64
+	// HasValues is true if that bucket has values.
+	HasValues bool
+	// Stored holds the live spans, and the time of any values before and after them.
+	Stored spanset.Set
+	// Deleted is the series' share of the history of deletes.
+	Deleted spanset.Set
+}
+
+// Run is a time in which a series has data.
+type Run struct {
+	window.Span
+	// FirstValues is the number of values in the run's first rows, including quarantined ones.
+	// It is 0 if the series begins here with a baseline.
+	FirstValues uint64
+	// FirstRows is the stored time that these rows cover from the start of the run. A wide row may reach later runs.
+	FirstRows spanset.Set
+}
