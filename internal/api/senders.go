@@ -7,7 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 )
 
 // MaxClockSkew is the largest error of a client's clock that is not reported. Twice as much would put all

@@ -10,7 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
-	"github.com/distributed-median-tracker/dmt/internal/slo"
+	"github.com/distributed-median-tracker/dmt/internal/query/slo"
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 	"github.com/distributed-median-tracker/dmt/window"
 )

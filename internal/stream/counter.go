@@ -4,7 +4,7 @@ import (
 	"math"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 )
 
 // A cumulative point normally contains its predecessor, and a lower one shows a restart. The rules

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 )
 
 // The first point of a cumulative stream holds all values since the stream's start. Those values

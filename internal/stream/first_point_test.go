@@ -3,7 +3,7 @@ package stream
 import (
 	"testing"
 
-	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 )
 
 func TestFirstPoint_IsJudgedByTheRateOfItsSender(t *testing.T) {

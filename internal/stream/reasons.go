@@ -1,6 +1,6 @@
 package stream
 
-import "github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
+import "github.com/distributed-median-tracker/dmt/internal/base/outcome"
 
 const sharedLabelsRemedy = "Give each scraper its own prometheus_replica label, and each target or process its own labels. " +
 	"Instead of dropping a label in the sender, use --merge-labels of dmt serve"

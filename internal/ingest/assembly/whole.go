@@ -3,7 +3,7 @@ package assembly
 import (
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 

@@ -3,8 +3,8 @@ package otlp
 import (
 	metrics "go.opentelemetry.io/proto/otlp/metrics/v1"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
 )
 
 // ignoreMetric records the outcomes of a metric that matches Options.IgnoreRules.

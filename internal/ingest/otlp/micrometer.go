@@ -3,7 +3,7 @@ package otlp
 import (
 	"strings"
 
-	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 )
 
 // Micrometer accompanies each observation x with a long task timer x.active, which describes the

@@ -5,7 +5,7 @@ import (
 
 	metrics "go.opentelemetry.io/proto/otlp/metrics/v1"
 
-	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 )
 
 func TestDecode_IgnoresOnlyMicrometersLongTaskTimers(t *testing.T) {

@@ -5,8 +5,8 @@ import (
 	"net/url"
 	"strings"
 
-	"github.com/distributed-median-tracker/dmt/internal/hint"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
+	"github.com/distributed-median-tracker/dmt/internal/server/hint"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 )
 

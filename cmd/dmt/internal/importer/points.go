@@ -7,8 +7,8 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/importer/source"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/assembly"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
 	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
