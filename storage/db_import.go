@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/pastdata"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/pastdata"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/distributed-median-tracker/dmt/internal/ingest/pastdata"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/pastdata"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

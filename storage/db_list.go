@@ -8,8 +8,8 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
 	"github.com/distributed-median-tracker/dmt/internal/query/usage"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/layout"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/window"
 )

@@ -10,7 +10,7 @@ import (
 	"hash"
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/layout"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"

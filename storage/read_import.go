@@ -7,8 +7,8 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/pastdata"
 	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/pastdata"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"

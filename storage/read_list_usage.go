@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/query/usage"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )

@@ -7,7 +7,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/layout"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )

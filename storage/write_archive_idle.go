@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/layout"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"

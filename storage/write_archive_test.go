@@ -13,8 +13,8 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/layout"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )

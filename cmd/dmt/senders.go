@@ -12,8 +12,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/render/display/senderview"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 )
 
 // maxNameColumnBytes keeps one overlong name from widening every row.

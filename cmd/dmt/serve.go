@@ -18,9 +18,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/member"
 	"github.com/distributed-median-tracker/dmt/internal/base/certs"
 	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/otlp"
 	"github.com/distributed-median-tracker/dmt/internal/server"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/otlp"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 )

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite/writetest"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
 )
 
 func TestSenders_ListsPointsThatContradictThemselves(t *testing.T) {

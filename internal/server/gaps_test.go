@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite/writetest"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
 )
 
 // sendAroundGap sends 15 minutes of points with one value a second, in every form. The minutes 3 to

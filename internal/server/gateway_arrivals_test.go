@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite/writetest"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
 )
 
 // scrapeEveryMinute sends ten scrapes of a target with 10 values a second. The last is at the given time,

@@ -17,7 +17,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/attempt"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
-	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/server/admission"
 	"github.com/distributed-median-tracker/dmt/internal/server/download"
@@ -29,7 +28,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
-	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/promql/coverage"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/upstream"
 )
 
 // The HTTP timeouts do not affect Raft connections, because net/http clears the

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite/writetest"
 	"github.com/distributed-median-tracker/dmt/internal/server"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )

@@ -11,7 +11,7 @@ import (
 	metrics "go.opentelemetry.io/proto/otlp/metrics/v1"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite/writetest"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
 )
 
 func TestMicrometer_ScrapedLongTaskTimersAreNoLoss(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite/writetest"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"

@@ -14,8 +14,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite/writetest"
 	"github.com/distributed-median-tracker/dmt/internal/server"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
 )
 
 // counterValues returns the series of a counter by their label values.

@@ -15,7 +15,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite/writetest"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 

@@ -11,13 +11,13 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/server/admission"
 	"github.com/distributed-median-tracker/dmt/internal/server/httpjson"
 	"github.com/distributed-median-tracker/dmt/internal/server/ingest"
-	"github.com/distributed-median-tracker/dmt/internal/server/promapi"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/webui"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/promapi"
 )
 
 // routes returns the route table. Paths that are not in the table get status 404.

@@ -9,9 +9,9 @@ import (
 	"net/url"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
-	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/promql/coverage"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/upstream"
 )
 
 // upstreamDrainTimeout is how long Shutdown waits for calls to the upstream Prometheus. With a

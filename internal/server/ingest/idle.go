@@ -5,9 +5,9 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 

@@ -17,15 +17,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/assembly"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/pastdata"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/replay"
 	"github.com/distributed-median-tracker/dmt/internal/server/admission"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/assembly"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/pastdata"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/replay"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -34,7 +34,7 @@ import (
 // counts, but a longer time leaves a stuck leader later.
 const importWorkTime = 40 * time.Second
 
-// Importer serves "dmt import"; see internal/ingest/replay/DESIGN.md. It is safe for concurrent use.
+// Importer serves "dmt import"; see internal/telemetry/replay/DESIGN.md. It is safe for concurrent use.
 type Importer struct {
 	in      *Ingester
 	options remotewrite.Options

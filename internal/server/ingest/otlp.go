@@ -8,10 +8,10 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/otlp"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/otlp"
 )
 
 const otlpProtocolName = "otlp"

@@ -16,11 +16,11 @@ import (
 	resource "go.opentelemetry.io/proto/otlp/resource/v1"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/distributed-median-tracker/dmt/internal/ingest/otlp"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite/writetest"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/otlp"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
 )
 
 const (

@@ -16,10 +16,10 @@ import (
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 

@@ -17,11 +17,11 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/otlp"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/otlp"
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"

@@ -9,9 +9,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
-	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/promql"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
-	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/query/failure"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
@@ -19,6 +18,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/promql"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
-	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/query/explain"
 	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/internal/server/hint"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/promql"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )

@@ -16,7 +16,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/share"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )

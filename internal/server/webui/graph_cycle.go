@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
-	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/promql"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

@@ -51,10 +51,10 @@ func TestImports_StayInTheirPackages(t *testing.T) {
 	only("go.etcd.io/bbolt", "storage", "storage/internal/", "raftfsm/internal/logstore", "raftfsm/internal/raftlog", "client/spool")
 	only("github.com/hashicorp/raft", "raftfsm", "raftfsm/internal/")
 	only("github.com/spf13/", "cmd/")
-	only("github.com/prometheus/", "internal/server/metrics", "internal/ingest/remotewrite/writetest",
-		"internal/promql", "internal/promql/", "internal/server/promapi", "cmd/dmt/internal/importer", "cmd/dmt/internal/importer/")
+	only("github.com/prometheus/", "internal/server/metrics", "internal/telemetry/remotewrite/writetest",
+		"internal/telemetry/promql", "internal/telemetry/promql/", "internal/telemetry/promapi", "cmd/dmt/internal/importer", "cmd/dmt/internal/importer/")
 	only("github.com/guptarohit/asciigraph", "internal/render/plot")
-	only("go.opentelemetry.io/", "internal/ingest/otlp")
+	only("go.opentelemetry.io/", "internal/telemetry/otlp")
 	only(module+"internal/api", "internal/", "client", "cmd/")
 	only(module+"internal/testing/", "internal/testing/", "internal/server/nodetest", "client/clustertest", "cmd/dmt/internal/bench")
 
@@ -74,9 +74,9 @@ func TestImports_StayInTheirPackages(t *testing.T) {
 			t.Errorf("internal/render/plot imports %s; it must draw the results of package window, independently of their source", i)
 		}
 	}
-	for pkg := range deps(t, "-deps", "./internal/ingest/otlp") {
+	for pkg := range deps(t, "-deps", "./internal/telemetry/otlp") {
 		if strings.HasPrefix(pkg, "google.golang.org/grpc") {
-			t.Errorf("internal/ingest/otlp reaches %s; dmt speaks gRPC without it", pkg)
+			t.Errorf("internal/telemetry/otlp reaches %s; dmt speaks gRPC without it", pkg)
 		}
 	}
 	for pkg := range deps(t, "-deps", "./client") {

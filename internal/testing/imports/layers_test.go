@@ -114,7 +114,7 @@ func TestLayers_AllowOnlyImportsDownwards(t *testing.T) {
 	}{
 		{"storage", "internal/stream", true},
 		{"internal/stream", "storage", false},
-		{"internal/ingest/otlp", "internal/stream", true},
+		{"internal/telemetry/otlp", "internal/stream", true},
 		{"storage", "internal/api", false},
 		{"internal/api", "storage", false},
 		{"client/clustertest", "internal/server", true},

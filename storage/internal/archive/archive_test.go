@@ -7,7 +7,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/layout"
 	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/layout"
 )
 
 func TestHashes_KeepAllNumbersOfACollision(t *testing.T) {

@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"encoding/binary"
 
-	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
 	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/layout"
 )
 
 // Checkpoints and layout records contain lists of bucket edges, of which a fleet has few. The file

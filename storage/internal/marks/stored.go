@@ -12,7 +12,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/layout"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 

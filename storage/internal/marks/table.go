@@ -15,8 +15,8 @@ import (
 	"iter"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
 	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/layout"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 )
 

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

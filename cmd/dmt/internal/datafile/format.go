@@ -9,7 +9,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/flagerr"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 )
 
 // columnLayout describes the columns of the rows below one header.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"unicode"
 
-	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 )
 
 // splitWords splits a name at punctuation and where lower case turns to upper case.

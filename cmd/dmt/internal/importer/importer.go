@@ -1,5 +1,5 @@
 // Package importer is the command's side of "dmt import". It reads the histograms of a source name by name, in
-// slices from the newest to the oldest, and sends them to the cluster. internal/ingest/replay/DESIGN.md
+// slices from the newest to the oldest, and sends them to the cluster. internal/telemetry/replay/DESIGN.md
 // describes the protocol.
 package importer
 
@@ -21,10 +21,10 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/replay"
-	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/replay"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/upstream"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

@@ -11,7 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/importer/source"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

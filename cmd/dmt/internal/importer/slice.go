@@ -15,8 +15,8 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/assembly"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/assembly"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

@@ -12,9 +12,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/replay"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/replay"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

@@ -6,7 +6,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/importer/source"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/replay"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/replay"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

@@ -18,7 +18,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 

@@ -1,0 +1,440 @@
+// Package assembly rebuilds classic Prometheus histograms from their series. Prometheus sends each
+// bucket and the sum as a separate series, and spreads the series over concurrent requests. An
+// Assembler collects the samples of each scrape. When the scrape is complete, the Assembler
+// releases it: it returns the scrape to the caller as one point of a metric stream. See DESIGN.md.
+//
+// The package uses no clock, disk, network or goroutine. Package stream decides which values a
+// point adds, so nothing here can cause a value to be counted twice.
+package assembly
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+const (
+	// DefaultMaxBytes is the default memory limit of an Assembler. It holds about 60,000 idle
+	// histograms of 12 buckets. With less memory, more histograms are evicted, and each of their
+	// scrapes is delayed by quietPeriod.
+	DefaultMaxBytes = 128 << 20
+
+	// idleTimeout is how long a histogram stays in memory after its last sample. It must exceed the
+	// scrape interval, or every scrape is delayed by quietPeriod.
+	idleTimeout = 10 * time.Minute
+
+	// maxBatchPoints limits the points that are committed together. Once a Batch has this many
+	// points, further histograms wait for a later Batch. A larger limit needs more memory per
+	// commit, and a smaller limit costs more fsyncs.
+	maxBatchPoints = 8192
+
+	// maxGaugeNames limits how many metric names are remembered as gauge histograms.
+	maxGaugeNames = 1024
+)
+
+// Series identifies one classic histogram (one label set on one target), and the Prometheus replica
+// that scrapes it.
+type Series struct {
+	Metric  window.Metric
+	Node    string
+	Stream  stream.Identity // Stream.Sender must not be nil
+	Replica uint64
+
+	// Labels is an optional key for Assembler.Lookup. It must determine all the fields above.
+	Labels LabelsHash
+
+	histogram *histogram // set in a result of Assembler.Lookup
+}
+
+// Part identifies the kind of series within a classic histogram that a sample belongs to.
+type Part uint8
+
+const (
+	// Bucket is the number of values up to Sample.Edge.
+	Bucket Part = iota
+	// Sum is the _sum series. It may also belong to a summary or a counter.
+	Sum
+	// GaugeMark is a series that only gauge histograms have, such as _gcount. Its value is ignored.
+	GaugeMark
+	// Count is the _count series, which stands in for a missing +Inf bucket. It may also belong to
+	// a summary or a counter.
+	Count
+)
+
+// Sample is the value of one series of a histogram at one scrape.
+type Sample struct {
+	Series *Series
+	Part   Part
+	Stale  bool    // true for a stale marker, whose Value is ignored
+	Edge   float64 // the le label of a Bucket sample: finite or +Inf
+	Value  float64
+
+	// Start and At are Unix nanoseconds. At is positive. Start is 0 if unknown, and not after At.
+	Start, At int64
+}
+
+// Input holds the samples of classic histograms in one request.
+type Input struct {
+	Samples []Sample
+	// GaugeNames are the metric names that the sender has declared as gauge histograms.
+	GaugeNames []string
+}
+
+// Event is the outcome of a scrape, an eviction or a dropped sample. An Assembler counts events for
+// monitoring.
+type Event uint8
+
+// An Assembler counts the following events. Each event from Complete to Gauge is the outcome of
+// one scrape of one histogram.
+const (
+	Complete   Event = iota // the scrape became a point with all its buckets
+	Partial                 // the scrape became a point with some buckets missing
+	Skipped                 // the scrape was partial, and a later scrape includes its values
+	Incomplete              // the scrape was discarded because it lacks both the +Inf bucket and _count
+	Invalid                 // the scrape was discarded because its counts are fractional, negative or not ascending
+	Gauge                   // the scrape was discarded because it belongs to a gauge histogram
+	Evicted                 // an idle histogram was evicted to free memory
+	Overflow                // a sample was dropped at the limit on bucket edges
+	Events                  // the number of event kinds
+)
+
+// String returns the event in one word.
+func (e Event) String() string {
+	return [...]string{"complete", "partial", "skipped", "incomplete", "invalid", "gauge", "evicted", "overflow"}[e]
+}
+
+// Batch holds the scrapes that are ready to be committed. The caller commits the points, and then
+// calls Finish.
+type Batch struct {
+	// Points holds the assembled scrapes. The points of each histogram are in time order.
+	Points []intake.Point
+	// LastSampleAt holds the time of the newest sample of some streams, to detect relabelling. It
+	// covers each new histogram in the batch, and all others with the same target and metric name.
+	// The caller passes the map to stream.NewSession.
+	LastSampleAt map[stream.Key]int64
+	// Events holds how often each kind of Event has occurred since the previous Batch.
+	Events [Events]uint64
+	// Outcomes holds the outcomes of the scrapes that will not become points.
+	Outcomes outcome.Tally
+	// SizeBytes is the estimated memory of the Assembler.
+	SizeBytes int
+	// HasBacklog is true if some input samples were not accepted, because too many scrapes are
+	// pending or the Assembler is draining. The sender must retry them later.
+	HasBacklog bool
+
+	histograms []*histogram
+	numPoints  int
+	// hasSampleTimes records which sets of histograms are already in the map LastSampleAt, so that
+	// each set is added only once.
+	hasSampleTimes map[*sameNameHistograms]bool
+}
+
+// IsFull reports whether further scrapes may be ready that did not fit into b.
+func (b *Batch) IsFull() bool { return b.numPoints >= maxBatchPoints }
+
+// buildPoints converts the collected scrapes. Points are large, so their slice is allocated once.
+func (b *Batch) buildPoints() {
+	b.Points = slices.Grow(b.Points, b.numPoints)
+	for _, h := range b.histograms {
+		for _, sc := range h.readyScrapes {
+			b.Points = append(b.Points, h.toPoint(sc))
+		}
+	}
+}
+
+// Assembler holds classic histograms while their samples arrive. The zero value is ready
+// for use. It is safe for concurrent use.
+type Assembler struct {
+	// MaxBytes bounds the estimated memory of the histograms. Zero means DefaultMaxBytes.
+	MaxBytes int
+
+	index labelIndex
+
+	mu                     sync.Mutex // guards the fields below, and all state reachable from them
+	histogramsByID         map[seriesID]*histogram
+	sameNameHistogramsByID map[targetAndMetricName]*sameNameHistograms
+	idleHistograms         histogramList // histograms without pending or ready scrapes, least recently used first
+	busyHistograms         histogramList // histograms with pending or ready scrapes
+	sizeBytes              int
+	busyBytes              int // the share of busyHistograms in sizeBytes
+	newestScrapeAtByTarget map[targetID]int64
+	orphanSums             orphanSumCache
+	gaugeDeclaredAtByName  map[string]instant
+	numDrains              int  // calls to BeginDrain without EndDrain
+	isSealed               bool // see Seal
+	numAddCalls            uint64
+	epoch                  time.Time // origin of all instants
+}
+
+// instant is a positive time since Assembler.epoch. Unlike a time.Time, it is small and has no
+// pointer for the garbage collector to follow.
+type instant = time.Duration
+
+func (a *Assembler) toInstant(t time.Time) instant {
+	if a.epoch.IsZero() {
+		a.epoch = t.Add(-time.Hour) // concurrent callers may pass earlier times
+	}
+	return t.Sub(a.epoch)
+}
+
+type seriesID struct {
+	streamKey   stream.Key
+	replicaHash uint64
+}
+
+func (s *Series) id() seriesID { return seriesID{s.Stream.Key, s.Replica} }
+
+// UnknownStreams lists the streams of the histograms that appear in the input but are not yet in
+// memory. The caller must read the checkpoint of each listed stream, convert it with
+// stream.LayoutOf, and pass the results to Add.
+func (a *Assembler) UnknownStreams(in Input) []stream.Key {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	var keys []stream.Key
+	listed := make(map[stream.Key]bool)
+	var last *Series
+	for i := range in.Samples {
+		s := &in.Samples[i]
+		if s.Part != Bucket || s.Series == last {
+			continue
+		}
+		last = s.Series
+		if key := last.Stream.Key; a.findHistogram(last) == nil && !listed[key] {
+			keys, listed[key] = append(keys, key), true
+		}
+	}
+	return keys
+}
+
+// Add records the samples of a request. It returns the scrapes of those samples' histograms that
+// are now ready to be committed. The argument stored maps each stream listed by UnknownStreams to
+// the bucket edges in its checkpoint.
+func (a *Assembler) Add(in Input, stored map[stream.Key]stream.Layout, t time.Time) *Batch {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	now := a.toInstant(t)
+	a.declareGauges(in.GaugeNames, now)
+	b, numLagging := new(Batch), a.countLaggingSamples(in.Samples)
+	var touched []*histogram
+	a.numAddCalls++
+	// Add buckets first: _sum and _count are recognised as part of a histogram only once the histogram
+	// has a bucket.
+	for _, buckets := range []bool{true, false} {
+		for i := range in.Samples {
+			s := &in.Samples[i]
+			if (s.Part == Bucket) != buckets {
+				continue
+			}
+			if h := a.addSample(s, i < numLagging, stored, b, now); h != nil && h.lastAddCallNumber != a.numAddCalls {
+				touched, h.lastAddCallNumber = append(touched, h), a.numAddCalls
+			}
+		}
+	}
+	for _, h := range touched {
+		a.collectReadyScrapes(h, b, nil, now)
+	}
+	b.buildPoints()
+	return a.evictAndReportSize(b)
+}
+
+// addSample records a sample and returns its histogram. A bucket sample creates the histogram if
+// necessary. The result is nil if the sample is not admitted, or belongs to no known histogram.
+func (a *Assembler) addSample(s *Sample, isLagging bool, stored map[stream.Key]stream.Layout, b *Batch, now instant) *histogram {
+	h := a.findHistogram(s.Series)
+	if h == nil && s.Part != Bucket {
+		a.orphanSums.add(s)
+		return nil
+	}
+	if s.Part == GaugeMark {
+		h.isGauge = true
+		return h
+	}
+	startsScrape := h == nil || s.At > h.lastResolvedScrapeAt && h.scrapeAt(s.At) == nil
+	if !a.admitsSample(h, startsScrape, isLagging) {
+		b.HasBacklog = true
+		return nil
+	}
+	if h == nil {
+		h = a.createHistogram(s, stored)
+	}
+	a.moveToList(&a.busyHistograms, h)
+	h.lastUsedAt = now
+	if s.Series != &h.Series && s.Series.Labels != h.indexedLabels {
+		a.index.set(h, s.Series.Labels)
+	}
+	if !h.addSample(s, b, now) {
+		b.Events[Overflow]++
+	} else if startsScrape {
+		a.newestScrapeAtByTarget[h.targetID()] = max(a.newestScrapeAtByTarget[h.targetID()], s.At)
+		for _, cached := range a.orphanSums.take(s.Series, s.At) {
+			if cached.part != Bucket {
+				h.addSample(&Sample{Part: cached.part, Stale: cached.isStale, Value: cached.value, Start: s.Start, At: s.At}, b, now)
+			}
+		}
+	}
+	a.updateSize(h)
+	return h
+}
+
+func (a *Assembler) createHistogram(s *Sample, stored map[stream.Key]stream.Layout) *histogram {
+	if a.histogramsByID == nil {
+		a.histogramsByID, a.sameNameHistogramsByID = make(map[seriesID]*histogram), make(map[targetAndMetricName]*sameNameHistograms)
+		a.newestScrapeAtByTarget = make(map[targetID]int64)
+	}
+	h := &histogram{Series: *s.Series, firstSampleAt: s.At, isGauge: a.orphanSums.takeGaugeMark(s.Series)}
+	layout, ok := stored[h.Stream.Key]
+	if ok {
+		h.initExpectedEdges(layout)
+	}
+	h.histogram, a.histogramsByID[h.id()] = h, h
+	a.addToSameNameSet(h, ok && layout.Replica == h.Replica)
+	return h
+}
+
+func (a *Assembler) declareGauges(names []string, now instant) {
+	for _, name := range names {
+		if a.gaugeDeclaredAtByName == nil {
+			a.gaugeDeclaredAtByName = make(map[string]instant)
+		}
+		if _, known := a.gaugeDeclaredAtByName[name]; known || len(a.gaugeDeclaredAtByName) < maxGaugeNames {
+			a.gaugeDeclaredAtByName[name] = now
+		}
+	}
+}
+
+// Due returns the scrapes that have waited long enough, and the scrapes whose commit has failed. It
+// also removes idle histograms. Call it about once a second. If the batch is full and its commit
+// succeeds, call it again immediately.
+func (a *Assembler) Due(t time.Time) *Batch {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	now := a.toInstant(t)
+	b, stalls := new(Batch), a.findStalledTargets()
+	for h := a.busyHistograms.first; h != nil && !b.IsFull(); {
+		next := h.next // collectReadyScrapes may move h to the idle list
+		a.collectReadyScrapes(h, b, stalls, now)
+		h = next
+	}
+	for a.idleHistograms.first != nil && now-a.idleHistograms.first.lastUsedAt >= idleTimeout {
+		a.removeHistogram(a.idleHistograms.first)
+	}
+	for name, declared := range a.gaugeDeclaredAtByName {
+		if now-declared >= idleTimeout {
+			delete(a.gaugeDeclaredAtByName, name)
+		}
+	}
+	b.buildPoints()
+	return a.evictAndReportSize(b)
+}
+
+// collectReadyScrapes adds the scrapes of h that need no more samples to the batch b. A histogram
+// is in at most one batch at a time, so that its points are committed in order.
+func (a *Assembler) collectReadyScrapes(h *histogram, b *Batch, stalls stallTimeByTarget, now instant) {
+	isGauge := h.isGauge || len(a.gaugeDeclaredAtByName) > 0 && a.gaugeDeclaredAtByName[h.Metric.Name()] != 0
+	for len(h.pendingScrapes) > 0 {
+		event, ok := h.classifyOldestScrape(stalls, now, a.isSealed || len(h.pendingScrapes) > maxPendingScrapes)
+		if !ok {
+			break
+		}
+		if isGauge {
+			event = Gauge
+		}
+		h.resolveOldestScrape(event, b)
+	}
+	if !isGauge {
+		h.queueProvisionalBaseline()
+	}
+	if len(h.readyScrapes) > 0 && h.numScrapesBeingCommitted == 0 && !b.IsFull() && (a.isSealed || !h.mustWaitForOlderHistogram(now)) {
+		b.numPoints += len(h.readyScrapes)
+		if !h.hasCheckpoint {
+			b.addLastSampleTimes(h.sameNameHistograms)
+		}
+		h.numScrapesBeingCommitted, b.histograms = len(h.readyScrapes), append(b.histograms, h)
+	}
+	a.updateSizeAndIdleState(h)
+}
+
+// Finish completes the commit of a batch. If retry is true, the commit has failed, and a later
+// batch returns the points again.
+func (a *Assembler) Finish(b *Batch, retry bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, h := range b.histograms {
+		if h.list == nil {
+			continue // a call to Assembler.Reset has discarded this histogram during the commit
+		}
+		if !retry {
+			h.hasCheckpoint, h.sameNameHistograms.hasCheckpoint = h.hasCheckpoint || !h.readyScrapes[h.numScrapesBeingCommitted-1].isProvisionalBaseline, true
+			h.dropOldestScrapes(&h.readyScrapes, h.numScrapesBeingCommitted)
+		}
+		h.numScrapesBeingCommitted = 0
+		a.updateSizeAndIdleState(h)
+	}
+}
+
+// BeginDrain prepares for a planned loss of leadership. Until EndDrain, Add accepts only the samples
+// of lagging shards, which complete the pending scrapes. Drains may overlap.
+func (a *Assembler) BeginDrain() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.numDrains++
+}
+
+// AwaitsSamples reports whether a scrape lacks expected samples that are likely to arrive soon.
+func (a *Assembler) AwaitsSamples(t time.Time) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	now := a.toInstant(t)
+	for h := a.busyHistograms.first; h != nil && !a.isSealed; h = h.next {
+		if len(h.pendingScrapes) > 0 {
+			if sc := h.pendingScrapes[len(h.pendingScrapes)-1]; !h.isComplete(sc) && now-sc.firstArrivalAt < quietPeriod {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// Seal ends all waiting for the rest of a drain: Add accepts no samples, and Due releases every
+// scrape. It reports whether all scrapes have been committed, and may be called repeatedly.
+func (a *Assembler) Seal() (isEmpty bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.isSealed = true
+	return a.busyHistograms.first == nil
+}
+
+// EndDrain undoes BeginDrain and Seal.
+func (a *Assembler) EndDrain() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.numDrains--
+	a.isSealed = a.isSealed && a.numDrains > 0
+}
+
+// Reset discards all histograms, and returns the outcomes of their uncommitted scrapes. A member
+// calls it when it is not the leader.
+func (a *Assembler) Reset() *outcome.Tally {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	lost := new(outcome.Tally)
+	for h := a.busyHistograms.first; h != nil; h = h.next {
+		for _, sc := range slices.Concat(h.readyScrapes[h.numScrapesBeingCommitted:], h.pendingScrapes) {
+			if sc.needsOutcome() {
+				lost.Add(reasonLeaderChange, h.describe(sc.scrapedAt))
+			}
+		}
+	}
+	for _, h := range a.histogramsByID {
+		h.unlink()
+	}
+	a.index.reset()
+	a.histogramsByID, a.sameNameHistogramsByID, a.newestScrapeAtByTarget, a.gaugeDeclaredAtByName = nil, nil, nil, nil
+	a.orphanSums, a.sizeBytes, a.busyBytes = orphanSumCache{}, 0, 0
+	return lost
+}

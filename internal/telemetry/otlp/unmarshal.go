@@ -1,0 +1,130 @@
+package otlp
+
+import (
+	"bytes"
+	"errors"
+
+	metrics "go.opentelemetry.io/proto/otlp/metrics/v1"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
+)
+
+const (
+	// messageBytes is the memory charged for each protobuf message. It is about the size of the
+	// largest generated struct, a histogram point.
+	messageBytes = 200
+
+	// maxDepth limits the nesting of messages, and so the stack depth. The attributes of an
+	// exemplar are at depth 9.
+	maxDepth = 100
+
+	// maxPackedFields limits the packed fields of one point, which normally has two. Unmarshal
+	// copies the whole list for each field that extends it, which takes quadratic time.
+	maxPackedFields = 32
+)
+
+// unmarshal decodes a request, after adding its estimated size to memory. It uses MetricsData,
+// which has the same fields as ExportMetricsServiceRequest, because importing that type would link
+// gRPC.
+func unmarshal(body []byte, f Format, memory *intake.MemoryEstimate) (*metrics.MetricsData, error) {
+	data := new(metrics.MetricsData)
+	if f == JSON {
+		// A brace opens every message, and a comma separates the elements of every list.
+		messages, elements := int64(bytes.Count(body, []byte("{"))), int64(bytes.Count(body, []byte(",")))
+		if err := memory.Add(messages*messageBytes + elements*intake.BucketBytes); err != nil {
+			return nil, err
+		}
+		return data, protojson.UnmarshalOptions{DiscardUnknown: true, RecursionLimit: maxDepth}.Unmarshal(body, data)
+	}
+	var packedFields int
+	if err := estimateDecodedSize(memory, body, data.ProtoReflect().Descriptor(), 1, &packedFields); err != nil {
+		return nil, err
+	}
+	return data, proto.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(body, data)
+}
+
+// estimateDecodedSize estimates the memory that the protobuf message b will need once it is
+// decoded, and adds it to the given estimate. d describes the message. *packedFields counts the
+// packed repeated fields of the current data point, to enforce maxPackedFields.
+func estimateDecodedSize(memory *intake.MemoryEstimate, b []byte, d protoreflect.MessageDescriptor, depth int, packedFields *int) error {
+	if depth > maxDepth {
+		return errors.New("protobuf messages are nested too deeply")
+	}
+	fields, elements := d.Fields(), 0
+	for len(b) > 0 {
+		number, wireType, size := protowire.ConsumeField(b)
+		if size < 0 {
+			return protowire.ParseError(size)
+		}
+		var content []byte
+		if wireType == protowire.BytesType { // ConsumeField has validated tag and length
+			_, _, tag := protowire.ConsumeTag(b)
+			content, _ = protowire.ConsumeBytes(b[tag:])
+		}
+		b = b[size:]
+		switch f := fields.ByNumber(number); {
+		case f == nil:
+		case f.Message() != nil:
+			if f.IsList() && f.Name() == "data_points" {
+				*packedFields = 0
+			}
+			if err := estimateDecodedSize(memory, content, f.Message(), depth+1, packedFields); err != nil {
+				return err
+			}
+		case f.IsPacked() && wireType == protowire.BytesType:
+			if *packedFields++; *packedFields > maxPackedFields {
+				return errors.New("the bucket counts of a point are split into too many fields in the protobuf encoding")
+			}
+			if f.Kind() == protoreflect.Uint64Kind {
+				elements += intake.CountVarints(content)
+			} else {
+				elements += len(content) / 8 // fixed64 or double
+			}
+		case f.IsList():
+			elements++
+		}
+	}
+	return memory.Add(messageBytes + int64(elements)*intake.BucketBytes)
+}
+
+// BeginsAsExport reports whether body begins like an export request, up to the name of its first
+// metric. The rest may be invalid or missing.
+func BeginsAsExport(body []byte, f Format) bool {
+	if f == JSON {
+		return bytes.Contains(body, []byte(`"scopeMetrics"`)) || bytes.Contains(body, []byte(`"scope_metrics"`))
+	}
+
+	const resourceMetrics, scopeMetrics, metric, name = 1, 2, 2, 1
+	for _, number := range []protowire.Number{resourceMetrics, scopeMetrics, metric, name} {
+		body = firstBytesField(body, number)
+	}
+
+	return len(body) > 0
+}
+
+// firstBytesField returns the content of the first length-delimited field with a number, as far as
+// the message holds it. It returns nil if there is none.
+func firstBytesField(message []byte, want protowire.Number) []byte {
+	for {
+		number, wireType, tagSize := protowire.ConsumeTag(message)
+		if tagSize > 0 && number == want && wireType == protowire.BytesType {
+			length, lengthSize := protowire.ConsumeVarint(message[tagSize:])
+			if lengthSize < 0 {
+				return nil
+			}
+
+			content := message[tagSize+lengthSize:]
+			return content[:min(length, uint64(len(content)))]
+		}
+
+		_, _, size := protowire.ConsumeField(message)
+		if size < 0 {
+			return nil
+		}
+		message = message[size:]
+	}
+}

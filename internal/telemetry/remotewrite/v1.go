@@ -1,0 +1,97 @@
+package remotewrite
+
+import (
+	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
+)
+
+// DecodeV1 decodes a remote write 1.0 request. An error rejects the whole request, and a retry
+// would fail again.
+//
+//	message WriteRequest { repeated TimeSeries timeseries = 1; repeated MetricMetadata metadata = 3; }
+func DecodeV1(request []byte, o Options) (*Request, error) {
+	return decodeRequest(o, func(d *decoder) error {
+		return eachField(request, func(f protoField) error {
+			switch {
+			case f.hasTag(1, protowire.BytesType):
+				return d.readSeriesV1(f.bytes)
+			case f.hasTag(3, protowire.BytesType):
+				return d.readMetadataV1(f.bytes)
+			}
+			return nil
+		})
+	})
+}
+
+// readSeriesV1 reads a series:
+//
+//	message TimeSeries {
+//	  repeated Label labels = 1;
+//	  repeated Sample samples = 2;
+//	  repeated Exemplar exemplars = 3;
+//	  repeated Histogram histograms = 4;
+//	}
+func (d *decoder) readSeriesV1(b []byte) error {
+	d.beginSeries()
+	labels := &d.currentSeries.labels
+	if err := eachField(labels.scan(b), func(f protoField) error {
+		switch {
+		case f.hasTag(1, protowire.BytesType) && len(labels.all()) < maxLabels:
+			l, err := readLabel(f.bytes)
+			labels.decoded = append(labels.decoded, l)
+			return err
+		case f.hasTag(2, protowire.BytesType):
+			return d.addSample(f.bytes)
+		case f.hasTag(3, protowire.BytesType):
+			d.addExemplar()
+		case f.hasTag(4, protowire.BytesType):
+			return d.addHistogram(f.bytes)
+		}
+		return nil
+	}); err != nil {
+		return err
+	}
+	return d.endSeries()
+}
+
+// readLabel reads a label:
+//
+//	message Label { string name = 1; string value = 2; }
+func readLabel(b []byte) (l label, err error) {
+	err = eachField(b, func(f protoField) error {
+		switch {
+		case f.hasTag(1, protowire.BytesType):
+			l.name = unsafeString(f.bytes)
+		case f.hasTag(2, protowire.BytesType):
+			l.value = unsafeString(f.bytes)
+		}
+		return nil
+	})
+	return l, err
+}
+
+// readMetadataV1 records the name of a gauge histogram, which cannot be recognised from its bucket
+// series:
+//
+//	message MetricMetadata { MetricType type = 1; string metric_family_name = 2; }
+func (d *decoder) readMetadataV1(b []byte) error {
+	var kind metricType
+	var name []byte
+	err := eachField(b, func(f protoField) error {
+		switch {
+		case f.hasTag(1, protowire.VarintType):
+			kind = metricType(f.numericValue)
+		case f.hasTag(2, protowire.BytesType):
+			name = f.bytes
+		}
+		return nil
+	})
+	d.request.Report.countIgnored(Metadata, 1)
+	if kind == gaugeHistogramType && d.acceptsClassic() {
+		if m, err := intake.Metric(string(name), nil); err == nil {
+			d.request.Classic.GaugeNames = append(d.request.Classic.GaugeNames, m.Name())
+		}
+	}
+	return err
+}
