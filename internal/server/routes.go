@@ -13,11 +13,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/server/admission"
 	"github.com/distributed-median-tracker/dmt/internal/server/httpjson"
-	"github.com/distributed-median-tracker/dmt/internal/server/ingest"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/webui"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/promapi"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/receiver"
 )
 
 // routes returns the route table. Paths that are not in the table get status 404.
@@ -119,12 +119,12 @@ const otlpProcedure = "/opentelemetry.proto.collector.metrics.v1.MetricsService/
 func (s *Server) ingestProtocolRoutes(o Options, options connect.HandlerOption) []route.Route {
 	o.OTLP.Collisions = intake.NewCollisions(intake.MemberCollisionLimit, s.log.With("protocol", "otlp"))
 	o.RemoteWrite.Collisions = intake.NewCollisions(intake.MemberCollisionLimit, s.log.With("protocol", "remote_write"))
-	otlp := ingest.OTLP(o.OTLP, s.metrics)
+	otlp := receiver.OTLP(o.OTLP, s.metrics)
 
 	return protocolRoutes(
-		rejectReportedBodies(s.ingester.GRPCHandler(otlp, otlpProcedure, options)),
-		rejectReportedBodies(s.ingester.HTTPHandler(otlp)),
-		rejectReportedBodies(s.ingester.RemoteWriteHandler(o.RemoteWrite)))
+		rejectReportedBodies(s.receiver.GRPCHandler(otlp, otlpProcedure, options)),
+		rejectReportedBodies(s.receiver.HTTPHandler(otlp)),
+		rejectReportedBodies(s.receiver.RemoteWriteHandler(o.RemoteWrite)))
 }
 
 func protocolRoutes(otlpGRPC, otlpHTTP, remoteWrite http.Handler) []route.Route {
@@ -132,11 +132,11 @@ func protocolRoutes(otlpGRPC, otlpHTTP, remoteWrite http.Handler) []route.Route 
 	remoteWrite = httpjson.RequirePost("remote write samples; in Prometheus, set this address as the url of a remote_write", remoteWrite)
 
 	routes := []route.Route{
-		{Pattern: otlpProcedure, Protocol: "otlp", SizeAdvice: ingest.OTLPSizeAdvice, Handler: otlpGRPC},
-		{Pattern: "/v1/metrics", Protocol: "otlp", SizeAdvice: ingest.OTLPSizeAdvice, Handler: otlpHTTP, WriteError: ingest.WriteOTLPError},
+		{Pattern: otlpProcedure, Protocol: "otlp", SizeAdvice: receiver.OTLPSizeAdvice, Handler: otlpGRPC},
+		{Pattern: "/v1/metrics", Protocol: "otlp", SizeAdvice: receiver.OTLPSizeAdvice, Handler: otlpHTTP, WriteError: receiver.WriteOTLPError},
 		{
-			Pattern: "/api/v1/write", Protocol: "remote_write", SizeAdvice: ingest.RemoteWriteSizeAdvice,
-			Handler: remoteWrite, WriteError: ingest.WriteRemoteWriteError,
+			Pattern: "/api/v1/write", Protocol: "remote_write", SizeAdvice: receiver.RemoteWriteSizeAdvice,
+			Handler: remoteWrite, WriteError: receiver.WriteRemoteWriteError,
 		},
 	}
 	for i := range routes {

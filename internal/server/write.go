@@ -18,7 +18,7 @@ func (s *Server) AddValues(ctx context.Context, req *dmtv1.AddValuesRequest) (*d
 
 // HandInStreams resubmits metric streams that were salvaged from a stopped member.
 func (s *Server) HandInStreams(ctx context.Context, req *dmtv1.HandInStreamsRequest) (*dmtv1.HandInStreamsResponse, error) {
-	return s.ingester.IngestSalvagedStreams(ctx, req)
+	return s.receiver.IngestSalvagedStreams(ctx, req)
 }
 
 // PlanImport tells how the leader would import a histogram.
@@ -43,5 +43,5 @@ func (p peerService) Ingest(ctx context.Context, req *dmtv1.PeerIngestRequest) (
 
 // Export stores points that a follower has received.
 func (p peerService) Export(ctx context.Context, req *dmtv1.PeerExportRequest) (*dmtv1.PeerExportResponse, error) {
-	return p.ingester.IngestForwardedPoints(ctx, req)
+	return p.receiver.IngestForwardedPoints(ctx, req)
 }

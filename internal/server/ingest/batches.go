@@ -35,7 +35,7 @@ func (in *Ingester) IngestBatches(ctx context.Context, req *dmtv1.IngestRequest)
 	if err := in.checkEntriesSupported(req); err != nil {
 		return nil, err
 	}
-	if err := in.checkNotSplit(); err != nil {
+	if err := in.CheckNotSplit(); err != nil {
 		return nil, err
 	}
 	skew := confirmClockSkew(req.GetClock(), in.raftNode.Now())
@@ -49,7 +49,7 @@ func (in *Ingester) IngestBatches(ctx context.Context, req *dmtv1.IngestRequest)
 	}
 	batches, results := req.GetBatches(), res.GetResults()
 	for i := range min(len(batches), len(results)) {
-		recordRejectedEntries(ctx, batches[i].GetEntries(), results[i].GetRefused())
+		RecordRejectedEntries(ctx, batches[i].GetEntries(), results[i].GetRefused())
 	}
 	if skew != 0 {
 		rejection.RecordWrongClock(ctx, skew, listMistimedSketches(batches, results))
@@ -84,7 +84,7 @@ func (in *Ingester) commitRequests(ctx context.Context, reqs []*dmtv1.IngestRequ
 	if err := in.raftNode.Admits(); err != nil {
 		return failedResults(len(reqs), err, false)
 	}
-	validator, err := in.newValidator()
+	validator, err := in.NewValidator()
 	if err != nil {
 		return failedResults(len(reqs), err, false)
 	}
@@ -129,7 +129,7 @@ func (in *Ingester) buildIngestResponse(validator *validate.Validator, req *dmtv
 			// rejected then, but not which ones, so the response lists no entries.
 			r.Status, r.Refused = dmtv1.BatchResult_DUPLICATE, nil
 		default:
-			return nil, errorForOutcome(o, validate.BatchField(i))
+			return nil, ErrorForOutcome(o, validate.BatchField(i))
 		}
 		results[i] = r
 	}

@@ -13,6 +13,7 @@ import (
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
+	"github.com/distributed-median-tracker/dmt/internal/server/resend"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
@@ -248,4 +249,14 @@ func TestCoalescer_LargeRequestsDoNotBlockSmallOnes(t *testing.T) {
 		}
 		all.Wait()
 	})
+}
+
+func TestReceivedBodyOf_GroupHasOnlyASize(t *testing.T) {
+	w := &queuedRequests{received: resend.Body{SizeBytes: 3, Gzip: []byte("abc")}}
+	if got := receivedBodyOf([]*queuedRequests{w}); got.Gzip == nil {
+		t.Errorf("receivedBodyOf(one request) = %+v, want its body", got)
+	}
+	if got := receivedBodyOf([]*queuedRequests{w, w}); got.Gzip != nil || got.SizeBytes != 6 {
+		t.Errorf("receivedBodyOf(two requests) = %+v, want only the size 6", got)
+	}
 }

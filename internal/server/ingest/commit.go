@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"connectrpc.com/connect"
 
@@ -15,18 +14,29 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// commit writes batches to the Raft log, and returns one outcome per batch. All values enter the
-// log through commit, on the leader. It enforces the cardinality limits, records rejected entries
-// in their batch, and updates the ingest metrics.
-//
-// One call must not mix the batches of producers with the batches of metric streams. For error
-// messages, field(i) returns the name of batch i.
+// commit writes the batches of producers to the Raft log, on the leader, and returns one outcome per batch. It enforces
+// the cardinality limits, and records rejected entries in their batch. For error messages, field(i) names batch i.
 func (in *Ingester) commit(ctx context.Context, batches []*validate.Batch, field func(i int) string) ([]storage.Outcome, error) {
 	if len(batches) == 0 {
 		return nil, nil
 	}
-	if err := in.raftNode.Admits(); err != nil {
+	if err := in.BeginCommit(ctx, batches); err != nil {
 		return nil, err
+	}
+	release, err := in.cardinalityLimiter.Reserve(in.raftNode.Store(), batches, field)
+	if err != nil {
+		return nil, err
+	}
+
+	outcomes, err := in.proposeProducerBatches(ctx, batches)
+	release(in.EndCommit(batches, outcomes, err))
+	return outcomes, err
+}
+
+// BeginCommit must precede every proposal of values. It fails unless the cluster accepts them.
+func (in *Ingester) BeginCommit(ctx context.Context, batches []*validate.Batch) error {
+	if err := in.raftNode.Admits(); err != nil {
+		return err
 	}
 	var coarse []storage.Coarse
 	for _, b := range batches {
@@ -34,29 +44,7 @@ func (in *Ingester) commit(ctx context.Context, batches []*validate.Batch, field
 	}
 	// Before committing coarse values, record in the log which time spans they cover. Otherwise
 	// queries would treat their timestamps as accurate to one base bucket.
-	if err := in.raftNode.Coarsen(ctx, coarse); err != nil {
-		return nil, makeFormatErrorRetryable(err)
-	}
-	in.nameStreams(batches)
-	release, err := in.reserveCapacity(ctx, batches, field)
-	if err != nil {
-		return nil, err
-	}
-	releaseReports, dropped := in.cardinalityLimiter.ReserveReports(in.raftNode.Store(), batches)
-	defer releaseReports()
-	in.metrics.ObserveDroppedReports(dropped)
-	propose := in.proposeProducerBatches
-	if batches[0].Stream {
-		propose = in.proposeStreamBatches
-	}
-	outcomes, err := propose(ctx, batches)
-	applied := slices.ContainsFunc(outcomes, func(o storage.Outcome) bool { return o.Status == storage.Applied })
-	release(applied || errors.Is(err, raftfsm.ErrIndeterminate))
-	if err != nil {
-		return nil, err
-	}
-	in.observeCommit(batches, outcomes)
-	return outcomes, nil
+	return MakeFormatErrorRetryable(in.raftNode.Coarsen(ctx, coarse))
 }
 
 // proposeProducerBatches proposes batches that are deduplicated by producer and sequence number.
@@ -80,59 +68,13 @@ func (in *Ingester) proposeProducerBatches(ctx context.Context, batches []*valid
 	return outcomes, err
 }
 
-// proposeStreamBatches proposes the batches of metric streams to Raft. It skips a batch that was
-// rejected or has nothing to store. A batch that changes no checkpoint gets the outcome
-// storage.Duplicate.
-func (in *Ingester) proposeStreamBatches(ctx context.Context, batches []*validate.Batch) ([]storage.Outcome, error) {
-	outcomes := make([]storage.Outcome, len(batches))
-	indexes := make([]int, 0, len(batches))
-	for i, b := range batches {
-		if b.Rejected() || len(b.Checkpoints)+len(b.StreamFields.Reports) == 0 {
-			outcomes[i].Status = storage.Duplicate
-			continue
-		}
-		indexes = append(indexes, i)
-	}
-
-	list := make([]storage.Marked, len(indexes))
-	for k, i := range indexes {
-		list[k] = batches[i].StreamFields
-		list[k].Marks, list[k].Deltas = batches[i].Checkpoints, batches[i].Data.Deltas
-	}
-	proposed, err := in.raftNode.IngestMarked(ctx, list)
+// EndCommit takes the result of a proposal, and updates the ingest metrics. It reports whether any batch may have
+// been applied.
+func (in *Ingester) EndCommit(batches []*validate.Batch, outcomes []storage.Outcome, err error) bool {
 	if err != nil {
-		return nil, makeFormatErrorRetryable(err)
-	}
-	in.nameStreams(batches)
-	for k, i := range indexes {
-		outcomes[i] = proposed[k]
-		if len(list[k].Marks) == 0 {
-			// The batch had only liveness reports. Mark it as a duplicate, like every batch that
-			// changes no checkpoint.
-			outcomes[i].Status = storage.Duplicate
-		}
-	}
-	return outcomes, nil
-}
-
-// nameStreams makes those streams of the batches that have a checkpoint count for their names. A new
-// leader learns the names of old streams before it checks the limits, and of new ones after their commit.
-func (in *Ingester) nameStreams(batches []*validate.Batch) {
-	if !batches[0].Stream {
-		return
+		return errors.Is(err, raftfsm.ErrIndeterminate)
 	}
 
-	in.raftNode.Store().Shares().NameStreams(func(yield func(storage.MarkKey, string) bool) {
-		for _, b := range batches {
-			if b.MetricName != "" && !yield(b.StreamKey, b.MetricName) {
-				return
-			}
-		}
-	})
-}
-
-// observeCommit updates the ingest metrics after a commit.
-func (in *Ingester) observeCommit(batches []*validate.Batch, outcomes []storage.Outcome) {
 	var c metrics.Commit
 	for i, b := range batches {
 		switch status := outcomes[i].Status; {
@@ -155,6 +97,7 @@ func (in *Ingester) observeCommit(batches []*validate.Batch, outcomes []storage.
 		}
 	}
 	in.metrics.ObserveCommit(c)
+	return c.Applied > 0
 }
 
 // detectLostWrites tells the Raft node up to which sequence number each producer has received
@@ -173,9 +116,9 @@ func (in *Ingester) detectLostWrites(batches []*validate.Batch, outcomes []stora
 	}
 }
 
-// errorForOutcome returns the error for a batch that the state machine has permanently
+// ErrorForOutcome returns the error for a batch that the state machine has permanently
 // rejected, or nil.
-func errorForOutcome(o storage.Outcome, field string) error {
+func ErrorForOutcome(o storage.Outcome, field string) error {
 	fail := func(code connect.Code, reason, message string) error {
 		return api.FieldError(code, api.Detail(reason, field, ""), "%s", message)
 	}

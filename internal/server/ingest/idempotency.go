@@ -50,7 +50,7 @@ func (in *Ingester) addWithIdempotencyKey(ctx context.Context, req *dmtv1.AddVal
 	if err != nil {
 		return nil, err
 	}
-	validator, err := in.newValidator()
+	validator, err := in.NewValidator()
 	if err != nil {
 		return nil, err
 	}
@@ -204,7 +204,7 @@ func addValuesOutcomeError(o storage.Outcome, field string) error {
 		return fail(connect.CodeFailedPrecondition, api.ReasonWindow,
 			"the call is more than 63 numbers after this caller's first missing call; repeat that call, or use a new caller name and start at 1")
 	}
-	return errorForOutcome(o, field)
+	return ErrorForOutcome(o, field)
 }
 
 // appendLengthPrefixed appends length-prefixed strings, so that different lists never have the same

@@ -5,12 +5,9 @@ import (
 	"math"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
-	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
-	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -19,29 +16,8 @@ import (
 // member that the client called counts and logs them. A rejection is thus counted once, even if the
 // write was forwarded several times.
 
-func rejectionsToProto(summaries intake.RejectionSummaries) []*dmtv1.PeerRefusal {
-	const maxTextBytes = 1 << 10
-	list := make([]*dmtv1.PeerRefusal, len(summaries))
-	for i, r := range summaries {
-		list[i] = &dmtv1.PeerRefusal{
-			Reason: r.Reason, Count: r.Count, Metric: intake.Shorten(r.Metric, maxTextBytes), Message: intake.Shorten(r.Message, maxTextBytes),
-		}
-	}
-	return list
-}
-
-// recordRejectedPoints records the rejected points of an OTLP or remote write request.
-func recordRejectedPoints(ctx context.Context, rejections []*dmtv1.PeerRefusal) {
-	for _, r := range rejections {
-		rejection.RecordPoints(ctx, intake.RejectionSummary{Reason: r.GetReason(), Count: r.GetCount(), Metric: r.GetMetric(), Message: r.GetMessage()})
-		if r.GetReason() == api.ReasonLimited {
-			auth.AuditDenial(ctx, api.ReasonLimited)
-		}
-	}
-}
-
-// recordRejectedEntries records the rejected entries of one batch of sketches.
-func recordRejectedEntries(ctx context.Context, entries []*dmtv1.Entry, rejections []*dmtv1.Refusal) {
+// RecordRejectedEntries records the rejected entries of one batch of sketches.
+func RecordRejectedEntries(ctx context.Context, entries []*dmtv1.Entry, rejections []*dmtv1.Refusal) {
 	for _, r := range rejections {
 		var point outcome.Point
 		if r.GetEntry() < uint32(len(entries)) {

@@ -43,8 +43,8 @@ func TestAddValues_RetryAfterAnUpgradeIsADuplicate(t *testing.T) {
 // An old member ignores the field, and would count a repeated call twice once it leads.
 func TestAddValues_CallerNeedsEveryMemberToKnowIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		old := new(oldPeer)
-		old.up.Store(true)
+		old := new(nodetest.OldPeer)
+		old.Up.Store(true)
 		in := newUpgradingIngester(t, old)
 		in.forwarder = forward.New(in.raftNode, nil, nodetest.Errors, func() {})
 		defer in.forwarder.Close()
@@ -90,8 +90,8 @@ func TestOutcomeErrors_AcknowledgeOnlyStoredValues(t *testing.T) {
 		storage.TotalOverflow:       api.ReasonTotalOverflow,
 	} {
 		o := storage.Outcome{Status: status}
-		if err := errorForOutcome(o, "field"); reasonOf(err) != want || (err == nil) != (want == "") {
-			t.Errorf("errorForOutcome(%v) = %v, want the reason %q", status, err, want)
+		if err := ErrorForOutcome(o, "field"); reasonOf(err) != want || (err == nil) != (want == "") {
+			t.Errorf("ErrorForOutcome(%v) = %v, want the reason %q", status, err, want)
 		}
 	}
 }

@@ -49,7 +49,7 @@ func (in *Ingester) AddValues(ctx context.Context, req *dmtv1.AddValuesRequest) 
 	if err := in.CheckMetric(v.metric); err != nil {
 		return nil, err
 	}
-	if err := in.checkNotSplit(); err != nil {
+	if err := in.CheckNotSplit(); err != nil {
 		return nil, err
 	}
 
@@ -175,7 +175,7 @@ func (v *validatedValues) toBatch(validator validate.Validator) (storage.Batch, 
 // The result atProducerLimit is true if nothing was stored because the cluster has too many
 // producers. The caller can then store the values under a request ID instead.
 func (in *Ingester) addWithoutIdempotencyKey(ctx context.Context, v *validatedValues) (atProducerLimit bool, err error) {
-	validator, err := in.newValidator()
+	validator, err := in.NewValidator()
 	if err != nil {
 		return false, err
 	}

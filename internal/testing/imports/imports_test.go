@@ -49,7 +49,8 @@ func TestImports_StayInTheirPackages(t *testing.T) {
 		}
 	}
 	only("go.etcd.io/bbolt", "storage", "storage/internal/", "raftfsm/internal/logstore", "raftfsm/internal/raftlog", "client/spool")
-	only("github.com/hashicorp/raft", "raftfsm", "raftfsm/internal/")
+	only("github.com/hashicorp/raft", "raftfsm", "raftfsm/internal/", "internal/server/nodetest")
+	only(module + "internal/server/nodetest") // it is only for tests
 	only("github.com/spf13/", "cmd/")
 	only("github.com/prometheus/", "internal/server/metrics", "internal/telemetry/remotewrite/writetest",
 		"internal/telemetry/promql", "internal/telemetry/promql/", "internal/telemetry/promapi", "cmd/dmt/internal/importer", "cmd/dmt/internal/importer/")
@@ -82,6 +83,53 @@ func TestImports_StayInTheirPackages(t *testing.T) {
 	for pkg := range deps(t, "-deps", "./client") {
 		if matches(pkg, []string{"storage", "raftfsm", "internal/server", "internal/query/translate", "go.etcd.io/bbolt", "golang.org/x/", "github.com/hashicorp/", "github.com/prometheus/"}) {
 			t.Errorf("client reaches %s", pkg)
+		}
+	}
+}
+
+// The core must stay readable without its integrations. Think twice before you extend this list.
+func TestImports_TelemetryHasOnlyTheseUsers(t *testing.T) {
+	allowed := map[string]string{
+		// They connect the integrations.
+		"cmd/dmt":                          "intake otlp remotewrite replay upstream",
+		"cmd/dmt/internal/importer":        "assembly intake remotewrite replay stream upstream",
+		"cmd/dmt/internal/importer/source": "upstream",
+		"cmd/dmt/internal/member":          "upstream",
+		"internal/server":                  "intake otlp promapi promql/coverage receiver remotewrite upstream",
+
+		// They map names by the same rules.
+		"cmd/dmt/internal/agent":        "intake",
+		"cmd/dmt/internal/agent/statsd": "intake",
+		"cmd/dmt/internal/datafile":     "intake",
+
+		// They are sources of PromQL, or need the senders' intervals.
+		"internal/server/gateway": "layout promql promql/coverage",
+		"internal/server/parts":   "promql",
+		"internal/server/query":   "promql promql/spelling",
+		"internal/server/webui":   "promql",
+
+		// They limit or report all writes.
+		"internal/server/metrics":   "assembly remotewrite stream upstream",
+		"internal/server/rejection": "intake",
+		"internal/server/senders":   "intake stream",
+		"internal/server/validate":  "intake stream",
+
+		// They store checkpoints and bucket edges.
+		"raftfsm":                  "stream",
+		"raftfsm/internal/salvage": "stream",
+		"storage":                  "intake layout pastdata stream",
+		"storage/internal/archive": "layout",
+		"storage/internal/marks":   "layout stream",
+	}
+
+	telemetry := []string{"internal/telemetry/", "internal/stream", "internal/stream/"}
+	for pkg, imports := range deps(t, "./...") {
+		for _, imported := range imports {
+			imported = strings.TrimPrefix(imported, module)
+			name := strings.TrimPrefix(strings.TrimPrefix(imported, "internal/"), "telemetry/")
+			if matches(imported, telemetry) && !matches(pkg, telemetry) && !slices.Contains(strings.Fields(allowed[pkg]), name) {
+				t.Errorf("%s imports %s, want only [%s] of the integrations", pkg, imported, allowed[pkg])
+			}
 		}
 	}
 }

@@ -1,0 +1,27 @@
+package receiver
+
+import (
+	"testing"
+	"testing/synctest"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
+	"github.com/distributed-median-tracker/dmt/internal/server/validate"
+)
+
+func TestWithReceivedBody_NeedsFormat8AndASaving(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		current, upgrading := newTestReceiver(t, validate.Limits{}), newUpgradingReceiver(t, new(nodetest.OldPeer))
+		f := func(rc *Receiver, received, wantEncoding, wantBody string) {
+			t.Helper()
+			req := &dmtv1.PeerExportRequest{Body: []byte("content"), Token: "ads"}
+			got := rc.withReceivedBody(t.Context(), req, Payload{Body: req.Body, snappy: []byte(received)})
+			if got.GetEncoding() != wantEncoding || string(got.GetBody()) != wantBody || got.GetToken() != "ads" {
+				t.Errorf("withReceivedBody(%q) = %v, want %q in the encoding %q, with the token", received, got, wantBody, wantEncoding)
+			}
+		}
+		f(current, "small", "snappy", "small")
+		f(current, "even larger", "", "content")
+		f(upgrading, "small", "", "content")
+	})
+}

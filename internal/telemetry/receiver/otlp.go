@@ -1,0 +1,106 @@
+package receiver
+
+import (
+	"errors"
+	"io"
+	"net/http"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/otlp"
+)
+
+const otlpProtocolName = "otlp"
+
+// OTLPSizeAdvice is the remedy for an export that is too large.
+const OTLPSizeAdvice = "send smaller batches: in a Collector, set or lower send_batch_max_size of the batch processor"
+
+// OTLP returns the Protocol for OpenTelemetry metric exports.
+func OTLP(o otlp.Options, m *metrics.Metrics) Protocol {
+	return Protocol{
+		Name: otlpProtocolName, Method: "Export",
+		Read: readOTLP, Respond: writeOTLPResponse, WriteError: WriteOTLPError,
+		IsGenuine: func(p Payload) bool { return otlp.BeginsAsExport(p.Body, otlpFormatOf(p)) },
+		Decode: func(p Payload) ([]intake.Point, Report, error) {
+			format := otlpFormatOf(p)
+			o := o
+			o.Buffers = p.Buffers
+			points, response, err := otlp.Decode(p.Body, format, o)
+			switch {
+			case errors.Is(err, intake.ErrTooLarge):
+				return nil, nil, api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "body", ""),
+					"%v; %s", err, OTLPSizeAdvice)
+			case err != nil:
+				return nil, nil, errInvalidBody("%v", err)
+			}
+			report := &otlpReport{Response: response, format: format, pointCount: response.RejectedCount(), metrics: m}
+			for i := range points {
+				if !points[i].End {
+					report.pointCount++
+				}
+			}
+			return points, report, nil
+		},
+	}
+}
+
+func otlpFormatOf(p Payload) otlp.Format {
+	if p.JSON {
+		return otlp.JSON
+	}
+	return otlp.Protobuf
+}
+
+// readOTLP reads the body of an OTLP/HTTP request. Admission control has already limited and
+// decompressed it.
+func readOTLP(r *http.Request) (Payload, error) {
+	format, known := otlp.FormatOf(r.Header.Get("Content-Type"))
+	if !known {
+		return Payload{}, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonContentType, "content_type", "application/x-protobuf, application/json"),
+			"Content-Type: %.80q is neither application/x-protobuf nor application/json", r.Header.Get("Content-Type"))
+	}
+	if encoding := r.Header.Get("Content-Encoding"); encoding != "" && encoding != "identity" {
+		return Payload{}, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonContentType, "content_encoding", "gzip"),
+			"Content-Encoding: %.80q is not gzip", encoding)
+	}
+	body, err := io.ReadAll(r.Body)
+	return Payload{Body: body, JSON: format == otlp.JSON}, err
+}
+
+type otlpReport struct {
+	*otlp.Response
+	format     otlp.Format
+	pointCount uint64 // number of points in the request, both accepted and rejected
+	metrics    *metrics.Metrics
+}
+
+func (r *otlpReport) Finish() []byte {
+	r.metrics.ObserveOTLP(r.pointCount-r.RejectedCount(), r.RejectedCount(), r.Ignored)
+	return r.Encode(r.format)
+}
+
+func writeOTLPResponse(w http.ResponseWriter, r *http.Request, body []byte) error {
+	setOTLPContentType(w, r)
+	_, _ = w.Write(body) // fails only if the client has disconnected
+	return nil
+}
+
+// WriteOTLPError writes err as an OTLP Status message. Exporters retry only after 429, 502, 503 and
+// 504.
+func WriteOTLPError(w http.ResponseWriter, r *http.Request, err *connect.Error) {
+	format := setOTLPContentType(w, r)
+	route.WriteErrorHeader(w, err)
+	_, _ = w.Write(otlp.EncodeStatus(format, uint32(err.Code()), err.Message())) // fails only if the client has disconnected
+}
+
+// setOTLPContentType gives the response the same encoding as the request, and returns that
+// encoding.
+func setOTLPContentType(w http.ResponseWriter, r *http.Request) otlp.Format {
+	format, _ := otlp.FormatOf(r.Header.Get("Content-Type")) // an unknown content type gets the default format
+	w.Header().Set("Content-Type", format.ContentType())
+	return format
+}

@@ -1,0 +1,105 @@
+// Package receiver is the write path of Prometheus and OpenTelemetry: the handlers of remote write and OTLP, and the
+// leader's side of "dmt import". It turns points into batches of streams, which share the validation, the limits and
+// the Raft log of package ingest.
+package receiver
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"sync/atomic"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/server/auth"
+	"github.com/distributed-median-tracker/dmt/internal/server/forward"
+	"github.com/distributed-median-tracker/dmt/internal/server/ingest"
+	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
+	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
+	"github.com/distributed-median-tracker/dmt/internal/server/validate"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/assembly"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
+)
+
+// Config holds the dependencies of a Receiver.
+type Config struct {
+	ingest.Config
+
+	// AssemblyBytes limits the memory for classic histograms. Zero means assembly.DefaultMaxBytes.
+	AssemblyBytes int
+
+	// MergeRules and IgnoreRules are those of the protocols. Series that they replace may be ended.
+	MergeRules  intake.MergeRules
+	IgnoreRules intake.IgnoreRules
+
+	// CallerByName returns the holder of the named token, or nil.
+	CallerByName func(name string) *auth.Caller
+
+	// RecordOutcomes receives the outcomes of histogram points on the leader. It may be nil.
+	RecordOutcomes func(*outcome.Tally)
+}
+
+// Receiver accepts points on any member. It is safe for concurrent use.
+type Receiver struct {
+	core               *ingest.Ingester
+	raftNode           *raftfsm.Node
+	forwarder          *forward.Forwarder
+	cardinalityLimiter *validate.Limiter
+	metrics            *metrics.Metrics
+	errMapper          rpcerr.Mapper
+	callerByName       func(name string) *auth.Caller
+	recordOutcomes     func(*outcome.Tally)
+	protocolsByName    map[string]Protocol // read-only once requests are served
+
+	layouts     layoutCache
+	monitor     stream.Monitor
+	heldPoints  heldPoints
+	assembler   assembly.Assembler // rebuilds classic histograms from their series; used only on the leader
+	seriesTable remotewrite.SeriesTable
+
+	mergeRules   intake.MergeRules
+	ignoreRules  intake.IgnoreRules
+	retiredUnder atomic.Pointer[forward.Leader] // the leadership in which retireSeries has last returned
+
+	// evictionLock is held while streams are selected and evicted. It is a channel so that waiting
+	// for it can be cancelled.
+	evictionLock    chan struct{}
+	stopBackground  context.CancelFunc
+	backgroundTasks sync.WaitGroup
+}
+
+// New returns a Receiver, which the caller must close. core must have been created with cfg.Config.
+func New(core *ingest.Ingester, cfg Config) *Receiver {
+	rc := &Receiver{
+		core:     core,
+		raftNode: cfg.Node, forwarder: cfg.Forwarder, cardinalityLimiter: cfg.Limiter, metrics: cfg.Metrics, errMapper: cfg.Errors, callerByName: cfg.CallerByName,
+		protocolsByName: make(map[string]Protocol),
+		assembler:       assembly.Assembler{MaxBytes: cfg.AssemblyBytes},
+		seriesTable:     remotewrite.SeriesTable{MaxBytes: cmp.Or(cfg.AssemblyBytes, assembly.DefaultMaxBytes) / seriesTableDivisor},
+		mergeRules:      cfg.MergeRules,
+		ignoreRules:     cfg.IgnoreRules,
+		evictionLock:    make(chan struct{}, 1),
+	}
+	if rc.recordOutcomes = cfg.RecordOutcomes; rc.recordOutcomes == nil {
+		rc.recordOutcomes = func(*outcome.Tally) {}
+	}
+	cfg.Node.BeforeStepDown(rc.Drain)
+	var ctx context.Context
+	ctx, rc.stopBackground = context.WithCancel(context.Background())
+	rc.backgroundTasks.Go(func() { rc.runStreamExpiryLoop(ctx) })
+	rc.backgroundTasks.Go(func() { rc.runAssemblyLoop(ctx) })
+	rc.backgroundTasks.Go(func() { rc.runRecheckLoop(ctx) })
+	rc.backgroundTasks.Go(func() { rc.runTableExpiryLoop(ctx) })
+	if rc.hasImportRules() {
+		rc.backgroundTasks.Go(func() { rc.runRetirementLoop(ctx) })
+	}
+	return rc
+}
+
+// Close cancels background work, and waits for it.
+func (rc *Receiver) Close() {
+	rc.stopBackground()
+	rc.backgroundTasks.Wait()
+}
