@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
 )
 
 // stoppedClockPollInterval is the shortest time between two checks of a waitClock that stands still.
@@ -63,10 +65,8 @@ func (c *waitClock) withLimit(ctx context.Context, limit time.Duration) (context
 	var watcher sync.WaitGroup
 	watcher.Go(func() {
 		for left := limit; left > 0; left = c.timeLeft(from, limit) {
-			select {
-			case <-ctx.Done():
+			if !throttle.Sleep(ctx, left) {
 				return
-			case <-time.After(left):
 			}
 		}
 		cancel(context.DeadlineExceeded)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
 )
 
 const (
@@ -250,10 +251,8 @@ func (d *discovery) runProbes(ctx context.Context, learned []*member) {
 		}
 		round.Wait()
 
-		select {
-		case <-ctx.Done():
+		if !throttle.Sleep(ctx, probeInterval) {
 			return
-		case <-time.After(probeInterval):
 		}
 	}
 }

@@ -116,12 +116,8 @@ func (t *MedianTracker) AddValueAt(nodeID string, at time.Time, value int64) {
 		return
 	}
 
-	s := &t.shards[maphash.String(t.shardHashSeed, nodeID)%trackerShards]
-	s.mu.Lock()
-	r, e := s.getOrCreateNodeRecorder(&t.sourceState, nodeID)
+	s, r, e := t.lockRecorder(nodeID)
 	if e != nil {
-		s.mu.Unlock()
-		t.rejectValue(e, nodeID)
 		return
 	}
 
@@ -157,12 +153,8 @@ func (t *MedianTracker) AddFloat(nodeID string, value float64) error {
 	if t.client != nil {
 		t.sender.prepareBucket()
 	}
-	s := &t.shards[maphash.String(t.shardHashSeed, nodeID)%trackerShards]
-	s.mu.Lock()
-	r, e := s.getOrCreateNodeRecorder(&t.sourceState, nodeID)
+	s, r, e := t.lockRecorder(nodeID)
 	if e != nil {
-		s.mu.Unlock()
-		t.rejectValue(e, nodeID)
 		return e.wrapIfAddedAfterClose()
 	}
 	defer s.mu.Unlock()
@@ -170,6 +162,18 @@ func (t *MedianTracker) AddFloat(nodeID string, value float64) error {
 		return s.allNodesRecorder.Add(value)
 	}
 	return r.currentBucketValues.Add(value)
+}
+
+// lockRecorder returns the recorder of a node, and its locked shard. On an error, it records the loss of a value instead.
+func (t *MedianTracker) lockRecorder(nodeID string) (*trackerShard, *nodeRecorder, *RefusedError) {
+	s := &t.shards[maphash.String(t.shardHashSeed, nodeID)%trackerShards]
+	s.mu.Lock()
+	r, e := s.getOrCreateNodeRecorder(&t.sourceState, nodeID)
+	if e != nil {
+		s.mu.Unlock()
+		t.rejectValue(e, nodeID)
+	}
+	return s, r, e
 }
 
 // EstimateMedian returns the median of all values that any process has added, over the cluster's

@@ -135,7 +135,7 @@ func (s *residentSets) appendClipped(postings []posting, key string, positions [
 	if len(positions) == 0 {
 		return postings
 	}
-	return appendDoubling(postings, posting{key, positions})
+	return lists.AppendDoubling(postings, posting{key, positions})
 }
 
 // addPosting adds a position to a short list of postings.

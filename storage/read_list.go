@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
@@ -284,7 +285,7 @@ func (l *nodeInfoList) add(c nodeCounters) {
 		return
 	}
 	l.indexByNode[c.node] = len(l.infos)
-	l.infos = appendDoubling(l.infos, NodeInfo{l.view.nodes.ID(c.node), c.Count, span, c.Buckets})
+	l.infos = lists.AppendDoubling(l.infos, NodeInfo{l.view.nodes.ID(c.node), c.Count, span, c.Buckets})
 }
 
 // sorted returns the finished list, sorted by ID.

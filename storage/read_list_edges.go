@@ -2,6 +2,7 @@ package storage
 
 import (
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -66,7 +67,7 @@ func (e *edgesFinder) dropRepetitions(l *familyLister, chunk *archivedSets) erro
 		return err
 	}
 
-	keys := lists.Map(groups.labels, labelValuesKey)
+	keys := lists.Map(groups.labels, evaluate.GroupKey)
 	previous := edgesClass{}
 	for i, position := range positions {
 		class := edgesClass{l.name, keys[groups.Classes[i]], column.ValueOf(int(position))}

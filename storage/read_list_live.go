@@ -6,6 +6,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -176,7 +177,7 @@ type liveSeriesGrouper struct {
 	need      func([]window.Label) window.Span // nil if all groups are needed at all times
 
 	labelSets             [][]window.Label  // distinct combinations of values of the groupBy labels
-	labelSetIndexByValues map[string]uint32 // maps labelValuesKey(labels) to an index in labelSets
+	labelSetIndexByValues map[string]uint32 // maps evaluate.GroupKey(labels) to an index in labelSets
 	// groups found so far: one per element of labelSets, or one per label set and node if byNode is
 	// set
 	groups                    []LiveGroup
@@ -403,11 +404,11 @@ func findOutermostSpans(p index.Partition, spans []window.Span) *rows.NodeSet {
 // labelSetIndexOf returns the index in g.labelSets of some values of the groupBy labels. It
 // appends a new combination of values.
 func (g *liveSeriesGrouper) labelSetIndexOf(labels []window.Label) uint32 {
-	key := labelValuesKey(labels)
+	key := evaluate.GroupKey(labels)
 	set, ok := g.labelSetIndexByValues[key]
 	if !ok {
 		set = uint32(len(g.labelSets))
-		g.labelSetIndexByValues[key], g.labelSets = set, appendDoubling(g.labelSets, labels)
+		g.labelSetIndexByValues[key], g.labelSets = set, lists.AppendDoubling(g.labelSets, labels)
 		g.labelBytes += len(labels)*groupLabelBytes + 2*len(key)
 	}
 	return set
@@ -430,7 +431,7 @@ func (g *liveSeriesGrouper) add(l *listingEvaluator, set, node uint32, spans []w
 				Message: fmt.Sprintf("more than %d groups of series were live: narrow the selector, group by fewer labels, or ask for a shorter span", g.maxGroups),
 			}
 		}
-		g.groups = appendDoubling(g.groups, LiveGroup{Labels: g.labelSets[set], Node: id})
+		g.groups = lists.AppendDoubling(g.groups, LiveGroup{Labels: g.labelSets[set], Node: id})
 	}
 
 	spansBefore := len(g.groups[at].Spans)

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -26,9 +27,9 @@ func compareNeededLiveGroups(ctx context.Context, db *DB, random *rand.Rand, f F
 	for range 1 + random.IntN(2) {
 		g := all[random.IntN(len(all))]
 		s := g.Spans[random.IntN(len(g.Spans))]
-		needs[labelValuesKey(g.Labels)] = []window.Span{spanOf(s.From, s.From+1), spanOf(s.To-1, s.To), allTime}[random.IntN(3)]
+		needs[evaluate.GroupKey(g.Labels)] = []window.Span{spanOf(s.From, s.From+1), spanOf(s.To-1, s.To), allTime}[random.IntN(3)]
 	}
-	need := func(labels []window.Label) window.Span { return needs[labelValuesKey(labels)] }
+	need := func(labels []window.Label) window.Span { return needs[evaluate.GroupKey(labels)] }
 	describeNeeded := func(groups []LiveGroup) (texts []string) {
 		for _, g := range sortLiveGroups(groups) {
 			if spans := spanset.Intersect(g.Spans, spanset.Add(nil, need(g.Labels))); len(spans) > 0 {

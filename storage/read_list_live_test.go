@@ -12,13 +12,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 func sortLiveGroups(groups []LiveGroup) []LiveGroup {
 	slices.SortFunc(groups, func(a, b LiveGroup) int {
-		return cmp.Or(cmp.Compare(labelValuesKey(a.Labels), labelValuesKey(b.Labels)), cmp.Compare(a.Node, b.Node))
+		return cmp.Or(cmp.Compare(evaluate.GroupKey(a.Labels), evaluate.GroupKey(b.Labels)), cmp.Compare(a.Node, b.Node))
 	})
 	return groups
 }
@@ -70,7 +71,7 @@ func bruteLiveGroups(ctx context.Context, series map[seriesName][]window.Span, f
 		}
 	}
 	slices.SortFunc(all, func(a, b LiveGroup) int {
-		return cmp.Or(cmp.Compare(labelValuesKey(a.Labels), labelValuesKey(b.Labels)), cmp.Compare(a.Node, b.Node), cmp.Compare(a.Spans[0].From, b.Spans[0].From))
+		return cmp.Or(cmp.Compare(evaluate.GroupKey(a.Labels), evaluate.GroupKey(b.Labels)), cmp.Compare(a.Node, b.Node), cmp.Compare(a.Spans[0].From, b.Spans[0].From))
 	})
 	var groups []LiveGroup
 	for _, g := range all {

@@ -313,7 +313,7 @@ func (s *scanner) groupGapRows(plan *queryPlan, nodes *nodeFilter) (map[gapResul
 			}
 		}
 
-		labels := labelValuesKey(m.nameWithLabels().Group(plan.query.GroupBy))
+		labels := evaluate.GroupKey(m.nameWithLabels().Group(plan.query.GroupBy))
 		for _, g := range gaps {
 			key := gapResultKey{labels, window.AllNodes, g.Span}
 			if plan.query.ByNode {

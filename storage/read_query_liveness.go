@@ -124,7 +124,7 @@ func (s *livenessScan) findEvents(metrics []*metric) map[uint32][]plannedEvent {
 			}
 
 			if wanted&(1<<e.nodeIndexInGroup) != 0 || e.deletesSeries && wanted != 0 {
-				list = appendDoubling(list, plannedEvent{uint32(i), n})
+				list = lists.AppendDoubling(list, plannedEvent{uint32(i), n})
 			}
 		}
 	}

@@ -596,18 +596,7 @@ func (r *queryRequest) keyOfGroup(labels []window.Label) string {
 	if r.groupKey != nil && len(labels) > 0 {
 		return r.groupKey(labels)
 	}
-	return labelValuesKey(labels)
-}
-
-// labelValuesKey joins label values into a map key. It separates them with NUL, which no value
-// contains.
-func labelValuesKey(labels []window.Label) string {
-	var b strings.Builder
-	for _, l := range labels {
-		b.WriteString(l.Value)
-		b.WriteByte(0)
-	}
-	return b.String()
+	return evaluate.GroupKey(labels)
 }
 
 // selectGroupNodes sets the fields of a group that describe its nodes.

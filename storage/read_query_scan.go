@@ -246,7 +246,7 @@ func (s *sketchScan) seek(cover []window.Run) error {
 			return err
 		}
 		if c.hasBucket {
-			s.waiting = appendDoubling(s.waiting, c)
+			s.waiting = lists.AppendDoubling(s.waiting, c)
 		}
 	}
 

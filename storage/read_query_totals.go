@@ -194,7 +194,7 @@ totals:
 		if slices.ContainsFunc(mayVary, t.varies) {
 			return nil, false
 		}
-		p = appendDoubling(p, plannedTotal{&t.metric, t.labels, mayVaryInUnit && t.varies(window.UnitLabel)})
+		p = lists.AppendDoubling(p, plannedTotal{&t.metric, t.labels, mayVaryInUnit && t.varies(window.UnitLabel)})
 	}
 	return p, true
 }

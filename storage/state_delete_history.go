@@ -61,13 +61,6 @@ func (h deleteHistory) encodedBytes() (size int) {
 	return size
 }
 
-func (h deleteHistory) append(b []byte) []byte {
-	for i := range h {
-		b = h[i].append(b)
-	}
-	return b
-}
-
 // listExclusions implements DB.Exclusions.
 func (s *state) listExclusions(name string) (list []Quarantine) {
 	for _, r := range s.quarantineRules {

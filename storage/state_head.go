@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
 	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -174,7 +175,7 @@ func (h *head) copyAsCompactSketch(encoded []byte) []byte {
 }
 
 func (h *head) appendDelta(metric uint32, b *headBucket, d *delta) {
-	b.deltas = appendDoubling(b.deltas, d)
+	b.deltas = lists.AppendDoubling(b.deltas, d)
 	h.sizeBytes += deltaOverheadBytes
 	if len(b.deltas) == maxUnmergedDeltas+1 {
 		h.largeBuckets = append(h.largeBuckets, largeBucket{metric, b})
@@ -187,15 +188,6 @@ func (h *head) addToTotals(totals []*total, start int64) {
 	for _, t := range totals {
 		h.appendDelta(t.number, h.ensureBucket(t.number, start), h.lastBucket.deltas[len(h.lastBucket.deltas)-1])
 	}
-}
-
-// appendDoubling appends v, doubling the capacity of list if it is full. The built-in append grows
-// long slices by a quarter, which allocates five times the final size in all.
-func appendDoubling[T any](list []T, v T) []T {
-	if len(list) == cap(list) {
-		list = slices.Grow(list, len(list)+1)
-	}
-	return append(list, v)
 }
 
 // attachPremergedBatch stores the leader's merge of the deltas that one batch has for a bucket.

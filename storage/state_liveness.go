@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -203,7 +204,7 @@ func splitEventsByRow(logs []livenessLog) []livenessEventRange {
 			if last := len(runs) - 1; last >= 0 && runs[last].key == e.key && runs[last].livenessLogIndex == n && runs[last].endEvent == i {
 				runs[last].endEvent++
 			} else {
-				runs = appendDoubling(runs, livenessEventRange{e.key, n, i, i + 1})
+				runs = lists.AppendDoubling(runs, livenessEventRange{e.key, n, i, i + 1})
 			}
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
 	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
@@ -297,7 +298,7 @@ func (sm *stateMachine) applyBatch(b *Batch, index uint64) commandResult {
 		return commandResult{status: TotalOverflow}
 	}
 	change := sm.producers.Record(b.header(), sm.appliedState.producerLastActiveMs(b), sm.appliedState.expiryClockMs)
-	sm.currentHead.producerChanges = appendDoubling(sm.currentHead.producerChanges, change)
+	sm.currentHead.producerChanges = lists.AppendDoubling(sm.currentHead.producerChanges, change)
 	sm.currentHead.sizeBytes += deltaOverheadBytes
 	for i := range b.Sums {
 		if sm.quarantineRuleIndex.rulesFor(b.Sums[i].Metric) != nil {
@@ -511,7 +512,7 @@ func (sm *stateMachine) appendLivenessEvent(e livenessEvent) {
 		l.logTimes = append(l.logTimes, clock)
 	}
 	e.logTimeIndex = uint32(len(l.logTimes) - 1)
-	l.events = appendDoubling(l.events, e)
+	l.events = lists.AppendDoubling(l.events, e)
 	h.sizeBytes += livenessEventBytes
 	h.needsFlush = true
 }

@@ -150,7 +150,7 @@ func (c *catalogue) includeInTotal(g *totalSet, s archive.TotalSummary, labels [
 
 	known := len(t.varyingLabels)
 	t.varyingLabels = appendDifferingLabels(t.varyingLabels, labels, t.labels)
-	t.varyingLabels = appendMissing(t.varyingLabels, s.Varying...)
+	t.varyingLabels = lists.AppendMissing(t.varyingLabels, s.Varying...)
 	for _, label := range t.varyingLabels[known:] {
 		g.active.varyingLabels[label] = true
 	}
@@ -166,15 +166,6 @@ func appendDifferingLabels(names []string, a, b []window.Label) []string {
 		}
 	}
 	return names
-}
-
-func appendMissing(list []string, more ...string) []string {
-	for _, s := range more {
-		if !slices.Contains(list, s) {
-			list = append(list, s)
-		}
-	}
-	return list
 }
 
 // addToTotals includes a metric that has become resident in the totals of its name.
@@ -223,7 +214,7 @@ func (d *totalsDraft) merge(s archive.TotalSummary) int {
 
 	t := &d.totals[at]
 	t.Values = spanset.Enclosing(t.Values, s.Values)
-	t.Varying = appendMissing(appendDifferingLabels(t.Varying, labels, t.labels), s.Varying...)
+	t.Varying = lists.AppendMissing(appendDifferingLabels(t.Varying, labels, t.labels), s.Varying...)
 	return at
 }
 

@@ -385,7 +385,7 @@ func TestArchive_AnswersFromTheCatalogue(t *testing.T) {
 				edges := make(map[string]bool)
 				err := db.BucketEdges(ctx, Filter{Span: spanOf(from, from+2*day), DistinctLabels: distinct}, func(s Series, list []float64) {
 					if distinct != nil {
-						s.Metric = window.Metric(s.Metric.Name() + labelValuesKey(s.Metric.Group(distinct)))
+						s.Metric = window.Metric(s.Metric.Name() + evaluate.GroupKey(s.Metric.Group(distinct)))
 					}
 					edges[fmt.Sprint(s, list)] = true
 				})

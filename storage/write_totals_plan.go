@@ -500,7 +500,7 @@ func (p *totalsPlanner) planTotalsAcrossTargets() {
 	}
 	withinNode, ofTarget := p.classifyLabels()
 	ofTarget = slices.DeleteFunc(ofTarget, func(label string) bool { return slices.Contains(kept, label) })
-	kept = appendMissing(kept, withinNode...)
+	kept = lists.AppendMissing(kept, withinNode...)
 	totals := p.split(p.sample, kept...)
 	if !savesEnough(totals, false) {
 		return

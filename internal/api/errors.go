@@ -26,7 +26,6 @@ const (
 	ReasonBadNode        = window.ReasonBadNode
 	ReasonBadTime        = window.ReasonBadTime
 	ReasonNotFinite      = window.ReasonNotFinite
-	ReasonNotAligned     = window.ReasonNotAligned
 	ReasonRange          = window.ReasonRange
 	ReasonBadJSON        = "bad_json"        // malformed JSON, or a value of the wrong type
 	ReasonUnknownField   = "unknown_field"   // a key that the message does not have

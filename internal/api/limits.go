@@ -1,7 +1,5 @@
 package api
 
-import "github.com/distributed-median-tracker/dmt/window"
-
 // Limits of one request. They bound the memory and time that a member spends before it has
 // validated the request.
 const (
@@ -34,10 +32,6 @@ const (
 	// MaxRefusalsExplained is the number of rejected entries per batch that get an error message in
 	// the response. All rejected entries are listed with their machine-readable reason.
 	MaxRefusalsExplained = 100
-
-	// MaxQuantiles limits the quantiles of one query, and MaxPoints limits its time steps.
-	MaxQuantiles = window.MaxQuantiles
-	MaxPoints    = window.MaxPoints
 
 	// ProducerBytes is the length of Batch.producer.
 	ProducerBytes = 16

@@ -115,3 +115,13 @@ func (t *Table) exportSelected(p Partial, v *sketch.Vectors) error {
 	}
 	return t.collectPartial(p, acc)
 }
+
+// GroupKey joins label values with NUL, which no value contains.
+func GroupKey(labels []window.Label) string {
+	var b strings.Builder
+	for _, l := range labels {
+		b.WriteString(l.Value)
+		b.WriteByte(0)
+	}
+	return b.String()
+}

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
 	"github.com/distributed-median-tracker/dmt/internal/query/usage"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -40,10 +41,8 @@ func (s *Server) refreshForecasts() {
 		}
 		s.forecasts.latest.Store(report.Forecast)
 
-		select {
-		case <-ctx.Done():
+		if !throttle.Sleep(ctx, forecastInterval) {
 			return
-		case <-time.After(forecastInterval):
 		}
 	}
 }

@@ -123,13 +123,13 @@ func (s *readService) Outliers(ctx context.Context, req *dmtv1.OutliersRequest) 
 	}
 	return runRead(ctx, s, requestOf(req), func(ctx context.Context, source query.Source) (*dmtv1.OutliersResponse, error) {
 		hints := hint.CatalogueOf(source)
-		res, err := source.Outliers(ctx, q, now)
+		res, err := source.RankNodes(ctx, q, now, 0)
 		if err != nil {
 			return nil, hints.ExtendError(ctx, q.Query, err)
 		}
 
 		size := 0
-		for _, o := range res.List {
+		for _, o := range res.Ranked {
 			size += api.SizeOfOutlier(o.Node)
 		}
 		if err := querymem.From(ctx).Need(querymem.Response, 1, size); err != nil {
@@ -140,7 +140,7 @@ func (s *readService) Outliers(ctx context.Context, req *dmtv1.OutliersRequest) 
 		res.Warnings = append(res.Warnings, advice.Warnings...)
 		res.Warnings = append(res.Warnings, retentionWarnings(source, res.Metric, res.ExpiredBefore)...)
 
-		response := api.OutliersAnswerToProto(res)
+		response := api.OutliersAnswerToProto(res.WithList())
 		response.Hint = advice.Hint
 		return response, nil
 	})

@@ -55,7 +55,7 @@ func TestCountFailures_MatchesGroupsWhateverTheLabelNames(t *testing.T) {
 				group := fmt.Sprint(m.Group(slices.Sorted(slices.Values(q.GroupBy))))
 				sum := want[group]
 				sum.all++
-				if rule.Match(m) {
+				if rule.MatchGroup(m.Group(rule.Labels())) {
 					sum.failed++
 				}
 				want[group] = sum

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/certs"
+	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
@@ -112,10 +113,8 @@ func (s *Server) warnIfMemberRoutesUnprotected() {
 		return
 	}
 	for !s.hasUnprotectedMemberRoutes() {
-		select {
-		case <-s.shutdownCtx.Done():
+		if !throttle.Sleep(s.shutdownCtx, time.Second) {
 			return
-		case <-time.After(time.Second):
 		}
 	}
 	s.log.Warn(unprotectedMembersWarning)

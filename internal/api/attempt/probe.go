@@ -12,6 +12,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/base/progress"
+	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
 )
 
 const (
@@ -71,10 +72,7 @@ func (a *attempt) startProbes(client HTTPClient, r *http.Request) (id string, st
 				pause = a.Limit / reportsPerLimit
 			}
 
-			select {
-			case <-ctx.Done():
-			case <-time.After(pause):
-			}
+			throttle.Sleep(ctx, pause)
 		}
 	})
 

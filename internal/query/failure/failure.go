@@ -143,9 +143,6 @@ func (r Rule) Labels() []string {
 	return slices.Compact(names)
 }
 
-// Match reports whether the values of m are failed requests.
-func (r Rule) Match(m window.Metric) bool { return r.MatchGroup(m.Group(r.Labels())) }
-
 // MatchGroup is like Match, for the labels of a result that is grouped by at least r.Labels().
 func (r Rule) MatchGroup(labels []window.Label) bool {
 	isUnmet := func(c window.Condition) bool {

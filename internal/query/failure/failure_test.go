@@ -66,7 +66,7 @@ func TestRule_Match(t *testing.T) {
 		if err != nil {
 			t.Fatalf("Parse(%q): %v", c.texts, err)
 		}
-		if got := rule.Match(c.metric); got != c.want {
+		if got := rule.MatchGroup(c.metric.Group(rule.Labels())); got != c.want {
 			t.Errorf("Parse(%q).Match(%s) = %t, want %t", c.texts, c.metric, got, c.want)
 		}
 	}

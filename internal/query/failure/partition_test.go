@@ -36,8 +36,8 @@ func TestPartition_PutsEachMetricInOnePart(t *testing.T) {
 					matches = append(matches, p)
 				}
 			}
-			if len(matches) != 1 || matches[0].HasFailed != rule.Match(metric) {
-				t.Errorf("under %q, %s is in the parts %v; want one with HasFailed %v", texts, metric, matches, rule.Match(metric))
+			if len(matches) != 1 || matches[0].HasFailed != rule.MatchGroup(metric.Group(rule.Labels())) {
+				t.Errorf("under %q, %s is in the parts %v; want one with HasFailed %v", texts, metric, matches, rule.MatchGroup(metric.Group(rule.Labels())))
 			}
 		}
 

@@ -2,6 +2,7 @@ package plot
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/xml"
 	"fmt"
 	"slices"
@@ -129,21 +130,13 @@ func longestLabelLength(ticks []valueTick) (longest int) {
 
 // withDefaults replaces zero fields with their defaults and clamps the size.
 func (o SVGOptions) withDefaults() SVGOptions {
-	if o.Width == 0 {
-		o.Width = 900
-	}
+	o.Width = cmp.Or(o.Width, 900)
 	if o.Fluid {
 		o.Width = fluidWidth
 	}
-	if o.Height == 0 {
-		o.Height = 360
-	}
-	if o.Zone == nil {
-		o.Zone = time.UTC
-	}
-	if o.ID == "" {
-		o.ID = "dmt"
-	}
+	o.Height = cmp.Or(o.Height, 360)
+	o.Zone = cmp.Or(o.Zone, time.UTC)
+	o.ID = cmp.Or(o.ID, "dmt")
 	o.Width, o.Height = min(max(o.Width, MinWidth), MaxWidth), min(max(o.Height, MinHeight), MaxHeight)
 	return o
 }

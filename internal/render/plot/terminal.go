@@ -1,6 +1,7 @@
 package plot
 
 import (
+	"cmp"
 	"math"
 	"strings"
 	"time"
@@ -61,15 +62,9 @@ func terminalCurves() []terminalCurve {
 
 // withDefaults replaces zero fields with their defaults and clamps the size.
 func (o TerminalOptions) withDefaults() TerminalOptions {
-	if o.Width == 0 {
-		o.Width = 80
-	}
-	if o.Height == 0 {
-		o.Height = 15
-	}
-	if o.Zone == nil {
-		o.Zone = time.UTC
-	}
+	o.Width = cmp.Or(o.Width, 80)
+	o.Height = cmp.Or(o.Height, 15)
+	o.Zone = cmp.Or(o.Zone, time.UTC)
 	o.Width, o.Height = min(max(o.Width, MinColumns), MaxColumns), min(max(o.Height, MinRows), MaxRows)
 	return o
 }

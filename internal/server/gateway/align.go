@@ -10,6 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/query/widening"
@@ -109,7 +110,7 @@ func (s *session) noteShorterRule(f *fanOut, name string, examined window.Span) 
 	note := "the clusters differ in their retention rules, so results of " + name + " have the shorter retention of " + strings.Join(short, ", ")
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.notesOnRules = sortedSet(append(s.notesOnRules, note))
+	s.notesOnRules = lists.SortedSet(append(s.notesOnRules, note))
 }
 
 // oldestRetainedTime returns the time before which the rows that the cluster has read have expired.

@@ -134,32 +134,16 @@ func (c *cluster) avoid(m *member) {
 	c.preferred.CompareAndSwap(i, next)
 }
 
-type rpcFunc[Q, R any] = func(context.Context, *Q) (*R, error)
-
 // hedge returns the first good response of any member. It calls the next member after a failure, or after
 // hedgeDelay. A response that isGood rejects serves only if no member has a better one within the timeout.
 // Errors are *clusterErrors, or that of ctx.
-func hedge[Q, R any](
+// The caller must end ctx after the timeout.
+func hedge[R any](
 	ctx context.Context,
 	c *cluster,
 	timeout time.Duration,
-	req *Q,
 	isGood func(*R) bool,
-	method func(*member) rpcFunc[Q, R],
-) (*R, error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	return hedgeUntilDone(ctx, c, timeout, req, isGood, method)
-}
-
-// hedgeUntilDone is hedge for a caller that enforces the timeout itself.
-func hedgeUntilDone[Q, R any](
-	ctx context.Context,
-	c *cluster,
-	timeout time.Duration,
-	req *Q,
-	isGood func(*R) bool,
-	method func(*member) rpcFunc[Q, R],
+	call func(context.Context, *member) (*R, error),
 ) (*R, error) {
 	type outcome struct {
 		member *member
@@ -188,7 +172,7 @@ func hedgeUntilDone[Q, R any](
 			pending++
 			next = time.After(delay)
 			calls.Go(func() {
-				res, err := method(m)(callCtx, req)
+				res, err := call(callCtx, m)
 				outcomes <- outcome{m, res, err}
 			})
 		}
@@ -232,10 +216,13 @@ func (c *cluster) identify(
 	isGood := func(r *dmtv1.IdentifyResponse) bool {
 		return !req.GetWithStatus() || r.GetStatus().GetLeaderId() != ""
 	}
-	method := func(m *member) rpcFunc[dmtv1.IdentifyRequest, dmtv1.IdentifyResponse] {
-		return m.federation.Identify
+	call := func(ctx context.Context, m *member) (*dmtv1.IdentifyResponse, error) {
+		return m.federation.Identify(ctx, req)
 	}
-	return hedge(ctx, c, timeout, req, isGood, method)
+
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return hedge(ctx, c, timeout, isGood, call)
 }
 
 // verifyID checks that all addresses lead to the cluster with this ID. Otherwise a failover would change the

@@ -61,7 +61,7 @@ func readEverything(ctx context.Context, g *Clusters) error {
 	return errors.Join(
 		errorOf(s.Query(ctx, all, now)), errorOf(s.Query(ctx, votes, now)),
 		s.QueryStream(ctx, grouped, now, func(window.Query, window.Answer) error { return nil }),
-		errorOf(s.Outliers(ctx, window.OutliersQuery{Query: all}, now)),
+		errorOf(s.RankNodes(ctx, window.OutliersQuery{Query: all}, now, 0)),
 		errorOf(query.Changes(ctx, s, window.ChangesQuery{}, now, query.ChangesOptions{})),
 		errorOf(query.Explain(ctx, s, window.ExplainQuery{Query: all, BaseNodes: []string{"*"}}, now)),
 		errorOf(s.Sketches(ctx, all, now, func([]storage.Row) error { return nil })),

@@ -13,6 +13,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
@@ -104,7 +105,7 @@ func (s *session) listTexts(ctx context.Context, f storage.Filter, req *dmtv1.Re
 	err := s.list(ctx, f, req, func(_ *stream, r *dmtv1.Row) {
 		texts = append(texts, r.GetText())
 	})
-	return sortedSet(texts), err
+	return lists.SortedSet(texts), err
 }
 
 // namesResult holds the units by metric name.
@@ -133,7 +134,7 @@ func (s *session) Names(ctx context.Context, f storage.Filter) (map[string][]str
 	names := make(namesResult)
 	read, err := s.collect(ctx, clusters, req, f.Awaits, func(_ *stream, r *dmtv1.Row) {
 		name := r.GetText()
-		names[name] = sortedSet(append(names[name], r.GetUnits()...))
+		names[name] = lists.SortedSet(append(names[name], r.GetUnits()...))
 	})
 	if err != nil || !isPlain {
 		return names, err
@@ -158,7 +159,7 @@ func (s *session) ExpiredNames(ctx context.Context, span window.Span, awaits rem
 			names = append(names, r.GetText())
 		}
 	})
-	return sortedSet(names), err
+	return lists.SortedSet(names), err
 }
 
 // notesOn unites the notes of all clusters on a metric name.
@@ -252,7 +253,7 @@ func (s *session) LabelNames(ctx context.Context, f storage.Filter) ([]string, e
 			return nil, err
 		}
 	}
-	return sortedSet(append(names, api.ClusterLabel)), nil
+	return lists.SortedSet(append(names, api.ClusterLabel)), nil
 }
 
 func (s *session) LabelValues(ctx context.Context, f storage.Filter, label string) ([]string, error) {
@@ -269,7 +270,7 @@ func (s *session) LabelValues(ctx context.Context, f storage.Filter, label strin
 	err := s.list(ctx, f, req, func(st *stream, _ *dmtv1.Row) {
 		values = append(values, st.name)
 	})
-	return sortedSet(values), err
+	return lists.SortedSet(values), err
 }
 
 func (s *session) NodeIDs(ctx context.Context, f storage.Filter) ([]string, error) {
@@ -369,7 +370,7 @@ func (s *session) LiveGroups(
 	indexes := make(map[[2]string]int) // into groups, by group key and node
 	err := s.list(ctx, f, req, func(st *stream, r *dmtv1.Row) {
 		labels := st.labelsOf(r, groupBy)
-		key := [2]string{groupKey(labels), r.GetNode()}
+		key := [2]string{evaluate.GroupKey(labels), r.GetNode()}
 		i, ok := indexes[key]
 		if !ok {
 			i = len(groups)

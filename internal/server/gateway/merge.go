@@ -10,6 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/server/parts"
@@ -400,7 +401,7 @@ func (r *mergeRun) collectUnits() {
 			if row.GetLacksUnit() {
 				units = append(units, "")
 			}
-			r.unitsByGroup[key] = sortedSet(units)
+			r.unitsByGroup[key] = lists.SortedSet(units)
 		}
 	}
 }
@@ -417,7 +418,7 @@ func (r *mergeRun) keyOfGroup(labels []window.Label) string {
 	if r.groupKey != nil {
 		return r.groupKey(labels)
 	}
-	return groupKey(labels)
+	return evaluate.GroupKey(labels)
 }
 
 // answer returns the results so far, with the metadata of the query.

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
@@ -131,7 +132,7 @@ func (r *mergeRun) examineSuspects(
 	var countedSeconds int64
 	for _, st := range f.streams {
 		a := st.end.GetAbsence()
-		ended, replacedHere := sortedSet(a.GetEnded()), sortedSet(a.GetReplaced())
+		ended, replacedHere := lists.SortedSet(a.GetEnded()), lists.SortedSet(a.GetReplaced())
 		countedSeconds = max(countedSeconds, a.GetCountedS())
 
 		for _, n := range a.GetSilent() {

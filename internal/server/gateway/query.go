@@ -3,7 +3,6 @@ package gateway
 import (
 	"cmp"
 	"context"
-	"math"
 	"slices"
 	"time"
 
@@ -159,16 +158,7 @@ func (s *session) QueryStream(
 	return nil
 }
 
-func (s *session) Outliers(ctx context.Context, q window.OutliersQuery, now time.Time) (window.Outliers, error) {
-	ranking, err := s.rankNodes(ctx, q, now, 0)
-	return ranking.WithList(), err
-}
-
-func (s *session) RankNodes(ctx context.Context, q window.OutliersQuery, now time.Time) (evaluate.Ranking, error) {
-	return s.rankNodes(ctx, q, now, math.MaxInt)
-}
-
-func (s *session) rankNodes(
+func (s *session) RankNodes(
 	ctx context.Context,
 	q window.OutliersQuery,
 	now time.Time,

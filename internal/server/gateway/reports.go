@@ -24,7 +24,7 @@ func callEach[Q, R any](
 	s *session,
 	f query.Freshness,
 	req *Q,
-	method func(dmtv1connect.TrackerClient) rpcFunc[Q, R],
+	method func(dmtv1connect.TrackerClient, context.Context, *Q) (*R, error),
 	visit func(name string, res *R),
 ) error {
 	if err := s.beginOnce(ctx, nil, f); err != nil {
@@ -40,8 +40,8 @@ func callEach[Q, R any](
 		silence.start(timeout)
 		defer silence.stop()
 
-		res, err := hedgeUntilDone(ctx, p.cluster, timeout, req, nil, func(m *member) rpcFunc[Q, R] {
-			return method(dmtv1connect.NewTrackerClient(timedTransport{m.transport, silence}, m.url.String(), responseLimit))
+		res, err := hedge(ctx, p.cluster, timeout, nil, func(ctx context.Context, m *member) (*R, error) {
+			return method(dmtv1connect.NewTrackerClient(timedTransport{m.transport, silence}, m.url.String(), responseLimit), ctx, req)
 		})
 		responses[slices.Index(s.participants, p)] = res
 		return err
@@ -65,12 +65,9 @@ func (g *Clusters) Quarantines(ctx context.Context, req *dmtv1.QuarantinesReques
 	f := query.Freshness{Level: level, MaxStaleness: maxStaleness}
 
 	s := g.newSession(ctx, query.Request{Partial: req.GetPartial()})
-	method := func(c dmtv1connect.TrackerClient) rpcFunc[dmtv1.QuarantinesRequest, dmtv1.QuarantinesResponse] {
-		return c.Quarantines
-	}
 
 	all := new(dmtv1.QuarantinesResponse)
-	err = callEach(ctx, s, f, req, method, func(name string, res *dmtv1.QuarantinesResponse) {
+	err = callEach(ctx, s, f, req, dmtv1connect.TrackerClient.Quarantines, func(name string, res *dmtv1.QuarantinesResponse) {
 		for _, q := range res.GetQuarantines() {
 			q.Cluster = &name
 		}
@@ -97,12 +94,9 @@ func (g *Clusters) Senders(ctx context.Context, req *dmtv1.SendersRequest) (*dmt
 // ListSenders implements Senders. The ID of each member begins with the name of its cluster.
 func (g *Clusters) ListSenders(ctx context.Context, req *dmtv1.SendersRequest) (*dmtv1.SendersResponse, error) {
 	s := g.newSession(ctx, query.Request{Partial: req.GetPartial()})
-	method := func(c dmtv1connect.TrackerClient) rpcFunc[dmtv1.SendersRequest, dmtv1.SendersResponse] {
-		return c.Senders
-	}
 
 	all := new(dmtv1.SendersResponse)
-	err := callEach(ctx, s, query.Stale, req, method, func(name string, res *dmtv1.SendersResponse) {
+	err := callEach(ctx, s, query.Stale, req, dmtv1connect.TrackerClient.Senders, func(name string, res *dmtv1.SendersResponse) {
 		for _, m := range res.GetMembers() {
 			m.Id = name + "/" + m.GetId()
 		}

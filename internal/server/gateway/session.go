@@ -14,6 +14,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
@@ -222,10 +223,13 @@ func (c *cluster) begin(ctx context.Context, timeout time.Duration, req *dmtv1.B
 	isCurrent := func(r *dmtv1.BeginResponse) bool {
 		return r.GetStaleNotice() == ""
 	}
-	method := func(m *member) rpcFunc[dmtv1.BeginRequest, dmtv1.BeginResponse] {
-		return m.federation.Begin
+	call := func(ctx context.Context, m *member) (*dmtv1.BeginResponse, error) {
+		return m.federation.Begin(ctx, req)
 	}
-	res, err := hedge(ctx, c, timeout, req, isCurrent, method)
+
+	callCtx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	res, err := hedge(callCtx, c, timeout, isCurrent, call)
 	if err != nil {
 		return nil, err
 	}
@@ -428,10 +432,5 @@ func (s *session) EscapedNames(old string) (names []string) {
 	for _, p := range s.participants {
 		names = append(names, p.GetSpellings()[old].GetTexts()...)
 	}
-	return sortedSet(names)
-}
-
-func sortedSet(list []string) []string {
-	slices.Sort(list)
-	return slices.Compact(list)
+	return lists.SortedSet(names)
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -169,7 +170,7 @@ func summarise(res *dmtv1.StatusResponse, c *dmtv1.ClusterStatus) {
 	res.CommitIndex += own.GetCommitIndex()
 	res.Quarantines += own.GetQuarantines()
 	res.PendingRemovals += own.GetPendingRemovals()
-	res.ContinuingLoss = sortedSet(append(res.ContinuingLoss, own.GetContinuingLoss()...))
+	res.ContinuingLoss = lists.SortedSet(append(res.ContinuingLoss, own.GetContinuingLoss()...))
 
 	for _, alarm := range own.GetAlarms() {
 		RaiseAlarm(res, alarm, "in cluster "+c.GetName())

@@ -190,16 +190,6 @@ func (c *cluster) labelsOf(r *dmtv1.Row, groupBy []string) (labels []window.Labe
 	return labels
 }
 
-// groupKey joins label values with NUL, which no value contains.
-func groupKey(labels []window.Label) string {
-	var b strings.Builder
-	for _, l := range labels {
-		b.WriteString(l.Value)
-		b.WriteByte(0)
-	}
-	return b.String()
-}
-
 // unknownMetricError returns an error if no cluster knows the metric, unless a missing one might.
 func (s *session) unknownMetricError(f *fanOut, metric window.Metric) error {
 	var unknown unknownmetric.Error

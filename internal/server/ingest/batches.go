@@ -38,14 +38,14 @@ func (in *Ingester) IngestBatches(ctx context.Context, req *dmtv1.IngestRequest)
 	if err := in.CheckNotSplit(); err != nil {
 		return nil, err
 	}
-	skew := confirmClockSkew(req.GetClock(), in.raftNode.Now())
+	skew := confirmClockSkew(req.GetClock(), in.Node.Now())
 	ctx = resend.NewContext(ctx, admission.ReceivedBody(ctx))
 	forwarded := api.IsForwarded(api.RequestHeader(ctx))
-	res, err := forward.Retry(ctx, in.forwarder, forwarded, func(ctx context.Context) (*dmtv1.IngestResponse, error) {
+	res, err := forward.Retry(ctx, in.Forwarder, forwarded, func(ctx context.Context) (*dmtv1.IngestResponse, error) {
 		return in.submitRequest(ctx, req, forwarded)
 	})
 	if err != nil {
-		return nil, in.errMapper.Map(err)
+		return nil, in.Errors.Map(err)
 	}
 	batches, results := req.GetBatches(), res.GetResults()
 	for i := range min(len(batches), len(results)) {
@@ -61,13 +61,13 @@ func (in *Ingester) IngestBatches(ctx context.Context, req *dmtv1.IngestRequest)
 func (in *Ingester) submitRequest(ctx context.Context, req *dmtv1.IngestRequest, forwarded bool) (*dmtv1.IngestResponse, error) {
 	target := in.forwardCoalescer
 	switch {
-	case in.raftNode.IsLeader():
+	case in.Node.IsLeader():
 		target = in.commitCoalescer
 	case forwarded:
 		return nil, rpcerr.ErrNotLeader
 	}
 
-	ctx, cancel := in.forwarder.LimitAttempt(ctx)
+	ctx, cancel := in.Forwarder.LimitAttempt(ctx)
 	defer cancel()
 	return target.ingest(ctx, req)
 }
@@ -81,7 +81,7 @@ func (in *Ingester) commitRequest(ctx context.Context, req *dmtv1.IngestRequest)
 // commitRequests validates requests and commits them in one log entry. An invalid
 // request does not affect the others. It runs on the leader.
 func (in *Ingester) commitRequests(ctx context.Context, reqs []*dmtv1.IngestRequest) []requestResult {
-	if err := in.raftNode.Admits(); err != nil {
+	if err := in.Node.Admits(); err != nil {
 		return failedResults(len(reqs), err, false)
 	}
 	validator, err := in.NewValidator()
@@ -135,7 +135,7 @@ func (in *Ingester) buildIngestResponse(validator *validate.Validator, req *dmtv
 	}
 	res := &dmtv1.IngestResponse{
 		Results:      results,
-		ClockMs:      in.raftNode.ClockMs(),
+		ClockMs:      in.Node.ClockMs(),
 		Precision:    uint32(validator.Precision),
 		ClusterId:    validator.ClusterID,
 		SendSpreadMs: uint32(in.SendSpread().Milliseconds()),

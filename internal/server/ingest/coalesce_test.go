@@ -212,7 +212,7 @@ func TestCoalescer_IsolatesPanics(t *testing.T) {
 			}
 			return nil
 		}}
-		s := &Ingester{errMapper: rpcerr.Mapper{Log: slog.New(slog.DiscardHandler)}}
+		s := &Ingester{Config: Config{Errors: rpcerr.Mapper{Log: slog.New(slog.DiscardHandler)}}}
 		c := newCoalescer(s.withRecover(l.send), 0)
 		defer c.close()
 		for i, err := range sendBurst(t.Context(), t, c, 64) {

@@ -23,7 +23,7 @@ func (in *Ingester) commit(ctx context.Context, batches []*validate.Batch, field
 	if err := in.BeginCommit(ctx, batches); err != nil {
 		return nil, err
 	}
-	release, err := in.cardinalityLimiter.Reserve(in.raftNode.Store(), batches, field)
+	release, err := in.Limiter.Reserve(in.Node.Store(), batches, field)
 	if err != nil {
 		return nil, err
 	}
@@ -35,7 +35,7 @@ func (in *Ingester) commit(ctx context.Context, batches []*validate.Batch, field
 
 // BeginCommit must precede every proposal of values. It fails unless the cluster accepts them.
 func (in *Ingester) BeginCommit(ctx context.Context, batches []*validate.Batch) error {
-	if err := in.raftNode.Admits(); err != nil {
+	if err := in.Node.Admits(); err != nil {
 		return err
 	}
 	var coarse []storage.Coarse
@@ -44,7 +44,7 @@ func (in *Ingester) BeginCommit(ctx context.Context, batches []*validate.Batch) 
 	}
 	// Before committing coarse values, record in the log which time spans they cover. Otherwise
 	// queries would treat their timestamps as accurate to one base bucket.
-	return MakeFormatErrorRetryable(in.raftNode.Coarsen(ctx, coarse))
+	return MakeFormatErrorRetryable(in.Node.Coarsen(ctx, coarse))
 }
 
 // proposeProducerBatches proposes batches that are deduplicated by producer and sequence number.
@@ -61,7 +61,7 @@ func (in *Ingester) proposeProducerBatches(ctx context.Context, batches []*valid
 			list[i].RefusedEntries = nil
 		}
 	}
-	outcomes, err := in.raftNode.Ingest(ctx, list)
+	outcomes, err := in.Node.Ingest(ctx, list)
 	if err == nil {
 		in.detectLostWrites(batches, outcomes)
 	}
@@ -86,17 +86,17 @@ func (in *Ingester) EndCommit(batches []*validate.Batch, outcomes []storage.Outc
 			for j := range b.Data.Deltas {
 				c.Bytes += len(b.Data.Deltas[j].Sketch)
 			}
-			in.metrics.ObserveRejectedSketches(b.RejectedByReason)
+			in.Metrics.ObserveRejectedSketches(b.RejectedByReason)
 		case b.Stream && len(b.RejectedByReason) > 0:
 			c.Rejected++
-			in.metrics.ObserveRejectedSketches(b.RejectedByReason)
+			in.Metrics.ObserveRejectedSketches(b.RejectedByReason)
 		case status == storage.Duplicate:
 			c.Duplicate++
 		default:
 			c.Rejected++
 		}
 	}
-	in.metrics.ObserveCommit(c)
+	in.Metrics.ObserveCommit(c)
 	return c.Applied > 0
 }
 
@@ -108,10 +108,10 @@ func (in *Ingester) detectLostWrites(batches []*validate.Batch, outcomes []stora
 		// Skip a producer that has expired from the deduplication table. Its batches are missing
 		// from the table although they were not lost.
 		if batch.Acked > 0 && outcomes[i].Status != storage.TooOldToDeduplicate {
-			in.raftNode.Acknowledged(batch.Data.Producer, batch.Acked)
+			in.Node.Acknowledged(batch.Data.Producer, batch.Acked)
 		}
 		if previous := batch.PreviousIncarnation; previous.GetUpTo() > 0 {
-			in.raftNode.Acknowledged(storage.ProducerID(previous.GetProducer()), previous.GetUpTo())
+			in.Node.Acknowledged(storage.ProducerID(previous.GetProducer()), previous.GetUpTo())
 		}
 	}
 }
@@ -119,20 +119,21 @@ func (in *Ingester) detectLostWrites(batches []*validate.Batch, outcomes []stora
 // ErrorForOutcome returns the error for a batch that the state machine has permanently
 // rejected, or nil.
 func ErrorForOutcome(o storage.Outcome, field string) error {
-	fail := func(code connect.Code, reason, message string) error {
-		return api.FieldError(code, api.Detail(reason, field, ""), "%s", message)
-	}
 	switch o.Status {
 	case storage.Applied, storage.Duplicate:
 		return nil
 	case storage.Conflict:
-		return fail(connect.CodeAlreadyExists, api.ReasonConflict, "a batch with different content was already ingested under this producer and sequence number")
+		return outcomeError(field, connect.CodeAlreadyExists, api.ReasonConflict, "a batch with different content was already ingested under this producer and sequence number")
 	case storage.TooOldToDeduplicate:
-		return fail(connect.CodeFailedPrecondition, api.ReasonTooOldToDeduplicate, "the batch is too old to deduplicate and may have been ingested before; it was not ingested now")
+		return outcomeError(field, connect.CodeFailedPrecondition, api.ReasonTooOldToDeduplicate, "the batch is too old to deduplicate and may have been ingested before; it was not ingested now")
 	case storage.SeqWindow:
-		return fail(connect.CodeFailedPrecondition, api.ReasonWindow, "the batch is more than 63 sequence numbers after the producer's oldest unresolved batch; resend that batch first")
+		return outcomeError(field, connect.CodeFailedPrecondition, api.ReasonWindow, "the batch is more than 63 sequence numbers after the producer's oldest unresolved batch; resend that batch first")
 	case storage.TotalOverflow:
-		return fail(connect.CodeResourceExhausted, api.ReasonTotalOverflow, "the cluster would hold more than 2^62 values")
+		return outcomeError(field, connect.CodeResourceExhausted, api.ReasonTotalOverflow, "the cluster would hold more than 2^62 values")
 	}
-	return fail(connect.CodeInternal, "", fmt.Sprintf("unknown batch outcome %d", o.Status))
+	return outcomeError(field, connect.CodeInternal, "", fmt.Sprintf("unknown batch outcome %d", o.Status))
+}
+
+func outcomeError(field string, code connect.Code, reason, message string) error {
+	return api.FieldError(code, api.Detail(reason, field, ""), "%s", message)
 }

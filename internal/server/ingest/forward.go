@@ -19,13 +19,13 @@ import (
 // forwardRequests sends requests to the leader in one call.
 func (in *Ingester) forwardRequests(ctx context.Context, reqs []*dmtv1.IngestRequest) []requestResult {
 	if len(reqs) == 1 {
-		res, err := forward.Attempt(ctx, in.forwarder, false, reqs[0], in.commitRequest, sendRequestToLeader)
+		res, err := forward.Attempt(ctx, in.Forwarder, false, reqs[0], in.commitRequest, sendRequestToLeader)
 		return []requestResult{{response: res, err: err}}
 	}
 	local := func(context.Context, *dmtv1.PeerIngestRequest) (*dmtv1.PeerIngestResponse, error) {
 		return nil, rpcerr.ErrNotLeader // this member has just become the leader; the next attempt commits locally
 	}
-	res, err := forward.Attempt(ctx, in.forwarder, false, &dmtv1.PeerIngestRequest{Requests: reqs}, local, sendGroupToLeader)
+	res, err := forward.Attempt(ctx, in.Forwarder, false, &dmtv1.PeerIngestRequest{Requests: reqs}, local, sendGroupToLeader)
 	if err == nil && len(res.GetAnswers()) != len(reqs) {
 		err = errResultCount
 	}
@@ -60,11 +60,11 @@ func (in *Ingester) IngestForwardedBatches(ctx context.Context, req *dmtv1.PeerI
 			return nil, err // followers run this check before forwarding, so failing the whole group is acceptable
 		}
 	}
-	if !in.raftNode.IsLeader() {
-		return nil, in.errMapper.Map(rpcerr.ErrNotLeader)
+	if !in.Node.IsLeader() {
+		return nil, in.Errors.Map(rpcerr.ErrNotLeader)
 	}
 
-	ctx, cancel := in.forwarder.LimitAttempt(ctx)
+	ctx, cancel := in.Forwarder.LimitAttempt(ctx)
 	defer cancel()
 	res := &dmtv1.PeerIngestResponse{}
 	for _, result := range in.commitCoalescer.ingestGroup(ctx, reqs) {
@@ -77,7 +77,7 @@ func (in *Ingester) resultToProto(result requestResult) *dmtv1.PeerIngestAnswer 
 	if result.err == nil {
 		return &dmtv1.PeerIngestAnswer{Response: result.response}
 	}
-	err := in.errMapper.ConnectError(result.err)
+	err := in.Errors.ConnectError(result.err)
 	detail, _ := api.FromError(err) // nil if the error has no api.ErrorDetail
 	return &dmtv1.PeerIngestAnswer{Code: uint32(err.Code()), Message: err.Message(), Detail: detail, Alone: result.retryWithoutCoalescing}
 }
@@ -102,7 +102,7 @@ func (in *Ingester) withRecover(send sendGroupFunc) sendGroupFunc {
 	return func(ctx context.Context, reqs []*dmtv1.IngestRequest) (results []requestResult) {
 		defer func() {
 			if p := recover(); p != nil {
-				err := in.errMapper.Recover(ctx, connect.Spec{Procedure: dmtv1connect.TrackerIngestProcedure}, nil, p)
+				err := in.Errors.Recover(ctx, connect.Spec{Procedure: dmtv1connect.TrackerIngestProcedure}, nil, p)
 				results = failedResults(len(reqs), err, len(reqs) > 1)
 			}
 		}()

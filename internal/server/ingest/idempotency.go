@@ -65,7 +65,7 @@ func (in *Ingester) addWithIdempotencyKey(ctx context.Context, req *dmtv1.AddVal
 	if rejection != nil {
 		return nil, &window.InputError{Field: "at", Reason: rejection.Reason, Message: rejection.Message}
 	}
-	b.SeenMs = in.raftNode.ClockMs()
+	b.SeenMs = in.Node.ClockMs()
 	add := in.addValuesWithSequenceNumber
 	if req.GetCaller() == "" && !in.needsLegacyProducer(req) {
 		add = in.addValuesWithRequestID
@@ -81,14 +81,14 @@ func (in *Ingester) addWithIdempotencyKey(ctx context.Context, req *dmtv1.AddVal
 // store each request ID as a producer of its own, and have no table of request IDs.
 func (in *Ingester) needsLegacyProducer(req *dmtv1.AddValuesRequest) bool {
 	switch {
-	case in.raftNode.Store().KnowsProducer(producerIDFromRequestID(req)):
+	case in.Node.Store().KnowsProducer(producerIDFromRequestID(req)):
 		return true // an earlier attempt stored the ID as a producer
-	case in.raftNode.SharesRequests():
+	case in.Node.SharesRequests():
 		return false
 	}
 	// Some member does not support the table of request IDs. Use the table anyway if it already
 	// holds this ID, from an attempt made before that member was detected.
-	status := in.raftNode.Store().PlaceRequest(requestIDTableKey(req)).Status
+	status := in.Node.Store().PlaceRequest(requestIDTableKey(req)).Status
 	return status != storage.Duplicate && status != storage.Conflict
 }
 
@@ -122,7 +122,7 @@ func (in *Ingester) addValuesWithRequestID(ctx context.Context, req *dmtv1.AddVa
 	field := func(int) string { return "request_id" }
 	key := requestIDTableKey(req)
 	for first := true; ; first = false {
-		slot := in.raftNode.Store().PlaceRequest(key)
+		slot := in.Node.Store().PlaceRequest(key)
 		switch slot.Status {
 		case storage.Applied:
 			if first && !in.requestIDQuota.allow(req.GetNode(), b.SeenMs) {
@@ -192,16 +192,13 @@ func (q *requestIDQuota) allow(node string, clockMs int64) bool {
 // addValuesOutcomeError converts the outcome of a commit to an error for the client of AddValues.
 // It returns nil unless the batch was permanently rejected.
 func addValuesOutcomeError(o storage.Outcome, field string) error {
-	fail := func(code connect.Code, reason, message string) error {
-		return api.FieldError(code, api.Detail(reason, field, ""), "%s", message)
-	}
 	switch o.Status {
 	case storage.Conflict:
-		return fail(connect.CodeAlreadyExists, api.ReasonConflict, "a request with different content was already ingested under this idempotency key")
+		return outcomeError(field, connect.CodeAlreadyExists, api.ReasonConflict, "a request with different content was already ingested under this idempotency key")
 	case storage.TooOldToDeduplicate:
-		return fail(connect.CodeFailedPrecondition, api.ReasonTooOldToDeduplicate, "the call is too old to deduplicate and may have been ingested before; it was not ingested now")
+		return outcomeError(field, connect.CodeFailedPrecondition, api.ReasonTooOldToDeduplicate, "the call is too old to deduplicate and may have been ingested before; it was not ingested now")
 	case storage.SeqWindow:
-		return fail(connect.CodeFailedPrecondition, api.ReasonWindow,
+		return outcomeError(field, connect.CodeFailedPrecondition, api.ReasonWindow,
 			"the call is more than 63 numbers after this caller's first missing call; repeat that call, or use a new caller name and start at 1")
 	}
 	return ErrorForOutcome(o, field)

@@ -24,11 +24,7 @@ type Config struct {
 
 // Ingester accepts writes on any member. It is safe for concurrent use.
 type Ingester struct {
-	raftNode           *raftfsm.Node
-	forwarder          *forward.Forwarder
-	cardinalityLimiter *validate.Limiter
-	metrics            *metrics.Metrics
-	errMapper          rpcerr.Mapper
+	Config
 
 	forwardCoalescer *coalescer // groups the requests that a follower forwards to the leader
 	commitCoalescer  *coalescer // groups the requests that the leader commits to the Raft log
@@ -39,10 +35,7 @@ type Ingester struct {
 
 // New returns an Ingester, which the caller must close.
 func New(cfg Config) *Ingester {
-	in := &Ingester{
-		raftNode: cfg.Node, forwarder: cfg.Forwarder, cardinalityLimiter: cfg.Limiter, metrics: cfg.Metrics, errMapper: cfg.Errors,
-		producers: producerPool{now: cfg.Node.Now},
-	}
+	in := &Ingester{Config: cfg, producers: producerPool{now: cfg.Node.Now}}
 	in.forwardCoalescer = newCoalescer(in.withRecover(in.forwardRequests), 0)
 	in.commitCoalescer = newCoalescer(in.withRecover(in.commitRequests), lingerTime)
 	return in
@@ -61,26 +54,26 @@ func (in *Ingester) SendSpread() time.Duration { return in.sendSpread.spread() }
 // CheckNotSplit returns an error if a restore or recovery keeps this member from accepting values. Every
 // member checks that before it forwards a request, because the leader may not know of the restore.
 func (in *Ingester) CheckNotSplit() error {
-	if err := in.raftNode.Admits(); errors.Is(err, raftfsm.ErrSplitCluster) {
-		return in.errMapper.Map(err)
+	if err := in.Node.Admits(); errors.Is(err, raftfsm.ErrSplitCluster) {
+		return in.Errors.Map(err)
 	}
 	return nil
 }
 
 // NewValidator returns a Validator for the current settings and log clock.
 func (in *Ingester) NewValidator() (validate.Validator, error) {
-	cluster, ok := in.raftNode.Store().Cluster()
+	cluster, ok := in.Node.Store().Cluster()
 	if !ok {
 		return validate.Validator{}, rpcerr.ErrNotLeader
 	}
 	// Check whether the log clock is synchronised before reading it. A synchronised clock stays
 	// synchronised for the rest of the Raft term, so the reading that follows is valid.
-	unsynced := !in.raftNode.ClockSettled()
-	validator := validate.NewValidator(cluster, in.raftNode.ClockMs())
+	unsynced := !in.Node.ClockSettled()
+	validator := validate.NewValidator(cluster, in.Node.ClockMs())
 	// Keep rejecting writes to expired buckets, even after the retention has grown or the clock was
 	// set back.
-	validator.OldestStart = max(validator.OldestStart, in.raftNode.Store().KeptFrom())
-	validator.RetentionRules = in.raftNode.Store().RetentionRules()
+	validator.OldestStart = max(validator.OldestStart, in.Node.Store().KeptFrom())
+	validator.RetentionRules = in.Node.Store().RetentionRules()
 	validator.ClockUnsynced = unsynced
 	return validator, nil
 }

@@ -27,7 +27,7 @@ func TestAddValues_RetryAfterAnUpgradeIsADuplicate(t *testing.T) {
 		request := func(id string) *dmtv1.AddValuesRequest {
 			return &dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}, RequestId: id}
 		}
-		if _, err := in.addValuesWithSequenceNumber(t.Context(), request("old"), storage.Batch{SeenMs: in.raftNode.ClockMs()}); err != nil {
+		if _, err := in.addValuesWithSequenceNumber(t.Context(), request("old"), storage.Batch{SeenMs: in.Node.ClockMs()}); err != nil {
 			t.Fatal(err)
 		}
 
@@ -46,8 +46,8 @@ func TestAddValues_CallerNeedsEveryMemberToKnowIt(t *testing.T) {
 		old := new(nodetest.OldPeer)
 		old.Up.Store(true)
 		in := newUpgradingIngester(t, old)
-		in.forwarder = forward.New(in.raftNode, nil, nodetest.Errors, func() {})
-		defer in.forwarder.Close()
+		in.Forwarder = forward.New(in.Node, nil, nodetest.Errors, func() {})
+		defer in.Forwarder.Close()
 		time.Sleep(5 * time.Second) // for a heartbeat
 
 		req := &dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}, Caller: "job", Number: 1}
@@ -71,7 +71,7 @@ func TestAddValues_LimitsTheRequestIDsOfANode(t *testing.T) {
 
 		f("busy", "first", 0)
 		for range maxIDsPerNode {
-			in.requestIDQuota.allow("busy", in.raftNode.ClockMs())
+			in.requestIDQuota.allow("busy", in.Node.ClockMs())
 		}
 		f("busy", "second", connect.CodeResourceExhausted)
 		f("busy", "first", 0) // a retry needs no new slot

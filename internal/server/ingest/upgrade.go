@@ -36,11 +36,11 @@ func MakeFormatErrorRetryable(err error) error {
 // to record their bucket width. A follower must check this before it forwards the request, because
 // a leader of an older release would silently drop the width.
 func (in *Ingester) checkCoarseEntriesSupported(req *dmtv1.IngestRequest) error {
-	err := in.raftNode.CheckCoarsen()
+	err := in.Node.CheckCoarsen()
 	if err == nil {
 		return nil
 	}
-	cluster, known := in.raftNode.Store().Cluster()
+	cluster, known := in.Node.Store().Cluster()
 	isWide := func(e *dmtv1.Entry) bool { return known && window.Width(e.GetWidthS()) > cluster.Tiers.Base() }
 	for _, b := range req.GetBatches() {
 		if slices.ContainsFunc(b.GetEntries(), isWide) {
@@ -54,12 +54,12 @@ func (in *Ingester) checkCoarseEntriesSupported(req *dmtv1.IngestRequest) error 
 // yet. Followers must check this before they forward, because a leader of an older release would
 // reject the entry permanently.
 func (in *Ingester) checkEntriesSupported(req *dmtv1.IngestRequest) error {
-	if in.raftNode.FormatEnabled(storage.ClusterFormat3) {
+	if in.Node.FormatEnabled(storage.ClusterFormat3) {
 		return nil
 	}
 	for _, b := range req.GetBatches() {
 		for _, e := range b.GetEntries() {
-			if err := cmp.Or(in.raftNode.CheckMetric(e.GetMetric()), in.raftNode.CheckSketch(e.GetSketch())); err != nil {
+			if err := cmp.Or(in.Node.CheckMetric(e.GetMetric()), in.Node.CheckSketch(e.GetSketch())); err != nil {
 				return MakeFormatErrorRetryable(err)
 			}
 		}
@@ -70,5 +70,5 @@ func (in *Ingester) checkEntriesSupported(req *dmtv1.IngestRequest) error {
 // CheckMetric returns a retryable error if some member's release cannot read m yet, because m is
 // too long or has a resource label.
 func (in *Ingester) CheckMetric(m window.Metric) error {
-	return MakeFormatErrorRetryable(in.raftNode.CheckMetric(string(m)))
+	return MakeFormatErrorRetryable(in.Node.CheckMetric(string(m)))
 }

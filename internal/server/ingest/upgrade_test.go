@@ -37,7 +37,7 @@ func TestUpgrade_WideEntriesWaitAndOthersDoNot(t *testing.T) {
 			t.Fatal(err)
 		}
 		request := func(seq uint64, widthS uint32) *dmtv1.IngestRequest {
-			return &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{Producer: []byte("0123456789abcdef"), Seq: seq, SeenMs: in.raftNode.ClockMs(), Entries: []*dmtv1.Entry{
+			return &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{Producer: []byte("0123456789abcdef"), Seq: seq, SeenMs: in.Node.ClockMs(), Entries: []*dmtv1.Entry{
 				{Metric: "m", Node: "n", Start: time.Now().Add(-time.Hour).Truncate(time.Hour).Unix(), WidthS: widthS, Sketch: encoded},
 			}}}}
 		}
@@ -53,11 +53,11 @@ func TestUpgrade_WideEntriesWaitAndOthersDoNot(t *testing.T) {
 		if err := errors.Join(err, in.checkCoarseEntriesSupported(narrow)); err != nil {
 			t.Errorf("narrow entry: %v", err)
 		}
-		if err := in.raftNode.Remove(t.Context(), "old"); err != nil {
+		if err := in.Node.Remove(t.Context(), "old"); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := in.commitRequest(t.Context(), wide); err != nil || len(in.raftNode.Store().Coarse()) != 1 {
-			t.Errorf("without the old member: %v, coarse spans %v, want one", err, in.raftNode.Store().Coarse())
+		if _, err := in.commitRequest(t.Context(), wide); err != nil || len(in.Node.Store().Coarse()) != 1 {
+			t.Errorf("without the old member: %v, coarse spans %v, want one", err, in.Node.Store().Coarse())
 		}
 	})
 }
@@ -88,7 +88,7 @@ func TestUpgrade_ExtendedMetricsWaitAndOthersDoNot(t *testing.T) {
 			t.Fatal(err)
 		}
 		request := func(seq uint64, metric string) *dmtv1.IngestRequest {
-			return &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{Producer: []byte("0123456789abcdef"), Seq: seq, SeenMs: in.raftNode.ClockMs(), Entries: []*dmtv1.Entry{
+			return &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{Producer: []byte("0123456789abcdef"), Seq: seq, SeenMs: in.Node.ClockMs(), Entries: []*dmtv1.Entry{
 				{Metric: metric, Node: "n", Start: window.TenSeconds.Floor(time.Now().Unix()), Sketch: encoded},
 			}}}}
 		}
@@ -110,7 +110,7 @@ func TestUpgrade_ExtendedMetricsWaitAndOthersDoNot(t *testing.T) {
 			t.Errorf("commitRequests of an ordinary metric = %+v, want it accepted", got[1])
 		}
 
-		if err := in.raftNode.Remove(t.Context(), "old"); err != nil {
+		if err := in.Node.Remove(t.Context(), "old"); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(2 * time.Second)

@@ -37,7 +37,7 @@ func (in *Ingester) AddValues(ctx context.Context, req *dmtv1.AddValuesRequest) 
 	rejection.SetOnlyPoint(ctx, point)
 	v, err := in.validateValues(req)
 	if err != nil {
-		return nil, in.errMapper.Map(err)
+		return nil, in.Errors.Map(err)
 	}
 	if req.GetAt() != "" {
 		point.At = toPointTime(v.unixSeconds)
@@ -60,18 +60,18 @@ func (in *Ingester) AddValues(ctx context.Context, req *dmtv1.AddValuesRequest) 
 			return &dmtv1.AddValuesResponse{Count: v.valueCount()}, nil
 		}
 		if !atProducerLimit {
-			return nil, in.errMapper.Map(err)
+			return nil, in.Errors.Map(err)
 		}
 		req.RequestId = rand.Text()
 		received = resend.Body{SizeBytes: received.SizeBytes} // the received bytes lack the ID
 	}
-	if req.GetCaller() != "" && !in.raftNode.SharesRequests() {
+	if req.GetCaller() != "" && !in.Node.SharesRequests() {
 		return nil, api.FieldError(connect.CodeFailedPrecondition, api.Detail(api.ReasonMemberTooOld, "caller", ""),
 			"a member runs a release without support for this field, and would ingest a repeated call twice; send a request_id, or upgrade that member first")
 	}
 
-	skew := confirmClockSkew(req.GetClock(), in.raftNode.Now())
-	res, err := addAtLeader(resend.NewContext(ctx, received), in.forwarder, req, in.addWithIdempotencyKey)
+	skew := confirmClockSkew(req.GetClock(), in.Node.Now())
+	res, err := addAtLeader(resend.NewContext(ctx, received), in.Forwarder, req, in.addWithIdempotencyKey)
 	if err == nil && skew != 0 && !res.GetDuplicate() {
 		rejection.RecordWrongClock(ctx, skew, []outcome.Point{point})
 	}
@@ -139,7 +139,7 @@ func (in *Ingester) validateValues(req *dmtv1.AddValuesRequest) (*validatedValue
 	if err := checkIdempotencyKey(req); err != nil {
 		return nil, err
 	}
-	now := in.raftNode.Now()
+	now := in.Node.Now()
 	v.unixSeconds = now.Unix()
 	if at := req.GetAt(); at != "" {
 		if v.unixSeconds, err = window.ParseTime(at, now); err != nil {
@@ -187,15 +187,15 @@ func (in *Ingester) addWithoutIdempotencyKey(ctx context.Context, v *validatedVa
 	producer, resolved := in.producers.get(), false
 	defer func() { in.producers.put(producer, resolved) }()
 	req := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{
-		Producer: producer.id[:], Seq: producer.nextSeq, SeenMs: in.raftNode.ClockMs(), ClusterId: validator.ClusterID, Acked: producer.nextSeq - 1,
+		Producer: producer.id[:], Seq: producer.nextSeq, SeenMs: in.Node.ClockMs(), ClusterId: validator.ClusterID, Acked: producer.nextSeq - 1,
 		Entries: []*dmtv1.Entry{{Metric: d.Metric, Node: d.Node, Start: d.Start, Sketch: d.Sketch}},
 	}}}
 	tries := 0
-	res, err := forward.Retry(ctx, in.forwarder, false, func(ctx context.Context) (*dmtv1.IngestResponse, error) {
+	res, err := forward.Retry(ctx, in.Forwarder, false, func(ctx context.Context) (*dmtv1.IngestResponse, error) {
 		tries++
 		return in.submitRequest(ctx, req, false)
 	})
-	if err := in.errMapper.Map(err); err != nil {
+	if err := in.Errors.Map(err); err != nil {
 		// atProducerLimit promises that nothing was stored, which is certain only after a single
 		// attempt. An earlier attempt may have been committed without the limiter having seen it
 		// yet.

@@ -107,11 +107,19 @@ func (c requestCounter) readRequests(ctx context.Context, selector window.Select
 
 // readTotal is readRequests without groups.
 func (c requestCounter) readTotal(ctx context.Context, selector window.Selector, windows ...window.Span) ([]window.Requests, error) {
-	groups, err := c.readRequests(ctx, selector, nil, windows)
-	if len(groups) == 0 {
+	return countsOfOnlyGroup(c.readRequests(ctx, selector, nil, windows))
+}
+
+// readHistory is readWithFailures without groups.
+func (c requestCounter) readHistory(ctx context.Context, selector window.Selector, windows []window.Span) ([]window.Requests, error) {
+	return countsOfOnlyGroup(c.readWithFailures(ctx, selector, nil, windows))
+}
+
+func countsOfOnlyGroup(groups []groupCounts, err error) ([]window.Requests, error) {
+	if err != nil || len(groups) == 0 {
 		return nil, err
 	}
-	return groups[0].counts, err
+	return groups[0].counts, nil
 }
 
 // findFirstRequest returns the time of the oldest request that a selector still has.

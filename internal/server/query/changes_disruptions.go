@@ -376,15 +376,6 @@ func newDisruption(selector window.Selector, d changes.Disruption) window.Disrup
 	}
 }
 
-// readHistory is readWithFailures without groups.
-func (f disruptionFinder) readHistory(ctx context.Context, selector window.Selector, windows []window.Span) ([]window.Requests, error) {
-	groups, err := f.readWithFailures(ctx, selector, nil, windows)
-	if err != nil || len(groups) == 0 {
-		return nil, err
-	}
-	return groups[0].counts, nil
-}
-
 // sumRequests adds up some ascending counts.
 func sumRequests(counts []window.Requests) (sum window.Requests) {
 	if len(counts) > 0 {

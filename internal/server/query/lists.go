@@ -126,13 +126,13 @@ func (r *Reader) Nodes(ctx context.Context, f Freshness, metric window.Metric) (
 // Names returns the metric names that match f, each with its units. It reads local state without
 // contacting the leader.
 func (r *Reader) Names(ctx context.Context, f storage.Filter) (map[string][]string, error) {
-	return runRead(ctx, r, func(ctx context.Context) (map[string][]string, error) { return r.raftNode.Store().Names(ctx, f) })
+	return readLocal(ctx, r, r.raftNode.Store().Names, f)
 }
 
 // LabelNames returns the label names of the metrics that match f. It reads local state without
 // contacting the leader.
 func (r *Reader) LabelNames(ctx context.Context, f storage.Filter) ([]string, error) {
-	return runRead(ctx, r, func(ctx context.Context) ([]string, error) { return r.raftNode.Store().LabelNames(ctx, f) })
+	return readLocal(ctx, r, r.raftNode.Store().LabelNames, f)
 }
 
 // LabelValues returns the values that a label has in the metrics that match f. It reads local state
@@ -144,7 +144,7 @@ func (r *Reader) LabelValues(ctx context.Context, f storage.Filter, label string
 // NodeIDs returns the nodes of the series that match f. It reads local state without contacting the
 // leader.
 func (r *Reader) NodeIDs(ctx context.Context, f storage.Filter) ([]string, error) {
-	return runRead(ctx, r, func(ctx context.Context) ([]string, error) { return r.raftNode.Store().NodeIDs(ctx, f) })
+	return readLocal(ctx, r, r.raftNode.Store().NodeIDs, f)
 }
 
 // FirstSeries returns the series that match f, sorted by metric and node. The list is truncated at
@@ -195,9 +195,7 @@ func (r *Reader) MatchLabelSets(ctx context.Context, f Freshness, sel window.Sel
 	if err := r.Await(ctx, f); err != nil {
 		return window.LabelSetMatch{}, err
 	}
-	return runRead(ctx, r, func(ctx context.Context) (window.LabelSetMatch, error) {
-		return r.raftNode.Store().MatchLabelSets(ctx, sel)
-	})
+	return readLocal(ctx, r, r.raftNode.Store().MatchLabelSets, sel)
 }
 
 // Producers returns the deduplication state of each producer in ids that the cluster has a record

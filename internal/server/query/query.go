@@ -11,7 +11,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"time"
 
@@ -95,6 +94,11 @@ func runRead[T any](ctx context.Context, r *Reader, read func(context.Context) (
 		err = auth.CallerOf(ctx).Recheck()
 	}
 	return res, err
+}
+
+// readLocal is runRead for a method of the store with one argument.
+func readLocal[A, T any](ctx context.Context, r *Reader, read func(context.Context, A) (T, error), argument A) (T, error) {
+	return runRead(ctx, r, func(ctx context.Context) (T, error) { return read(ctx, argument) })
 }
 
 // selfValidatingQuery is a query, such as window.Query, whose Check method returns a validated
@@ -288,9 +292,7 @@ func (r *Reader) LiveUntil(ctx context.Context, f storage.Filter, since int64) (
 
 // Arrivals tells when the series that match f report. It reads local state without contacting the leader.
 func (r *Reader) Arrivals(ctx context.Context, f storage.Filter) (federation.Arrivals, error) {
-	return runRead(ctx, r, func(ctx context.Context) (federation.Arrivals, error) {
-		return r.raftNode.Store().Arrivals(ctx, f)
-	})
+	return readLocal(ctx, r, r.raftNode.Store().Arrivals, f)
 }
 
 // Sketches streams the stored rows that q selects to a callback.
@@ -307,20 +309,9 @@ func (r *Reader) Sketches(ctx context.Context, q window.Query, now time.Time, se
 	return end, err
 }
 
-// Outliers returns the nodes that shift the median of all nodes the most. q.Top limits their
-// number.
-func (r *Reader) Outliers(ctx context.Context, q window.OutliersQuery, now time.Time) (window.Outliers, error) {
-	ranking, err := r.queryOutliers(ctx, q, now, 0)
-	return ranking.WithList(), err
-}
-
-// RankNodes returns all nodes, ranked by how much they move the fleet's median. It ignores the
-// limit q.Top.
-func (r *Reader) RankNodes(ctx context.Context, q window.OutliersQuery, now time.Time) (evaluate.Ranking, error) {
-	return r.queryOutliers(ctx, q, now, math.MaxInt)
-}
-
-func (r *Reader) queryOutliers(ctx context.Context, q window.OutliersQuery, now time.Time, minTop int) (evaluate.Ranking, error) {
+// RankNodes returns the nodes that shift the median of all nodes the most. The greater of q.Top and minTop limits
+// their number.
+func (r *Reader) RankNodes(ctx context.Context, q window.OutliersQuery, now time.Time, minTop int) (evaluate.Ranking, error) {
 	began := time.Now()
 	warnings := r.resolveOldSpellings(ctx, &q.Query, now)
 	res, err := runQuery(ctx, r, q, now, func(ctx context.Context, q window.OutliersQuery) (evaluate.Ranking, error) {

@@ -3,6 +3,7 @@ package query
 import (
 	"context"
 	"errors"
+	"math"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -21,10 +22,13 @@ func TestReader_ValidatesAndRecordsEveryQuery(t *testing.T) {
 		r := NewReader(node, forwarder, nodetest.NoOutcomes{}, func(_ window.Read, rows int, _ time.Duration) { merged = append(merged, rows) })
 		ctx, now := t.Context(), r.Now()
 		for name, run := range map[string]func(window.Query) error{
-			"Query":    func(q window.Query) error { _, err := r.Query(ctx, q, now); return err },
-			"Outliers": func(q window.Query) error { _, err := r.Outliers(ctx, window.OutliersQuery{Query: q}, now); return err },
+			"Query": func(q window.Query) error { _, err := r.Query(ctx, q, now); return err },
+			"Outliers": func(q window.Query) error {
+				_, err := r.RankNodes(ctx, window.OutliersQuery{Query: q}, now, 0)
+				return err
+			},
 			"RankNodes": func(q window.Query) error {
-				_, err := r.RankNodes(ctx, window.OutliersQuery{Query: q}, now)
+				_, err := r.RankNodes(ctx, window.OutliersQuery{Query: q}, now, math.MaxInt)
 				return err
 			},
 			"QueryStream": func(q window.Query) error {

@@ -79,8 +79,7 @@ type Source interface {
 	Query(context.Context, window.Query, time.Time) (window.Answer, error)
 	QueryParts(context.Context, window.Query, time.Time, evaluate.Form) (evaluate.Parts, error)
 	QueryStream(context.Context, window.Query, time.Time, func(window.Query, window.Answer) error) error
-	Outliers(context.Context, window.OutliersQuery, time.Time) (window.Outliers, error)
-	RankNodes(context.Context, window.OutliersQuery, time.Time) (evaluate.Ranking, error)
+	RankNodes(ctx context.Context, q window.OutliersQuery, now time.Time, minTop int) (evaluate.Ranking, error)
 	Sketches(context.Context, window.Query, time.Time, func([]storage.Row) error) (ExportEnd, error)
 	EachSeries(context.Context, window.Query, time.Time, func(explain.Series) error) (window.Answer, error)
 	CheckNodes(ctx context.Context, q window.Query, hasData bool) (hint.NodeCheck, error)

@@ -22,6 +22,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/peer"
 	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
@@ -108,12 +109,7 @@ func (v *View) fetchTables(ctx context.Context, req *dmtv1.PeerSendersRequest) [
 
 // Run refreshes the copies of the other members' rows until ctx ends.
 func (v *View) Run(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(refreshInterval):
-		}
+	for throttle.Sleep(ctx, refreshInterval) {
 		copies := make(map[string]rowsByName)
 		for _, t := range v.fetchTables(ctx, &dmtv1.PeerSendersRequest{NotableOnly: true}) {
 			if t.err != nil { // List reports such a member

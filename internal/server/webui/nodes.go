@@ -165,7 +165,7 @@ func (ui *UI) compareNodes(ctx context.Context, form url.Values, q *dmtv1.QueryR
 	if err != nil {
 		return nil, err
 	}
-	o, err := ui.Reader.RankNodes(ctx, parsed, now)
+	o, err := ui.Reader.RankNodes(ctx, parsed, now, math.MaxInt)
 	if err != nil {
 		return nil, err
 	}

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -49,7 +50,7 @@ func (b *Buffers) Release() {
 }
 
 // Add appends a point.
-func (b *Buffers) Add(p *Point) { b.points = Append(b.points, *p) }
+func (b *Buffers) Add(p *Point) { b.points = lists.AppendDoubling(b.points, *p) }
 
 // Points returns the points that were added. The caller may change them.
 func (b *Buffers) Points() []Point { return slices.Clip(b.points) }
@@ -70,13 +71,4 @@ func (b *Buffers) Bins(n int) []sketch.ExponentialBin {
 	bins := b.freeBins[:0:n]
 	b.freeBins = b.freeBins[n:]
 	return bins
-}
-
-// Append appends v to list, and doubles the capacity when the list is full. The built-in append
-// grows a long slice by a quarter at a time, which allocates five times its final size.
-func Append[T any](list []T, v T) []T {
-	if len(list) == cap(list) {
-		list = slices.Grow(list, len(list)+1)
-	}
-	return append(list, v)
 }

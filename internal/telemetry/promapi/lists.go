@@ -13,6 +13,7 @@ import (
 
 	"github.com/prometheus/common/model"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
@@ -50,11 +51,6 @@ func (p *apiRequest) applyListLimit(n int) int {
 	return min(n, p.listLimit())
 }
 
-func sortedSet(list []string) []string {
-	slices.Sort(list)
-	return slices.Compact(list)
-}
-
 // mergeWithUpstream returns a response with the sorted union of the local entries and the
 // upstream's list at path.
 func (p *apiRequest) mergeWithUpstream(path string, local []string) (dataWriter, error) {
@@ -64,7 +60,7 @@ func (p *apiRequest) mergeWithUpstream(path string, local []string) (dataWriter,
 }
 
 func (p *apiRequest) sortedListResponse(list []string) dataWriter {
-	list = sortedSet(append([]string{}, list...))
+	list = lists.SortedSet(append([]string{}, list...))
 	return jsonTextWriter(jsonText(list[:p.applyListLimit(len(list))]))
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/promql"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -65,13 +66,13 @@ func (p *apiRequest) syntheticUpSeries(branches []*selectorWithFilter) ([]labelS
 		if err != nil {
 			return nil, err
 		}
-		for _, job := range sortedSet(append(jobs, "")) {
+		for _, job := range lists.SortedSet(append(jobs, "")) {
 			ofJob := withConditions(s.storageFilter, match.In(jobLabel, job))
 			instances, err := p.listLabelValues(ofJob, promql.InterpretationsOf(promql.InstanceLabel, p.senderNodeLabel))
 			if err != nil || len(list) > p.listLimit() {
 				return list, err
 			}
-			for _, instance := range sortedSet(instances) {
+			for _, instance := range lists.SortedSet(instances) {
 				target := labelSet{promql.NameLabel: upMetricName, promql.InstanceLabel: instance}
 				target[cmp.Or(p.senderNodeLabel, promql.InstanceLabel)] = instance
 				if job != "" {

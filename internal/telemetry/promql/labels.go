@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -227,7 +228,7 @@ func (v *evaluation) nodeLabelNames(r *sketchQuery) []string {
 		names[0], names[1] = NodeLabel, InstanceLabel
 	}
 	if v.SenderNodeLabel != "" {
-		names = appendUnique(names, v.SenderNodeLabel)
+		names = lists.AppendMissing(names, v.SenderNodeLabel)
 	}
 	if v.SenderNodeLabel == NodeLabel {
 		return slices.DeleteFunc(names, r.hasLabel)
@@ -257,7 +258,7 @@ func (v *evaluation) labelNamesInResult(r *sketchQuery, names []string) []string
 		chosen[0] = names[0]
 	case isAlias && !slices.Contains(nodeLabels, chosen[0]):
 		// A matcher on the sender's label or on an old spelling does not displace the default name.
-		chosen = appendUnique(chosen, names[0])
+		chosen = lists.AppendMissing(chosen, names[0])
 	}
 	kept := slices.DeleteFunc(chosen, func(name string) bool { return !r.keepsLabel(name, names...) })
 	// With an upstream Prometheus, or with a name such as x_bucket, users expect exactly Prometheus'

@@ -6,6 +6,7 @@ import (
 
 	"github.com/prometheus/prometheus/model/labels"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -119,7 +120,7 @@ func (s Selector) Branches(senderNodeLabel string) ([]Branch, error) {
 	var names []string
 	for _, m := range s.matchers {
 		if m.Name != NameLabel && m.Name != LeLabel && m.Name != boundLabel {
-			names, byName[m.Name] = appendUnique(names, m.Name), append(byName[m.Name], m)
+			names, byName[m.Name] = lists.AppendMissing(names, m.Name), append(byName[m.Name], m)
 		}
 	}
 	branches := []Branch{{}}
@@ -171,7 +172,7 @@ func SeriesLabels(m window.Metric, senderNodeLabel string) (values map[string]st
 		}
 	}
 	if senderNodeLabel != "" && values[senderNodeLabel] == "" {
-		node = appendUnique(node, senderNodeLabel)
+		node = lists.AppendMissing(node, senderNodeLabel)
 	}
 	return values, node
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/util/stats"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
@@ -104,7 +105,7 @@ type Notes struct{ Warnings, Infos []string }
 
 // Warn adds a warning, unless it is a duplicate.
 func (n *Notes) Warn(format string, args ...any) {
-	n.Warnings = appendUnique(n.Warnings, fmt.Sprintf(format, args...))
+	n.Warnings = lists.AppendMissing(n.Warnings, fmt.Sprintf(format, args...))
 }
 
 // WarnUnknown warns about a metric that dmt does not store and cannot fetch from an upstream.
@@ -117,21 +118,12 @@ func (n *Notes) WarnUnknown(name string) {
 }
 
 func (n *Notes) addInfo(format string, args ...any) {
-	n.Infos = appendUnique(n.Infos, fmt.Sprintf(format, args...))
+	n.Infos = lists.AppendMissing(n.Infos, fmt.Sprintf(format, args...))
 }
 
 // Merge adds the notes of other, skipping duplicates.
 func (n *Notes) Merge(other Notes) {
-	n.Warnings, n.Infos = appendUnique(n.Warnings, other.Warnings...), appendUnique(n.Infos, other.Infos...)
-}
-
-func appendUnique(list []string, more ...string) []string {
-	for _, s := range more {
-		if !slices.Contains(list, s) {
-			list = append(list, s)
-		}
-	}
-	return list
+	n.Warnings, n.Infos = lists.AppendMissing(n.Warnings, other.Warnings...), lists.AppendMissing(n.Infos, other.Infos...)
 }
 
 // Result is the value of an expression, in one of three forms: Value, Raw or HeatMaps. If Value and

@@ -20,6 +20,7 @@ import (
 	prom "github.com/prometheus/prometheus/promql"
 	promstorage "github.com/prometheus/prometheus/storage"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/promql/coverage"
@@ -54,7 +55,7 @@ func (p *referencePrometheus) probe(_ context.Context, path string, form url.Val
 	var edges []string
 	for _, s := range p.Select(context.Background(), false, nil, matchers...).(*seriesSet).remainingSeries {
 		if s.Floats[0].T <= at.To && s.Floats[len(s.Floats)-1].T >= at.From {
-			series, edges = append(series, s.Metric), appendUnique(edges, s.Metric.Get(LeLabel))
+			series, edges = append(series, s.Metric), lists.AppendMissing(edges, s.Metric.Get(LeLabel))
 		}
 	}
 	if path == "series" {

@@ -53,7 +53,7 @@ func (rc *Receiver) commitRemoteWrite(ctx context.Context, token string, points 
 	switch err := rc.commitAssembledHistograms(ctx, token, points, b, report); {
 	case err != nil:
 		return err
-	case len(input.Samples) > 0 && !rc.raftNode.IsLeader():
+	case len(input.Samples) > 0 && !rc.Node.IsLeader():
 		return rpcerr.ErrNotLeader // this member will discard the pending samples
 	case b.HasBacklog:
 		detail := api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: assemblyInterval.Milliseconds()}
@@ -68,7 +68,7 @@ func (rc *Receiver) commitRemoteWrite(ctx context.Context, token string, points 
 func (rc *Receiver) dropRejectedSamples(token string, samples []assembly.Sample, report *remotewrite.Report) []assembly.Sample {
 	allowed := func(*assembly.Series) bool { return true }
 	if token != "" {
-		caller := rc.callerByName(token)
+		caller := rc.CallerByName(token)
 		var last *assembly.Series
 		var isAllowed bool
 		allowed = func(s *assembly.Series) bool {
@@ -78,7 +78,7 @@ func (rc *Receiver) dropRejectedSamples(token string, samples []assembly.Sample,
 			return isAllowed
 		}
 	}
-	newest := rc.raftNode.Now().Add(window.MaxFuture).UnixNano()
+	newest := rc.Node.Now().Add(window.MaxFuture).UnixNano()
 	return slices.DeleteFunc(samples, func(s assembly.Sample) bool {
 		switch {
 		case !allowed(s.Series):
@@ -97,7 +97,7 @@ func (rc *Receiver) dropRejectedSamples(token string, samples []assembly.Sample,
 func (rc *Receiver) readStoredLayouts(ctx context.Context, keys []stream.Key) (map[stream.Key]stream.Layout, error) {
 	layouts := make(map[stream.Key]stream.Layout)
 	for chunk := range slices.Chunk(keys, checkpointsPerRead) {
-		checkpoints, err := rc.raftNode.Store().Marks(ctx, chunk)
+		checkpoints, err := rc.Node.Store().Marks(ctx, chunk)
 		if err != nil {
 			return nil, err
 		}
@@ -116,8 +116,8 @@ func (rc *Receiver) readStoredLayouts(ctx context.Context, keys []stream.Key) (m
 func (rc *Receiver) commitAssembledHistograms(ctx context.Context, token string, points []intake.Point, b *assembly.Batch, report Report) error {
 	retry := true // stays true after a panic, so that the assembler keeps the batch
 	defer func() { rc.assembler.Finish(b, retry) }()
-	rc.metrics.ObserveAssembly(b.Events, b.SizeBytes)
-	rc.recordOutcomes(&b.Outcomes)
+	rc.Metrics.ObserveAssembly(b.Events, b.SizeBytes)
+	rc.RecordOutcomes(&b.Outcomes)
 	isOtherReplica := func(p intake.Point) bool { return p.Replica != b.Points[0].Replica }
 	if len(points) == 0 && !slices.ContainsFunc(b.Points, isOtherReplica) {
 		points = b.Points // the points of each stream are already in time order
@@ -137,13 +137,13 @@ func (rc *Receiver) commitAssembledHistograms(ctx context.Context, token string,
 func (rc *Receiver) runAssemblyLoop(ctx context.Context) {
 	var logLimiter throttle.Limiter[string]
 	for range throttle.Ticks(ctx, assemblyInterval) {
-		if !rc.raftNode.IsLeader() {
-			rc.recordOutcomes(rc.assembler.Reset())
-			rc.metrics.ObserveAssembly([assembly.Events]uint64{}, 0)
+		if !rc.Node.IsLeader() {
+			rc.RecordOutcomes(rc.assembler.Reset())
+			rc.Metrics.ObserveAssembly([assembly.Events]uint64{}, 0)
 			continue
 		}
 		if err := rc.commitDueScrapes(ctx, &logLimiter); err != nil && ctx.Err() == nil && logLimiter.Allow("failed", time.Minute) {
-			rc.errMapper.Log.Info("classic histograms not committed, will retry", "error", err)
+			rc.Errors.Log.Info("classic histograms not committed, will retry", "error", err)
 		}
 	}
 }
@@ -155,13 +155,13 @@ func (rc *Receiver) commitDueScrapes(ctx context.Context, logLimiter *throttle.L
 	for {
 		b, report := rc.assembler.Due(time.Now()), &remoteWriteReport{Report: new(remotewrite.Report)}
 		err := rc.commitAssembledHistograms(ctx, "", nil, b, report)
-		rc.recordOutcomes(report.Outcomes())
+		rc.RecordOutcomes(report.Outcomes())
 		if err != nil || len(b.Points) == 0 {
 			return err
 		}
-		rc.metrics.ObserveRemoteWrite(report.Report)
+		rc.Metrics.ObserveRemoteWrite(report.Report)
 		if report.RejectedCount > 0 && logLimiter.Allow("refused", time.Minute) {
-			rc.errMapper.Log.Warn("classic histograms rejected", "detail", report.Text())
+			rc.Errors.Log.Warn("classic histograms rejected", "detail", report.Text())
 		}
 		if !b.IsFull() {
 			return nil
@@ -175,7 +175,7 @@ func (rc *Receiver) commitDueScrapes(ctx context.Context, logLimiter *throttle.L
 func (rc *Receiver) Drain(ctx context.Context) (resume func()) {
 	rc.assembler.BeginDrain()
 	if err := rc.commitAllScrapes(ctx); err != nil {
-		rc.errMapper.Log.Warn("pending scrapes of classic histograms not committed before stepping down", "error", err)
+		rc.Errors.Log.Warn("pending scrapes of classic histograms not committed before stepping down", "error", err)
 	}
 	return rc.assembler.EndDrain
 }
@@ -185,11 +185,11 @@ func (rc *Receiver) commitAllScrapes(ctx context.Context) error {
 	defer cancel()
 	deadline, _ := ctx.Deadline()
 	sealAt := time.Now().Add(time.Until(deadline) * drainWaitPercent / 100)
-	for ctx.Err() == nil && time.Now().Before(sealAt) && rc.raftNode.IsLeader() && rc.assembler.AwaitsSamples(time.Now()) {
+	for ctx.Err() == nil && time.Now().Before(sealAt) && rc.Node.IsLeader() && rc.assembler.AwaitsSamples(time.Now()) {
 		time.Sleep(drainPollInterval)
 	}
 	var logLimiter throttle.Limiter[string]
-	for !rc.assembler.Seal() && rc.raftNode.IsLeader() {
+	for !rc.assembler.Seal() && rc.Node.IsLeader() {
 		err := rc.commitDueScrapes(ctx, &logLimiter)
 		if ctx.Err() != nil || err != nil && !rpcerr.Retryable(err) {
 			return cmp.Or(err, ctx.Err())

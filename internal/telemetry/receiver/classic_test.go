@@ -76,7 +76,7 @@ func TestClassic_ChecksTheTokenBeforeAssembly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rc := newTestReceiver(t, validate.Limits{})
 		rc.RemoteWriteHandler(remotewrite.Options{})
-		rc.callerByName = func(string) *auth.Caller { return nil }
+		rc.CallerByName = func(string) *auth.Caller { return nil }
 		res, err := rc.commitPayload(t.Context(), &dmtv1.PeerExportRequest{Protocol: remoteWriteV1ProtocolName, Token: "revoked", Body: writetest.Request(infBucketSeries("a", time.Now(), 1))})
 		if err != nil || len(res.GetRefusals()) != 1 {
 			t.Errorf("commitPayload = %v, %v, want one rejection", res, err)

@@ -23,9 +23,9 @@ func (rc *Receiver) commit(ctx context.Context, batches []*validate.Batch, field
 	if err != nil {
 		return nil, err
 	}
-	releaseReports, dropped := rc.cardinalityLimiter.ReserveReports(rc.raftNode.Store(), batches)
+	releaseReports, dropped := rc.Limiter.ReserveReports(rc.Node.Store(), batches)
 	defer releaseReports()
-	rc.metrics.ObserveDroppedReports(dropped)
+	rc.Metrics.ObserveDroppedReports(dropped)
 
 	outcomes, err := rc.proposeStreamBatches(ctx, batches)
 	release(rc.core.EndCommit(batches, outcomes, err))
@@ -51,7 +51,7 @@ func (rc *Receiver) proposeStreamBatches(ctx context.Context, batches []*validat
 		list[k] = batches[i].StreamFields
 		list[k].Marks, list[k].Deltas = batches[i].Checkpoints, batches[i].Data.Deltas
 	}
-	proposed, err := rc.raftNode.IngestMarked(ctx, list)
+	proposed, err := rc.Node.IngestMarked(ctx, list)
 	if err != nil {
 		return nil, ingest.MakeFormatErrorRetryable(err)
 	}
@@ -70,7 +70,7 @@ func (rc *Receiver) proposeStreamBatches(ctx context.Context, batches []*validat
 // nameStreams makes those streams of the batches that have a checkpoint count for their names. A new
 // leader learns the names of old streams before it checks the limits, and of new ones after their commit.
 func (rc *Receiver) nameStreams(batches []*validate.Batch) {
-	rc.raftNode.Store().Shares().NameStreams(func(yield func(storage.MarkKey, string) bool) {
+	rc.Node.Store().Shares().NameStreams(func(yield func(storage.MarkKey, string) bool) {
 		for _, b := range batches {
 			if b.MetricName != "" && !yield(b.StreamKey, b.MetricName) {
 				return

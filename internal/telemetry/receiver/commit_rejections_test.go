@@ -26,8 +26,8 @@ func newFullReceiver(t *testing.T) *Receiver {
 
 	// Only the total uses this false count.
 	delta := storage.Delta{Metric: "big", Node: "n", Start: time.Now().Truncate(time.Minute).Unix(), Sketch: encoded, Count: storage.MaxTotal - 1}
-	batch := storage.Batch{Producer: storage.ProducerID{1}, Seq: 1, SeenMs: rc.raftNode.ClockMs(), Deltas: []storage.Delta{delta}}
-	if _, err := rc.raftNode.Ingest(t.Context(), []storage.Batch{batch}); err != nil {
+	batch := storage.Batch{Producer: storage.ProducerID{1}, Seq: 1, SeenMs: rc.Node.ClockMs(), Deltas: []storage.Delta{delta}}
+	if _, err := rc.Node.Ingest(t.Context(), []storage.Batch{batch}); err != nil {
 		t.Fatal(err)
 	}
 	return rc

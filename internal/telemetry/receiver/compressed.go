@@ -24,7 +24,7 @@ func (rc *Receiver) withReceivedBody(ctx context.Context, req *dmtv1.PeerExportR
 	if body == nil {
 		encoding, body = gzipEncoding, admission.ReceivedBody(ctx).Gzip
 	}
-	if body == nil || len(body) >= len(p.Body) || !rc.raftNode.FormatEnabled(storage.ClusterFormat8) {
+	if body == nil || len(body) >= len(p.Body) || !rc.Node.FormatEnabled(storage.ClusterFormat8) {
 		return req
 	}
 

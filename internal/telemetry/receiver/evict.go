@@ -32,10 +32,10 @@ const (
 // Limiter.Reserve. If new streams would exceed the stream limit, it first evicts streams that have
 // ended or gone silent.
 func (rc *Receiver) reserveCapacity(ctx context.Context, batches []*validate.Batch, field func(int) string) (release func(bool), err error) {
-	store := rc.raftNode.Store()
+	store := rc.Node.Store()
 	newStreamCount, newestMs := validate.CountNewStreams(batches)
 	if newStreamCount == 0 {
-		return rc.cardinalityLimiter.Reserve(store, batches, field)
+		return rc.Limiter.Reserve(store, batches, field)
 	}
 	// Hold the lock until the freed capacity is reserved, so that no other request takes it.
 	unlock, err := rc.lockEviction(ctx)
@@ -44,7 +44,7 @@ func (rc *Receiver) reserveCapacity(ctx context.Context, batches []*validate.Bat
 	}
 	defer unlock()
 	for {
-		excess := rc.cardinalityLimiter.ExcessStreams(store, newStreamCount)
+		excess := rc.Limiter.ExcessStreams(store, newStreamCount)
 		if excess == 0 {
 			break
 		}
@@ -57,7 +57,7 @@ func (rc *Receiver) reserveCapacity(ctx context.Context, batches []*validate.Bat
 			return nil, err
 		}
 	}
-	return rc.cardinalityLimiter.Reserve(store, batches, field)
+	return rc.Limiter.Reserve(store, batches, field)
 }
 
 func existingCheckpointKeys(batches []*validate.Batch) map[storage.MarkKey]bool {
@@ -85,7 +85,7 @@ func (rc *Receiver) lockEviction(ctx context.Context) (unlock func(), err error)
 // were listed.
 func (rc *Receiver) evictStreams(ctx context.Context, streams []storage.IdleStream) error {
 	for chunk := range slices.Chunk(streams, maxEvictionsPerEntry) {
-		session := stream.NewSession(streamStore{ctx, rc.raftNode.Store()}, rc.raftNode.Now(), nil)
+		session := stream.NewSession(streamStore{ctx, rc.Node.Store()}, rc.Node.Now(), nil)
 		list := make([]storage.Marked, len(chunk))
 		for i, s := range chunk {
 			if err := session.Forget(s.Sender, s.LastMs); err != nil {
@@ -96,11 +96,11 @@ func (rc *Receiver) evictStreams(ctx context.Context, streams []storage.IdleStre
 		for i, s := range chunk {
 			list[i].Sender = streamWriteToMark(session.SenderWrite(s.Sender))
 		}
-		outcomes, err := rc.raftNode.IngestMarked(ctx, list)
+		outcomes, err := rc.Node.IngestMarked(ctx, list)
 		if err != nil {
 			return err
 		}
-		rc.metrics.ObserveEvictedStreams(len(slices.DeleteFunc(outcomes, func(o storage.Outcome) bool { return o.Status != storage.Applied })))
+		rc.Metrics.ObserveEvictedStreams(len(slices.DeleteFunc(outcomes, func(o storage.Outcome) bool { return o.Status != storage.Applied })))
 	}
 	return nil
 }
@@ -108,11 +108,11 @@ func (rc *Receiver) evictStreams(ctx context.Context, streams []storage.IdleStre
 // runStreamExpiryLoop evicts expired streams while this member leads. It runs until ctx ends.
 func (rc *Receiver) runStreamExpiryLoop(ctx context.Context) {
 	for range throttle.Ticks(ctx, expiryScanInterval) {
-		if !rc.raftNode.IsLeader() {
+		if !rc.Node.IsLeader() {
 			continue
 		}
-		if err := rc.evictStreams(ctx, rc.raftNode.Store().ExpiredStreams(maxExpiredPerScan)); err != nil && ctx.Err() == nil {
-			rc.errMapper.Log.Info("eviction of expired metric streams failed, will retry", "error", err)
+		if err := rc.evictStreams(ctx, rc.Node.Store().ExpiredStreams(maxExpiredPerScan)); err != nil && ctx.Err() == nil {
+			rc.Errors.Log.Info("eviction of expired metric streams failed, will retry", "error", err)
 		}
 	}
 }

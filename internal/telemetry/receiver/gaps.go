@@ -39,5 +39,5 @@ func (rc *Receiver) confirmGaps(ctx context.Context, batches []*validate.Batch) 
 	if len(list) == 0 {
 		return nil
 	}
-	return rc.raftNode.Store().ConfirmGaps(ctx, list)
+	return rc.Node.Store().ConfirmGaps(ctx, list)
 }

@@ -143,7 +143,7 @@ func (h *heldPoints) dueRechecks(jumpTimeout time.Duration, hasArrived func(stre
 func (rc *Receiver) runRecheckLoop(ctx context.Context) {
 	for range throttle.Ticks(ctx, recheckInterval) {
 		if err := rc.commitRechecks(ctx, stream.JumpTimeout); err != nil && ctx.Err() == nil {
-			rc.errMapper.Log.Info("held values not committed, will retry", "error", err)
+			rc.Errors.Log.Info("held values not committed, will retry", "error", err)
 		}
 	}
 }
@@ -151,11 +151,11 @@ func (rc *Receiver) runRecheckLoop(ctx context.Context) {
 // commitRechecks settles the held points that are due, if this member leads.
 func (rc *Receiver) commitRechecks(ctx context.Context, jumpTimeout time.Duration) error {
 	rechecks := rc.heldPoints.dueRechecks(jumpTimeout, rc.monitor.HasArrived)
-	if len(rechecks) == 0 || !rc.raftNode.IsLeader() {
+	if len(rechecks) == 0 || !rc.Node.IsLeader() {
 		return nil
 	}
 
 	report := &remoteWriteReport{Report: new(remotewrite.Report)}
-	defer rc.recordOutcomes(report.Outcomes())
+	defer rc.RecordOutcomes(report.Outcomes())
 	return rc.commitPoints(ctx, "", rechecks, nil, report)
 }

@@ -34,7 +34,7 @@ func (u *streamUpdate) prepareIdleBatch(rc *Receiver, v *validate.Validator, now
 	}
 
 	// Another replica, another leader, a delete or a restore may have changed the checkpoint.
-	store := rc.raftNode.Store()
+	store := rc.Node.Store()
 	if store.CurrentMarkHash(p.Stream.Key) != idle.CheckpointHash || !rc.knowsScrape(p, idle.LastMs) {
 		return false
 	}

@@ -47,15 +47,15 @@ type Importer struct {
 
 // NewImporter returns an Importer that decodes like remote write. loadAt calls Load on another member.
 func (rc *Receiver) NewImporter(o remotewrite.Options, loadAt func(ctx context.Context, address string) (*dmtv1.ImportLoadResponse, error)) *Importer {
-	im := &Importer{receiver: rc, options: o.WithDefaults(), past: rc.raftNode.Store()}
-	im.pacer = importPacer{members: rc.raftNode.Members, ownLoad: im.Load, loadAt: loadAt}
+	im := &Importer{receiver: rc, options: o.WithDefaults(), past: rc.Node.Store()}
+	im.pacer = importPacer{members: rc.Node.Members, ownLoad: im.Load, loadAt: loadAt}
 	return im
 }
 
 // Load tells whether this member keeps up with an import. An import waits once the head is full, which
 // leaves live writes a further storage.Options.HeadLimit bytes.
 func (im *Importer) Load() *dmtv1.ImportLoadResponse {
-	store := im.receiver.raftNode.Store()
+	store := im.receiver.Node.Store()
 	index, _ := store.Applied()
 	head, limit := store.HeadBytes()
 	archives, isBehind := im.past.Archiving()
@@ -71,7 +71,7 @@ func (im *Importer) Import(ctx context.Context, req *dmtv1.ImportRequest) (*dmtv
 		req.Token = c.Name
 	}
 
-	res, err := forward.AtLeader(ctx, im.receiver.forwarder.WithWorkTime(importWorkTime), req, im.importAtLeader, dmtv1connect.TrackerClient.Import)
+	res, err := forward.AtLeader(ctx, im.receiver.Forwarder.WithWorkTime(importWorkTime), req, im.importAtLeader, dmtv1connect.TrackerClient.Import)
 	return res, refuseOldLeader(err)
 }
 
@@ -91,7 +91,7 @@ func refuseOldLeader(err error) error {
 
 // catchUp waits until this leader has applied all acknowledged writes, and returns its term.
 func (im *Importer) catchUp(ctx context.Context) (term uint64, _ error) {
-	node := im.receiver.raftNode
+	node := im.receiver.Node
 	read, err := node.ReadIndex(ctx)
 	if err == nil {
 		err = node.Store().WaitApplied(ctx, read.Index)
@@ -107,7 +107,7 @@ func (im *Importer) mayWrite(token string, s pastdata.Series) bool {
 	if token == "" {
 		return true
 	}
-	caller := im.receiver.callerByName(token)
+	caller := im.receiver.CallerByName(token)
 	return caller != nil && caller.CheckWrite(string(s.Metric), s.Node) == nil
 }
 
@@ -163,11 +163,11 @@ func (im *Importer) importAtLeader(ctx context.Context, req *dmtv1.ImportRequest
 	if err != nil {
 		return nil, err
 	}
-	if err := slice.Replay(ctx, im.receiver.raftNode.Now(), outcomes); err != nil {
+	if err := slice.Replay(ctx, im.receiver.Node.Now(), outcomes); err != nil {
 		return nil, err
 	}
 
-	w := importWrite{rc: im.receiver, limits: entryLimits{&validator, im.receiver.cardinalityLimiter.SpareValues()}, outcomes: outcomes, classicLayouts: layouts}
+	w := importWrite{rc: im.receiver, limits: entryLimits{&validator, im.receiver.Limiter.SpareValues()}, outcomes: outcomes, classicLayouts: layouts}
 	if err := w.prepare(ctx, slice.Series); err != nil {
 		return nil, err
 	}
@@ -176,7 +176,7 @@ func (im *Importer) importAtLeader(ctx context.Context, req *dmtv1.ImportRequest
 		res.Span = api.ImportSpanToProto(w.span)
 	}
 	if req.GetDryRun() {
-		res.DiskBytes = estimateDiskBytes(w.series, span, validator.Tiers, im.receiver.raftNode.Now().Unix())
+		res.DiskBytes = estimateDiskBytes(w.series, span, validator.Tiers, im.receiver.Node.Now().Unix())
 		return res, nil
 	}
 
@@ -227,7 +227,7 @@ func (im *Importer) findSeams(ctx context.Context, series []*replay.Series, olde
 
 	for i, s := range series {
 		s.Seam = seams[i]
-		s.KeptFrom = max(oldestStart, im.receiver.raftNode.Store().KeptFromOf(s.Metric.Name()))
+		s.KeptFrom = max(oldestStart, im.receiver.Node.Store().KeptFromOf(s.Metric.Name()))
 		if includesDeleted {
 			s.Seam.Deleted = nil
 		}
@@ -256,7 +256,7 @@ func (im *Importer) applyExamined(ctx context.Context, series []*replay.Series, 
 
 		// The next point of a stream will bring all values since its checkpoint.
 		if n := len(s.Seam.Stored); n > 0 {
-			checkpoints, err := im.receiver.raftNode.Store().Marks(ctx, s.StreamKeys())
+			checkpoints, err := im.receiver.Node.Store().Marks(ctx, s.StreamKeys())
 			if err != nil {
 				return nil, err
 			}

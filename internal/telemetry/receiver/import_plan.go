@@ -32,7 +32,7 @@ func (im *Importer) Plan(ctx context.Context, req *dmtv1.PlanImportRequest) (*dm
 		req.Token = c.Name
 	}
 
-	res, err := forward.AtLeader(ctx, im.receiver.forwarder.WithWorkTime(importWorkTime), req, im.planAtLeader, dmtv1connect.TrackerClient.PlanImport)
+	res, err := forward.AtLeader(ctx, im.receiver.Forwarder.WithWorkTime(importWorkTime), req, im.planAtLeader, dmtv1connect.TrackerClient.PlanImport)
 	return res, refuseOldLeader(err)
 }
 
@@ -61,7 +61,7 @@ func (im *Importer) planAtLeader(ctx context.Context, req *dmtv1.PlanImportReque
 		return res, nil
 	}
 	res.MergedLabels = im.options.MergeRules.LabelsOf(req.GetName())
-	res.KeptFrom = max(validator.OldestStart, im.receiver.raftNode.Store().KeptFromOf(metric.Name()))
+	res.KeptFrom = max(validator.OldestStart, im.receiver.Node.Store().KeptFromOf(metric.Name()))
 
 	span := window.Span{From: req.GetFrom(), To: req.GetTo()}
 	if span.IsAll() {
@@ -84,7 +84,7 @@ func (im *Importer) planAtLeader(ctx context.Context, req *dmtv1.PlanImportReque
 
 // describeName adds the retention of the tiers, and whether a sender delivers the name.
 func (im *Importer) describeName(ctx context.Context, name string, tiers window.Tiers, res *dmtv1.PlanImportResponse) error {
-	now := im.receiver.raftNode.Now()
+	now := im.receiver.Node.Now()
 	res.KeptFromByWidth = make(map[int64]int64)
 	_, horizons := tiers.Horizons(now.Unix())
 	for i, tier := range tiers {
@@ -93,7 +93,7 @@ func (im *Importer) describeName(ctx context.Context, name string, tiers window.
 
 	// An import alone makes no series live this late.
 	since := now.Add(time.Minute - replay.QueueDelay).Unix()
-	groups, err := im.receiver.raftNode.Store().LiveGroups(ctx, storage.Filter{Names: []string{name}, Span: window.Span{From: since, To: window.MaxTime}}, nil, false)
+	groups, err := im.receiver.Node.Store().LiveGroups(ctx, storage.Filter{Names: []string{name}, Span: window.Span{From: since, To: window.MaxTime}}, nil, false)
 	res.LacksLiveData = len(groups) == 0
 	return err
 }
@@ -110,7 +110,7 @@ func (im *Importer) checkName(name, token string) (window.Metric, *outcome.Reaso
 		return metric, nil
 	}
 
-	if caller := im.receiver.callerByName(token); caller == nil || !caller.CanSee(metric) {
+	if caller := im.receiver.CallerByName(token); caller == nil || !caller.CanSee(metric) {
 		return "", new(outcome.Rejection(errOutOfScope.Reason, errOutOfScope.Message))
 	}
 	return metric, nil
@@ -218,7 +218,7 @@ func (im *Importer) listRuns(ctx context.Context, req *dmtv1.PlanImportRequest, 
 			partner = api.HashSeries(s.Metric, s.Node)
 		}
 		for _, i := range users[k] {
-			list = appendRuns(list, uint32(i), partner, runs[k], im.receiver.raftNode.Now())
+			list = appendRuns(list, uint32(i), partner, runs[k], im.receiver.Node.Now())
 		}
 	}
 	return list, err

@@ -112,7 +112,7 @@ func TestImport_StoresWhatRemoteWriteWould(t *testing.T) {
 		withImporter(t, validate.Limits{}, func(f *importFixture) {
 			store(f, f.scrapes("200", 0, totals...))
 
-			db := f.receiver.raftNode.Store()
+			db := f.receiver.Node.Store()
 			live, err := db.LiveGroups(f.t.Context(), storage.Filter{}, nil, true)
 			f.must(err)
 			text = fmt.Sprintln(db.Stats().Values, live)
@@ -125,7 +125,7 @@ func TestImport_StoresWhatRemoteWriteWould(t *testing.T) {
 	got := describe(func(f *importFixture, series [][]byte) {
 		f.wantImport(f.request(7800, 9000, series), "0")
 		f.wantImport(f.request(0, 7800, series), "25 unknown_age")
-		if n := f.receiver.raftNode.Store().MarkCount(); n != 0 {
+		if n := f.receiver.Node.Store().MarkCount(); n != 0 {
 			f.t.Errorf("the import has left %d checkpoints", n)
 		}
 	})
@@ -170,7 +170,7 @@ func TestImport_AwaitsItsEntryAfterTheCallerHasGone(t *testing.T) {
 	withImporter(t, validate.Limits{}, func(f *importFixture) {
 		ctx, cancel := context.WithCancel(f.t.Context())
 		defer cancel()
-		_, term := f.receiver.raftNode.Store().Applied()
+		_, term := f.receiver.Node.Store().Applied()
 
 		w := importWrite{rc: f.receiver}
 		entry := []storage.Marked{{Reports: []storage.SeriesReport{{Metric: "x", Node: "a", At: f.began}}}}
@@ -180,7 +180,7 @@ func TestImport_AwaitsItsEntryAfterTheCallerHasGone(t *testing.T) {
 
 func TestImport_ObeysTheLimitOnTheRateOfValues(t *testing.T) {
 	withImporter(t, validate.Limits{}, func(f *importFixture) {
-		f.must(f.receiver.cardinalityLimiter.TakeValues(1 << 46))
+		f.must(f.receiver.Limiter.TakeValues(1 << 46))
 		f.wantImport(f.request(0, 600, f.scrapes("200", 0, 0, largePointValues)), "0 max_value_rate")
 		if _, err := f.Import(f.t.Context(), f.request(0, 600, f.scrapes("500", 0, 0, 1))); connect.CodeOf(err) != connect.CodeResourceExhausted {
 			f.t.Errorf("Import at the limit = %v, want resource_exhausted", err)
@@ -225,7 +225,7 @@ func TestImport_LeavesRecentPointsOfUnknownSeries(t *testing.T) {
 
 func TestImport_ObeysQuarantinesAndRetention(t *testing.T) {
 	withImporter(t, validate.Limits{}, func(f *importFixture) {
-		node := f.receiver.raftNode
+		node := f.receiver.Node
 		nodetest.Add(f.t, node, "x", "a", 1)
 		_, err := node.Quarantine(f.t.Context(), raftfsm.Quarantine{Delete: raftfsm.Delete{Metric: "x{*}", Nodes: []string{"a"}}, Reason: "test"})
 		f.must(err)
@@ -256,7 +256,7 @@ func TestImport_LimitsOnlyLiveSeries(t *testing.T) {
 
 		for values := range 2 {
 			_, err := f.Import(f.t.Context(), three(threeDays-1200, values))
-			if stats := f.receiver.raftNode.Store().Stats(); connect.CodeOf(err) != connect.CodeFailedPrecondition || stats.Values != 6 || stats.Metrics != 0 {
+			if stats := f.receiver.Node.Store().Stats(); connect.CodeOf(err) != connect.CodeFailedPrecondition || stats.Values != 6 || stats.Metrics != 0 {
 				f.t.Errorf("Import beyond the limit = %v, leaving %d values and %d live metrics; want a refusal, 6 and 0", err, stats.Values, stats.Metrics)
 			}
 		}
@@ -372,7 +372,7 @@ func TestImport_StoresTheEdgesOfTheClassicForm(t *testing.T) {
 		layout.Edges = []float64{7}
 		f.wantImport(req, "1")
 		var got []float64
-		f.must(f.receiver.raftNode.Store().BucketEdges(f.t.Context(), storage.Filter{}, func(_ storage.Series, edges []float64) { got = append(got, edges...) }))
+		f.must(f.receiver.Node.Store().BucketEdges(f.t.Context(), storage.Filter{}, func(_ storage.Series, edges []float64) { got = append(got, edges...) }))
 		if !slices.Contains(got, 7) {
 			f.t.Errorf("the edges are %v, want 7 among them", got)
 		}
@@ -382,7 +382,7 @@ func TestImport_StoresTheEdgesOfTheClassicForm(t *testing.T) {
 func TestImport_ListsOnlyRunsThatTheCallerMayWrite(t *testing.T) {
 	withImporter(t, validate.Limits{}, func(f *importFixture) {
 		f.sendLive(f.scrapes("200", 0, 0, 1))
-		f.receiver.callerByName = func(string) *auth.Caller { return nil }
+		f.receiver.CallerByName = func(string) *auth.Caller { return nil }
 		req := &dmtv1.PlanImportRequest{Name: "x", To: 10, Series: []*dmtv1.SourceSeries{{Metric: `x{code="200"}`, Node: "a"}}}
 		for _, req.Token = range []string{"", "other"} {
 			isOther, err := f.matchOtherSeries(req)

@@ -81,7 +81,7 @@ func (w *importWrite) prepare(ctx context.Context, replayed []*replay.Series) er
 	}
 
 	// The stored live spans lie outside this time, and say nothing about these gaps. So the deltas are named only afterwards.
-	if err := w.rc.raftNode.Store().ConfirmGaps(ctx, withLeadIn); err != nil {
+	if err := w.rc.Node.Store().ConfirmGaps(ctx, withLeadIn); err != nil {
 		return err
 	}
 	for _, s := range w.series {
@@ -201,14 +201,14 @@ func (w *importWrite) commit(ctx context.Context, term uint64) error {
 
 func (w *importWrite) propose(ctx context.Context, term uint64, entry []storage.Marked, stats metrics.Commit) error {
 	// Another leader may have moved the seams.
-	node := w.rc.raftNode
+	node := w.rc.Node
 	if err := cmp.Or(ctx.Err(), node.WaitLeading(ctx)); err != nil {
 		return err
 	}
 	if _, current := node.Store().Applied(); current != term {
 		return rpcerr.ErrNotLeader
 	}
-	if err := w.rc.cardinalityLimiter.TakeValues(stats.Values); err != nil {
+	if err := w.rc.Limiter.TakeValues(stats.Values); err != nil {
 		return err
 	}
 
@@ -218,7 +218,7 @@ func (w *importWrite) propose(ctx context.Context, term uint64, entry []storage.
 		err = cmp.Or(err, ingest.ErrorForOutcome(o, "write_request"))
 	}
 	if err == nil {
-		w.rc.metrics.ObserveCommit(stats)
+		w.rc.Metrics.ObserveCommit(stats)
 	}
 	return err
 }
@@ -249,11 +249,11 @@ func (s *importedSeries) appendWrites(entry []storage.Marked) []storage.Marked {
 // reserveCapacity applies the cardinality limits to the series that the write makes live. It refuses all of
 // them or none, because the next slice would close the time of a refused series for good.
 func (w *importWrite) reserveCapacity() (release func(), _ error) {
-	store, limiter := w.rc.raftNode.Store(), w.rc.cardinalityLimiter
+	store, limiter := w.rc.Node.Store(), w.rc.Limiter
 	b := &validate.Batch{Stream: true}
 	for _, s := range w.series {
 		last := s.Events[len(s.Events)-1]
-		if last.Point.End || last.Start < storage.AliveFrom(w.rc.raftNode.Now().Unix()) {
+		if last.Point.End || last.Start < storage.AliveFrom(w.rc.Node.Now().Unix()) {
 			continue
 		}
 

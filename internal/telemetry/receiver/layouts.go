@@ -63,7 +63,7 @@ func (c *layoutCache) add(points []*intake.Point, now time.Time) {
 // recordLayouts stores the bucket edges of committed points. A failure does not fail their request,
 // because the next point of each series tries again.
 func (rc *Receiver) recordLayouts(ctx context.Context, updates []*streamUpdate) {
-	if !rc.raftNode.FormatEnabled(storage.ClusterFormat7) {
+	if !rc.Node.FormatEnabled(storage.ClusterFormat7) {
 		return
 	}
 	pending := make(map[storage.MarkKey][]*intake.Point)
@@ -74,7 +74,7 @@ func (rc *Receiver) recordLayouts(ctx context.Context, updates []*streamUpdate) 
 				continue
 			}
 			// Records do not expire, so only a metric that the limits have admitted gets one.
-			if admitted, _, _ := rc.raftNode.Store().Tracks(string(p.Metric), p.Node); admitted {
+			if admitted, _, _ := rc.Node.Store().Tracks(string(p.Metric), p.Node); admitted {
 				key := layout.Key(p.Metric)
 				pending[key] = append(pending[key], p)
 			}
@@ -82,7 +82,7 @@ func (rc *Receiver) recordLayouts(ctx context.Context, updates []*streamUpdate) 
 	}
 	for len(pending) > 0 {
 		if err := rc.commitLayouts(ctx, pending, &rc.layouts); err != nil {
-			rc.errMapper.Log.Debug("recording of bucket edges failed, will retry", "error", err)
+			rc.Errors.Log.Debug("recording of bucket edges failed, will retry", "error", err)
 			return
 		}
 	}
@@ -92,13 +92,13 @@ func (rc *Receiver) recordLayouts(ctx context.Context, updates []*streamUpdate) 
 // pending to the cache. It leaves the points of a record that a concurrent request has changed.
 func (rc *Receiver) commitLayouts(ctx context.Context, pending map[storage.MarkKey][]*intake.Point, cache *layoutCache) error {
 	finish := func(key storage.MarkKey) {
-		cache.add(pending[key], rc.raftNode.Now())
+		cache.add(pending[key], rc.Node.Now())
 		delete(pending, key)
 	}
 	var writes []storage.Marked
 	size := 0
 	for keys := range slices.Chunk(slices.Collect(maps.Keys(pending)), checkpointsPerRead) {
-		marks, err := rc.raftNode.Store().CurrentMarks(ctx, keys)
+		marks, err := rc.Node.Store().CurrentMarks(ctx, keys)
 		if err != nil {
 			return err
 		}
@@ -117,7 +117,7 @@ func (rc *Receiver) commitLayouts(ctx context.Context, pending map[storage.MarkK
 			break
 		}
 	}
-	outcomes, err := rc.raftNode.IngestMarked(ctx, writes)
+	outcomes, err := rc.Node.IngestMarked(ctx, writes)
 	for i, o := range outcomes {
 		if o.Status != storage.Moved {
 			finish(writes[i].Marks[0].Key)

@@ -18,7 +18,7 @@ func TestLayouts_WaitForFormat7(t *testing.T) {
 		f := func(values int, wantRecord bool) {
 			t.Helper()
 			time.Sleep(2 * time.Second)
-			response, store := exportTo(t, rc, start, values), rc.raftNode.Store()
+			response, store := exportTo(t, rc, start, values), rc.Node.Store()
 			marks, err := store.Marks(t.Context(), []storage.MarkKey{layout.Key("explicit")})
 			if err != nil || response != "{}" || (marks[0] != nil) != wantRecord || store.LiveStreams() != 3 {
 				t.Errorf("export = %s, record %x, %v, %d streams, want a record: %v, 3 streams",
@@ -26,7 +26,7 @@ func TestLayouts_WaitForFormat7(t *testing.T) {
 			}
 		}
 		f(1, false)
-		if err := rc.raftNode.Remove(t.Context(), "old"); err != nil {
+		if err := rc.Node.Remove(t.Context(), "old"); err != nil {
 			t.Fatal(err)
 		}
 		f(2, true)

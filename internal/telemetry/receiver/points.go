@@ -93,12 +93,12 @@ func (rc *Receiver) commitPoints(ctx context.Context, token string, points []int
 		return nil
 	}
 
-	c := pointCommitter{receiver: rc, report: report, isBelowClusterFormat2: !rc.raftNode.FormatEnabled(storage.ClusterFormat2)}
+	c := pointCommitter{receiver: rc, report: report, isBelowClusterFormat2: !rc.Node.FormatEnabled(storage.ClusterFormat2)}
 	c.commitBuffers = commitBufferPool.Get().(*commitBuffers)
 	defer c.release()
 	maps.Copy(c.newestPointTimeByStream, newestByStream)
 	if token != "" {
-		caller := rc.callerByName(token)
+		caller := rc.CallerByName(token)
 		points = slices.DeleteFunc(points, func(p intake.Point) bool {
 			denied := caller == nil || caller.CheckWrite(string(p.Metric), p.Node) != nil
 			if denied && !p.End {
@@ -107,13 +107,13 @@ func (rc *Receiver) commitPoints(ctx context.Context, token string, points []int
 			return denied
 		})
 	}
-	if !rc.raftNode.FormatEnabled(storage.ClusterFormat3) {
+	if !rc.Node.FormatEnabled(storage.ClusterFormat3) {
 		points = flattenPoints(points, report)
 	}
 	rc.recordArrivals(points)
 	c.enqueueByStream(points)
 	for len(c.pendingUpdates) > 0 {
-		if c.isBelowClusterFormat2 && rc.raftNode.FormatEnabled(storage.ClusterFormat2) {
+		if c.isBelowClusterFormat2 && rc.Node.FormatEnabled(storage.ClusterFormat2) {
 			c.rekeyAfterFormatUpgrade()
 		}
 		if err := c.commitNextLogEntry(ctx); err != nil {
@@ -215,19 +215,19 @@ func (c *pointCommitter) commitNextLogEntry(ctx context.Context) error {
 // prepareNextLogEntry removes as many updates from pendingUpdates as fit into one log entry, and
 // returns them. It builds the batch of each update from the stream's current checkpoint.
 func (c *pointCommitter) prepareNextLogEntry(ctx context.Context) (prepared []*streamUpdate, err error) {
-	if err := c.receiver.raftNode.Admits(); err != nil {
+	if err := c.receiver.Node.Admits(); err != nil {
 		return nil, err // the member accepts no writes now, so skip the work of building the batches
 	}
 	validator, err := c.receiver.core.NewValidator()
 	if err != nil {
 		return nil, err
 	}
-	now := c.receiver.raftNode.Now()
-	session := stream.NewSession(streamStore{ctx, c.receiver.raftNode.Store()}, now, c.newestPointTimeByStream)
-	session.StoresEvidence, session.HasArrived = c.receiver.raftNode.FormatEnabled(storage.ClusterFormat7), c.receiver.monitor.HasArrived
+	now := c.receiver.Node.Now()
+	session := stream.NewSession(streamStore{ctx, c.receiver.Node.Store()}, now, c.newestPointTimeByStream)
+	session.StoresEvidence, session.HasArrived = c.receiver.Node.FormatEnabled(storage.ClusterFormat7), c.receiver.monitor.HasArrived
 	session.ScrapedUntil = c.receiver.monitor.ScrapedUntil
 	session.DownSince = c.receiver.monitor.DownSince
-	limits := entryLimits{&validator, c.receiver.cardinalityLimiter.SpareValues()}
+	limits := entryLimits{&validator, c.receiver.Limiter.SpareValues()}
 	prepared = make([]*streamUpdate, 0, len(c.pendingUpdates))
 	var deferred []*streamUpdate
 	for size := 0; size < maxCommitBytes && len(c.pendingUpdates) > 0; {
@@ -243,7 +243,7 @@ func (c *pointCommitter) prepareNextLogEntry(ctx context.Context) (prepared []*s
 				keys = append(keys, c.checkpointKey(&u.points[0]))
 			}
 		}
-		checkpoints, err := c.receiver.raftNode.Store().CurrentMarks(ctx, keys)
+		checkpoints, err := c.receiver.Node.Store().CurrentMarks(ctx, keys)
 		if err != nil {
 			return nil, err
 		}
@@ -314,7 +314,7 @@ func (c *pointCommitter) reportVerdict(p *intake.Point, o *pointOutcome) {
 	case o.err != nil || isRejectedConflict(p, o.verdict):
 		return // the Report has recorded a rejection
 	case o.verdict == stream.Baseline:
-		c.receiver.metrics.ObserveBaseline(o.baselineCause)
+		c.receiver.Metrics.ObserveBaseline(o.baselineCause)
 	case p.Provisional || o.completesBaseline:
 		return // a scrape has one outcome, although it is committed in several steps
 	}

@@ -52,7 +52,7 @@ func newTestFleet(tb testing.TB, protocol string, pods, scrapes int) *testFleet 
 	f.start = f.at
 	f.handler = f.rc.RemoteWriteHandler(remotewrite.Options{})
 	if protocol == "otlp" {
-		f.handler = f.rc.HTTPHandler(OTLP(otlp.Options{}, f.rc.metrics))
+		f.handler = f.rc.HTTPHandler(OTLP(otlp.Options{}, f.rc.Metrics))
 	}
 	for s := range f.counts {
 		for i := range fleetBins {

@@ -98,10 +98,10 @@ func (rc *Receiver) HTTPHandler(p Protocol) http.Handler {
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		began := time.Now()
-		err := rc.errMapper.Map(serve(w, r))
-		rc.metrics.ObserveRequest(r.Context(), p.Method, false, time.Since(began), err)
+		err := rc.Errors.Map(serve(w, r))
+		rc.Metrics.ObserveRequest(r.Context(), p.Method, false, time.Since(began), err)
 		if err != nil {
-			p.WriteError(w, r, route.WithRetryHints(r.Header, rc.errMapper.ConnectError(err)))
+			p.WriteError(w, r, route.WithRetryHints(r.Header, rc.Errors.ConnectError(err)))
 		}
 	})
 }
@@ -115,7 +115,7 @@ func (rc *Receiver) GRPCHandler(p Protocol, procedure string, options ...connect
 	return connect.NewUnaryHandlerSimple(procedure, func(ctx context.Context, r *emptypb.Empty) (*emptypb.Empty, error) {
 		body, err := rc.submitPayload(ctx, &p, Payload{Body: r.ProtoReflect().GetUnknown()})
 		if err != nil {
-			return nil, rc.errMapper.Map(err)
+			return nil, rc.Errors.Map(err)
 		}
 		res := &emptypb.Empty{}
 		res.ProtoReflect().SetUnknown(body)
@@ -134,11 +134,11 @@ func (rc *Receiver) submitPayload(ctx context.Context, protocol *Protocol, p Pay
 	send := func(ctx context.Context, c *peer.Clients, r *dmtv1.PeerExportRequest) (*dmtv1.PeerExportResponse, error) {
 		return c.Peer.Export(ctx, rc.withReceivedBody(ctx, r, p))
 	}
-	res, err := forward.Retry(ctx, rc.forwarder, false, func(ctx context.Context) (*dmtv1.PeerExportResponse, error) {
+	res, err := forward.Retry(ctx, rc.Forwarder, false, func(ctx context.Context) (*dmtv1.PeerExportResponse, error) {
 		if err := rc.core.CheckNotSplit(); err != nil {
 			return nil, err
 		}
-		return forward.Attempt(ctx, rc.forwarder, false, req, rc.commitPayload, send)
+		return forward.Attempt(ctx, rc.Forwarder, false, req, rc.commitPayload, send)
 	})
 
 	recordRejectedPoints(ctx, res.GetRefusals())
@@ -151,8 +151,8 @@ func (rc *Receiver) submitPayload(ctx context.Context, protocol *Protocol, p Pay
 
 // IngestForwardedPoints ingests a payload that a follower has forwarded.
 func (rc *Receiver) IngestForwardedPoints(ctx context.Context, req *dmtv1.PeerExportRequest) (*dmtv1.PeerExportResponse, error) {
-	if !rc.raftNode.IsLeader() {
-		return nil, rc.errMapper.Map(rpcerr.ErrNotLeader)
+	if !rc.Node.IsLeader() {
+		return nil, rc.Errors.Map(rpcerr.ErrNotLeader)
 	}
 	// The follower may not know of a restore, and part of a classic histogram is acknowledged without a commit.
 	if err := rc.core.CheckNotSplit(); err != nil {
@@ -161,7 +161,7 @@ func (rc *Receiver) IngestForwardedPoints(ctx context.Context, req *dmtv1.PeerEx
 
 	payload, err := decompressForwarded(ctx, req)
 	if err != nil {
-		return nil, rc.errMapper.Map(err)
+		return nil, rc.Errors.Map(err)
 	}
 	if payload.release != nil {
 		defer payload.release()
@@ -169,11 +169,11 @@ func (rc *Receiver) IngestForwardedPoints(ctx context.Context, req *dmtv1.PeerEx
 	req.Encoding, req.Body = "", payload.Body
 	admission.ShrinkToDecoded(ctx, len(payload.Body), 0)
 
-	ctx, cancel := rc.forwarder.LimitAttempt(ctx)
+	ctx, cancel := rc.Forwarder.LimitAttempt(ctx)
 	defer cancel()
 	res, err := rc.commitPayload(ctx, req)
 	if err != nil {
-		return nil, rc.errMapper.Map(err)
+		return nil, rc.Errors.Map(err)
 	}
 	return res, nil
 }
@@ -192,7 +192,7 @@ func (rc *Receiver) commitPayload(ctx context.Context, req *dmtv1.PeerExportRequ
 	// Wait until the leader has applied all committed entries, so that its checkpoints are current.
 	// A point that adds no values is acknowledged without a commit, so no compare-and-swap would
 	// catch an outdated checkpoint.
-	if err := rc.raftNode.WaitLeading(ctx); err != nil {
+	if err := rc.Node.WaitLeading(ctx); err != nil {
 		return nil, err
 	}
 	rc.awaitRetirement(ctx)
@@ -208,7 +208,7 @@ func (rc *Receiver) commitPayload(ctx context.Context, req *dmtv1.PeerExportRequ
 	if err != nil {
 		return nil, err
 	}
-	defer rc.recordOutcomes(report.Outcomes()) // a request that fails may have committed some points
+	defer rc.RecordOutcomes(report.Outcomes()) // a request that fails may have committed some points
 	if write, ok := report.(*remoteWriteReport); ok {
 		memory.Shrink(intake.SizeOf(points) + int64(len(write.classicSamples.Samples))*remotewrite.SampleBytes)
 		err = rc.commitRemoteWrite(ctx, req.GetToken(), points, write)

@@ -76,7 +76,7 @@ func post(t *testing.T, h http.Handler, body string) string {
 
 func wantMetrics(t *testing.T, rc *Receiver, lines ...string) {
 	t.Helper()
-	text := post(t, rc.metrics.Handler(slog.Default()), "")
+	text := post(t, rc.Metrics.Handler(slog.Default()), "")
 	for _, line := range lines {
 		if !strings.Contains(text, "\n"+line+"\n") {
 			t.Errorf("/metrics lacks %s", line)
@@ -106,7 +106,7 @@ func TestProtocol_SharesDeduplicationLimitsAndMetrics(t *testing.T) {
 			`dmt_ingest_batches_total{outcome="applied"} 4`, `dmt_ingest_batches_total{outcome="duplicate"} 1`,
 			`dmt_ingest_batches_total{outcome="refused"} 2`, `dmt_requests_total{code="invalid_argument",method="Words"} 1`,
 			`dmt_ingest_refused_sketches_total{reason="max_nodes"} 1`, `dmt_ingest_refused_sketches_total{reason="max_streams"} 1`)
-		if got := rc.raftNode.Stats().Storage.Values; got != 7 {
+		if got := rc.Node.Stats().Storage.Values; got != 7 {
 			t.Errorf("%d values are stored, want 7", got)
 		}
 	})
@@ -152,10 +152,10 @@ func TestProtocol_SplitsLargeRequestsIntoEntries(t *testing.T) {
 		for i := range streams {
 			fmt.Fprintf(&body, "%0256d/%d/1s ", 0, i)
 		}
-		before, _ := rc.raftNode.Store().Applied()
+		before, _ := rc.Node.Store().Applied()
 		counted := strings.Count(post(t, h, body.String()), "counted")
-		after, _ := rc.raftNode.Store().Applied()
-		if stored := rc.raftNode.Stats().Storage.Values; counted != streams || stored != streams || after-before < 2 {
+		after, _ := rc.Node.Store().Applied()
+		if stored := rc.Node.Stats().Storage.Values; counted != streams || stored != streams || after-before < 2 {
 			t.Errorf("%d points reported and %d stored in %d entries, want %d in at least 2", counted, stored, after-before, streams)
 		}
 	})

@@ -13,14 +13,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/server/ingest"
-	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
-	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
-	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
-	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
 // Config holds the dependencies of a Receiver.
@@ -43,15 +39,9 @@ type Config struct {
 
 // Receiver accepts points on any member. It is safe for concurrent use.
 type Receiver struct {
-	core               *ingest.Ingester
-	raftNode           *raftfsm.Node
-	forwarder          *forward.Forwarder
-	cardinalityLimiter *validate.Limiter
-	metrics            *metrics.Metrics
-	errMapper          rpcerr.Mapper
-	callerByName       func(name string) *auth.Caller
-	recordOutcomes     func(*outcome.Tally)
-	protocolsByName    map[string]Protocol // read-only once requests are served
+	Config
+	core            *ingest.Ingester
+	protocolsByName map[string]Protocol // read-only once requests are served
 
 	layouts     layoutCache
 	monitor     stream.Monitor
@@ -59,8 +49,6 @@ type Receiver struct {
 	assembler   assembly.Assembler // rebuilds classic histograms from their series; used only on the leader
 	seriesTable remotewrite.SeriesTable
 
-	mergeRules   intake.MergeRules
-	ignoreRules  intake.IgnoreRules
 	retiredUnder atomic.Pointer[forward.Leader] // the leadership in which retireSeries has last returned
 
 	// evictionLock is held while streams are selected and evicted. It is a channel so that waiting
@@ -73,17 +61,15 @@ type Receiver struct {
 // New returns a Receiver, which the caller must close. core must have been created with cfg.Config.
 func New(core *ingest.Ingester, cfg Config) *Receiver {
 	rc := &Receiver{
-		core:     core,
-		raftNode: cfg.Node, forwarder: cfg.Forwarder, cardinalityLimiter: cfg.Limiter, metrics: cfg.Metrics, errMapper: cfg.Errors, callerByName: cfg.CallerByName,
+		Config:          cfg,
+		core:            core,
 		protocolsByName: make(map[string]Protocol),
 		assembler:       assembly.Assembler{MaxBytes: cfg.AssemblyBytes},
 		seriesTable:     remotewrite.SeriesTable{MaxBytes: cmp.Or(cfg.AssemblyBytes, assembly.DefaultMaxBytes) / seriesTableDivisor},
-		mergeRules:      cfg.MergeRules,
-		ignoreRules:     cfg.IgnoreRules,
 		evictionLock:    make(chan struct{}, 1),
 	}
-	if rc.recordOutcomes = cfg.RecordOutcomes; rc.recordOutcomes == nil {
-		rc.recordOutcomes = func(*outcome.Tally) {}
+	if rc.RecordOutcomes == nil {
+		rc.RecordOutcomes = func(*outcome.Tally) {}
 	}
 	cfg.Node.BeforeStepDown(rc.Drain)
 	var ctx context.Context

@@ -57,8 +57,8 @@ func (rc *Receiver) RemoteWriteHandler(o remotewrite.Options) http.Handler {
 	decoder := func(decode func([]byte, remotewrite.Options) (*remotewrite.Request, error), reportsWrittenCounts bool) func(Payload) ([]intake.Point, Report, error) {
 		return func(p Payload) ([]intake.Point, Report, error) {
 			o := o
-			o.Flat, o.Buffers = !rc.raftNode.FormatEnabled(storage.ClusterFormat3), p.Buffers
-			if rc.raftNode.FormatEnabled(storage.ClusterFormat7) { // earlier formats compare points by other rules
+			o.Flat, o.Buffers = !rc.Node.FormatEnabled(storage.ClusterFormat3), p.Buffers
+			if rc.Node.FormatEnabled(storage.ClusterFormat7) { // earlier formats compare points by other rules
 				o.Table = &rc.seriesTable
 			}
 			r, err := decode(p.Body, o)
@@ -69,7 +69,7 @@ func (rc *Receiver) RemoteWriteHandler(o remotewrite.Options) http.Handler {
 				return nil, nil, errInvalidBody("%v", err)
 			}
 			return r.Points, &remoteWriteReport{
-				Report: r.Report, classicSamples: r.Classic, reportsWrittenCounts: reportsWrittenCounts, metrics: rc.metrics, log: rc.errMapper.Log, logLimiter: logLimiter,
+				Report: r.Report, classicSamples: r.Classic, reportsWrittenCounts: reportsWrittenCounts, metrics: rc.Metrics, log: rc.Errors.Log, logLimiter: logLimiter,
 			}, nil
 		}
 	}
@@ -108,7 +108,7 @@ func remoteWriteMessageType(h http.Header) string {
 // reject it permanently.
 func (rc *Receiver) readRemoteWriteV2(r *http.Request) (Payload, error) {
 	p, err := readRemoteWrite(r)
-	if err == nil && !rc.raftNode.FormatEnabled(storage.ClusterFormat3) {
+	if err == nil && !rc.Node.FormatEnabled(storage.ClusterFormat3) {
 		detail := api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "content_type", RetryAfterMs: ingest.UpgradeRetryDelay.Milliseconds()}
 		err = api.Error(connect.CodeUnavailable, detail,
 			"remote write 2.0 is accepted only once all members are upgraded and have a leader; until then set protobuf_message to %s", messageTypeV1)

@@ -31,17 +31,17 @@ const (
 )
 
 // hasImportRules reports whether this member merges labels or ignores names.
-func (rc *Receiver) hasImportRules() bool { return len(rc.mergeRules) > 0 || !rc.ignoreRules.IsEmpty() }
+func (rc *Receiver) hasImportRules() bool { return len(rc.MergeRules) > 0 || !rc.IgnoreRules.IsEmpty() }
 
 // runRetirementLoop calls retireSeries each time that this member becomes the leader, until ctx ends.
 func (rc *Receiver) runRetirementLoop(ctx context.Context) {
 	for {
-		leader := rc.forwarder.Leader()
+		leader := rc.Forwarder.Leader()
 
 		var retry <-chan time.Time
-		if leader.ID == rc.raftNode.ID() {
+		if leader.ID == rc.Node.ID() {
 			if err := rc.retireSeries(ctx); err != nil && ctx.Err() == nil {
-				rc.errMapper.Log.Debug("merged and ignored series not ended, will retry", "error", err)
+				rc.Errors.Log.Debug("merged and ignored series not ended, will retry", "error", err)
 				retry = time.After(retirementRetryInterval)
 			}
 			rc.retiredUnder.Store(leader)
@@ -65,7 +65,7 @@ func (rc *Receiver) awaitRetirement(ctx context.Context) {
 	}
 
 	for range retirementWait / retirementPollInterval {
-		if rc.retiredUnder.Load() == rc.forwarder.Leader() || ctx.Err() != nil {
+		if rc.retiredUnder.Load() == rc.Forwarder.Leader() || ctx.Err() != nil {
 			return
 		}
 		time.Sleep(retirementPollInterval)
@@ -74,19 +74,19 @@ func (rc *Receiver) awaitRetirement(ctx context.Context) {
 
 // retireSeries ends the series that imports no longer write, if a limit is nearly reached.
 func (rc *Receiver) retireSeries(ctx context.Context) error {
-	if err := rc.raftNode.WaitLeading(ctx); err != nil {
+	if err := rc.Node.WaitLeading(ctx); err != nil {
 		return err
 	}
 
-	store := rc.raftNode.Store()
-	if !rc.cardinalityLimiter.HasAlarm(store) {
+	store := rc.Node.Store()
+	if !rc.Limiter.HasAlarm(store) {
 		return nil
 	}
 
-	hasRule := func(name string) bool { return rc.ignoreRules.Match(name) || len(rc.mergeRules.LabelsOf(name)) > 0 }
+	hasRule := func(name string) bool { return rc.IgnoreRules.Match(name) || len(rc.MergeRules.LabelsOf(name)) > 0 }
 	var ends []storage.SeriesReport
 	for _, m := range store.Shares().OpenMetrics(hasRule) {
-		if !rc.ignoreRules.Match(m.Name()) && !hasMergedLabel(m, rc.mergeRules) {
+		if !rc.IgnoreRules.Match(m.Name()) && !hasMergedLabel(m, rc.MergeRules) {
 			continue
 		}
 
@@ -105,12 +105,12 @@ func (rc *Receiver) retireSeries(ctx context.Context) error {
 }
 
 func (rc *Receiver) commitEnds(ctx context.Context, ends []storage.SeriesReport) error {
-	ends = rc.raftNode.Store().NeededReports(ends)
+	ends = rc.Node.Store().NeededReports(ends)
 	if len(ends) == 0 {
 		return nil
 	}
 
-	_, err := rc.raftNode.IngestMarked(ctx, []storage.Marked{{Reports: ends}})
+	_, err := rc.Node.IngestMarked(ctx, []storage.Marked{{Reports: ends}})
 	return err
 }
 

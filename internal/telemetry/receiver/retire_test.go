@@ -25,12 +25,12 @@ func TestAwaitRetirement_DelaysImportsForALimitedTime(t *testing.T) {
 
 		// The Receiver has started without rules, so no loop ends any series.
 		var err error
-		if rc.ignoreRules, err = intake.ParseIgnoreRules([]string{"x"}); err != nil {
+		if rc.IgnoreRules, err = intake.ParseIgnoreRules([]string{"x"}); err != nil {
 			t.Fatal(err)
 		}
 		f(retirementWait)
 
-		rc.retiredUnder.Store(rc.forwarder.Leader())
+		rc.retiredUnder.Store(rc.Forwarder.Leader())
 		f(0)
 	})
 }

@@ -62,7 +62,7 @@ func (rc *Receiver) IngestSalvagedStreams(ctx context.Context, req *dmtv1.HandIn
 		return nil, err
 	}
 	ctx = resend.NewContext(ctx, admission.ReceivedBody(ctx))
-	res, err := forward.AtLeader(ctx, rc.forwarder, req, rc.commitSalvagedStreams, dmtv1connect.TrackerClient.HandInStreams)
+	res, err := forward.AtLeader(ctx, rc.Forwarder, req, rc.commitSalvagedStreams, dmtv1connect.TrackerClient.HandInStreams)
 	if err != nil {
 		return nil, err
 	}
@@ -92,7 +92,7 @@ func (rc *Receiver) commitSalvagedStreams(ctx context.Context, req *dmtv1.HandIn
 			continue
 		}
 		if header, _ := stream.Split(e.GetMemory()); header.Sender != 0 {
-			if err := rc.raftNode.CheckStreams(); err != nil {
+			if err := rc.Node.CheckStreams(); err != nil {
 				return nil, ingest.MakeFormatErrorRetryable(err)
 			}
 		}
@@ -133,16 +133,16 @@ func (rc *Receiver) addCurrentCheckpoints(ctx context.Context, req *dmtv1.HandIn
 			keys, results = append(keys, storage.MarkKey(req.GetStreams()[i].GetStream())), append(results, m)
 		}
 	}
-	if err := rc.raftNode.WaitLeading(ctx); err != nil {
+	if err := rc.Node.WaitLeading(ctx); err != nil {
 		return err
 	}
 	// Read the checkpoints before KnownFromMs, the time up to which checkpoints may have expired.
 	// In this order, KnownFromMs accounts for every checkpoint that the first read found missing.
-	checkpoints, err := rc.raftNode.Store().Marks(ctx, keys)
+	checkpoints, err := rc.Node.Store().Marks(ctx, keys)
 	if err != nil {
 		return err
 	}
-	res.KnownFromMs = rc.raftNode.Store().MarksKnownFrom()
+	res.KnownFromMs = rc.Node.Store().MarksKnownFrom()
 	for i, m := range results {
 		m.Memory = checkpoints[i]
 	}

@@ -59,7 +59,7 @@ func (rc *Receiver) recoverScrapes(base window.Width, updates []*streamUpdate, c
 		switch {
 		case last == 0:
 		// The report is redundant if the series has been live since then, so there was no outage.
-		case len(rc.raftNode.Store().NeededReports([]storage.SeriesReport{report})) == 0:
+		case len(rc.Node.Store().NeededReports([]storage.SeriesReport{report})) == 0:
 			rc.monitor.RecordScrapes(source, earlier, last)
 		// A more recent scrape is left to the other series, which may have been live for longer.
 		case p.At-last > int64(stream.AbsenceDelay):

@@ -106,7 +106,7 @@ func (u *streamUpdate) prepareBatch(rc *Receiver, v *entryLimits, stored storage
 
 	u.batch.StreamFields = storage.Marked{Sender: streamWriteToMark(change.Sender), Family: change.Family, FamilySize: uint32(change.FamilySize)}
 	if len(reports) > 0 {
-		u.batch.StreamFields.Reports = rc.raftNode.Store().NeededReports(reports)
+		u.batch.StreamFields.Reports = rc.Node.Store().NeededReports(reports)
 	}
 	u.setCheckpoints(stored, change.Writes...)
 	return nil

@@ -18,9 +18,9 @@ import (
 // streams. It returns a retryable error while some member's release is too old.
 func (rc *Receiver) checkSalvagedSupported(req *dmtv1.HandInStreamsRequest) error {
 	for _, s := range req.GetStreams() {
-		err := rc.raftNode.CheckCheckpoint(s.GetMemory())
+		err := rc.Node.CheckCheckpoint(s.GetMemory())
 		for _, e := range s.GetEntries() {
-			err = cmp.Or(err, rc.raftNode.CheckSketch(e.GetSketch()))
+			err = cmp.Or(err, rc.Node.CheckSketch(e.GetSketch()))
 		}
 		if err != nil {
 			return ingest.MakeFormatErrorRetryable(err)
@@ -65,7 +65,7 @@ func (u *streamUpdate) prepareFormat1Batch(rc *Receiver, v *entryLimits, stored 
 			continue
 		}
 		metric := p.Metric.WithoutResource()
-		if rc.raftNode.CheckMetric(string(metric)) != nil {
+		if rc.Node.CheckMetric(string(metric)) != nil {
 			u.rejectPoint(i, errMetricTooLongForOldMembers)
 			continue
 		}

@@ -32,7 +32,7 @@ func exportTo(t *testing.T, rc *Receiver, start time.Time, n int) string {
 		metric("exponential", "exponentialHistogram", `"positive":{"bucketCounts":[%d]}`) + "," +
 		metric("threshold", "exponentialHistogram", `"zeroThreshold":2,"zeroCount":%d`) + "," +
 		metric("explicit", "histogram", `"explicitBounds":[2],"bucketCounts":[%d,0]`) + `]}]}]}`
-	points, report, err := OTLP(otlp.Options{}, rc.metrics).Decode(Payload{Body: []byte(body), JSON: true})
+	points, report, err := OTLP(otlp.Options{}, rc.Metrics).Decode(Payload{Body: []byte(body), JSON: true})
 	if err == nil {
 		err = rc.commitPoints(t.Context(), "", points, nil, report)
 	}
@@ -62,12 +62,12 @@ func TestUpgrade_LayersWaitForFormat3(t *testing.T) {
 			peer.Up.Store(true)
 			rc, start := newUpgradingReceiver(t, peer), time.Now()
 			time.Sleep(2 * time.Second)
-			if c, _ := rc.raftNode.Store().Cluster(); c.Format != format {
+			if c, _ := rc.Node.Store().Cluster(); c.Format != format {
 				t.Fatalf("cluster format %d, want %d", c.Format, format)
 			}
 			wantCounts := func(want string) {
 				t.Helper()
-				infos, _, err := rc.raftNode.Store().Metrics(t.Context())
+				infos, _, err := rc.Node.Store().Metrics(t.Context())
 				var got string
 				for _, info := range infos {
 					got += fmt.Sprintf("%s=%d ", info.Metric, info.Count)
@@ -90,7 +90,7 @@ func TestUpgrade_LayersWaitForFormat3(t *testing.T) {
 			_, checkpoint, _, _ := stream.Next(nil, point, start)
 			key := []byte("0123456789abcdef")
 			entries := []*dmtv1.Entry{{Metric: "sketch", Node: "n", Start: window.TenSeconds.Floor(start.Unix()), Sketch: encoded}}
-			request := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{Producer: key, Seq: 1, SeenMs: rc.raftNode.ClockMs(), Entries: entries}}}
+			request := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{Producer: key, Seq: 1, SeenMs: rc.Node.ClockMs(), Entries: entries}}}
 			errs := make(map[string]error)
 			_, errs["IngestBatches"] = rc.core.IngestBatches(t.Context(), request)
 			errs["a forwarded request"] = commitForwarded(t, rc, request)
@@ -99,7 +99,7 @@ func TestUpgrade_LayersWaitForFormat3(t *testing.T) {
 				errs["checkSalvagedSupported of a "+call] = rc.checkSalvagedSupported(salvaged)
 				_, errs["commitSalvaged of a "+call] = rc.commitSalvagedStreams(t.Context(), salvaged)
 			}
-			_, err = rc.raftNode.Ingest(t.Context(), []storage.Batch{{Seq: 1, Deltas: []storage.Delta{{Metric: "sketch", Node: "n", Sketch: encoded, Count: 1}}}})
+			_, err = rc.Node.Ingest(t.Context(), []storage.Batch{{Seq: 1, Deltas: []storage.Delta{{Metric: "sketch", Node: "n", Sketch: encoded, Count: 1}}}})
 			errs["Node.Ingest"] = ingest.MakeFormatErrorRetryable(err)
 			for call, err := range errs {
 				if d, _ := api.FromError(err); connect.CodeOf(err) != connect.CodeUnavailable || d.GetReason() != api.ReasonMemberTooOld {
@@ -107,7 +107,7 @@ func TestUpgrade_LayersWaitForFormat3(t *testing.T) {
 				}
 			}
 
-			if err := rc.raftNode.Remove(t.Context(), "old"); err != nil {
+			if err := rc.Node.Remove(t.Context(), "old"); err != nil {
 				t.Fatal(err)
 			}
 			time.Sleep(2 * time.Second)

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
@@ -70,7 +71,7 @@ func (d *decoder) addClassicSamples() (isBucket bool, err error) {
 		case part.At == 0:
 			d.request.Report.rejectSample(&part, name, errTime)
 		default:
-			d.request.Classic.Samples = intake.Append(d.request.Classic.Samples, part)
+			d.request.Classic.Samples = lists.AppendDoubling(d.request.Classic.Samples, part)
 		}
 	}
 	return isBucket, nil

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/wire"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -84,7 +85,7 @@ func (b *spanBuckets) resetKeepingBuffers() spanBuckets {
 // read decodes an encoded histogram into h, reusing the buffers of h.
 func (h *histogram) read(b []byte) error {
 	*h = histogram{negativeBuckets: h.negativeBuckets.resetKeepingBuffers(), positiveBuckets: h.positiveBuckets.resetKeepingBuffers(), customEdges: h.customEdges.resetKeepingBuffers()}
-	if err := eachField(b, h.readField); err != nil {
+	if err := wire.EachField(b, h.readField); err != nil {
 		return err
 	}
 	for _, b := range []*spanBuckets{&h.negativeBuckets, &h.positiveBuckets} {
@@ -97,42 +98,42 @@ func (h *histogram) read(b []byte) error {
 	return nil
 }
 
-func (h *histogram) readField(f protoField) error {
+func (h *histogram) readField(f wire.Field) error {
 	switch {
-	case f.hasTag(1, protowire.VarintType):
-		h.count = f.numericValue
-	case f.hasTag(2, protowire.Fixed64Type):
-		h.count = h.floatToCount(f.numericValue)
-	case f.hasTag(3, protowire.Fixed64Type):
-		h.sum = math.Float64frombits(f.numericValue)
-	case f.hasTag(4, protowire.VarintType):
-		h.schema = protowire.DecodeZigZag(f.numericValue)
-	case f.hasTag(5, protowire.Fixed64Type):
-		h.zeroThreshold = math.Float64frombits(f.numericValue)
-	case f.hasTag(6, protowire.VarintType):
-		h.zeroCount = f.numericValue
-	case f.hasTag(7, protowire.Fixed64Type):
-		h.zeroCount = h.floatToCount(f.numericValue)
-	case f.hasTag(8, protowire.BytesType):
-		return h.negativeBuckets.addSpan(f.bytes)
-	case f.number == 9:
+	case f.HasTag(1, protowire.VarintType):
+		h.count = f.Varint
+	case f.HasTag(2, protowire.Fixed64Type):
+		h.count = h.floatToCount(f.Varint)
+	case f.HasTag(3, protowire.Fixed64Type):
+		h.sum = math.Float64frombits(f.Varint)
+	case f.HasTag(4, protowire.VarintType):
+		h.schema = protowire.DecodeZigZag(f.Varint)
+	case f.HasTag(5, protowire.Fixed64Type):
+		h.zeroThreshold = math.Float64frombits(f.Varint)
+	case f.HasTag(6, protowire.VarintType):
+		h.zeroCount = f.Varint
+	case f.HasTag(7, protowire.Fixed64Type):
+		h.zeroCount = h.floatToCount(f.Varint)
+	case f.HasTag(8, protowire.BytesType):
+		return h.negativeBuckets.addSpan(f.Bytes)
+	case f.Number == 9:
 		return h.negativeBuckets.addDeltas(&f)
-	case f.number == 10:
+	case f.Number == 10:
 		return h.negativeBuckets.addFloats(&f)
-	case f.hasTag(11, protowire.BytesType):
-		return h.positiveBuckets.addSpan(f.bytes)
-	case f.number == 12:
+	case f.HasTag(11, protowire.BytesType):
+		return h.positiveBuckets.addSpan(f.Bytes)
+	case f.Number == 12:
 		return h.positiveBuckets.addDeltas(&f)
-	case f.number == 13:
+	case f.Number == 13:
 		return h.positiveBuckets.addFloats(&f)
-	case f.hasTag(14, protowire.VarintType):
-		h.resetHint = f.numericValue
-	case f.hasTag(15, protowire.VarintType):
-		h.timestampMs = int64(f.numericValue)
-	case f.number == 16:
+	case f.HasTag(14, protowire.VarintType):
+		h.resetHint = f.Varint
+	case f.HasTag(15, protowire.VarintType):
+		h.timestampMs = int64(f.Varint)
+	case f.Number == 16:
 		return h.customEdges.addFloats(&f)
-	case f.hasTag(17, protowire.VarintType):
-		h.startMs = int64(f.numericValue)
+	case f.HasTag(17, protowire.VarintType):
+		h.startMs = int64(f.Varint)
 	}
 	return nil
 }
@@ -150,27 +151,27 @@ func (h *histogram) numBuckets() int {
 	return len(h.negativeBuckets.countDeltas) + len(h.positiveBuckets.countDeltas) + len(h.customEdges.floatCountBits)
 }
 
-func (b *spanBuckets) addFloats(f *protoField) (err error) {
-	if len(b.floatCountBits)+max(1, len(f.bytes)/8) > intake.MaxBuckets {
+func (b *spanBuckets) addFloats(f *wire.Field) (err error) {
+	if len(b.floatCountBits)+max(1, len(f.Bytes)/8) > intake.MaxBuckets {
 		b.isTruncated = true
 		return nil
 	}
-	b.floatCountBits, err = f.appendFixed64s(b.floatCountBits)
+	b.floatCountBits, err = appendFixed64s(f, b.floatCountBits)
 	return err
 }
 
-func (b *spanBuckets) addDeltas(f *protoField) (err error) {
-	n, remaining := max(1, len(f.bytes)), intake.MaxBuckets-len(b.countDeltas)
+func (b *spanBuckets) addDeltas(f *wire.Field) (err error) {
+	n, remaining := max(1, len(f.Bytes)), intake.MaxBuckets-len(b.countDeltas)
 	// A field of n bytes holds at most n varints. Count the varints exactly only if n exceeds the
 	// limit.
 	if n > remaining {
-		n = max(1, intake.CountVarints(f.bytes))
+		n = max(1, intake.CountVarints(f.Bytes))
 	}
 	if n > remaining {
 		b.isTruncated = true
 		return nil
 	}
-	b.countDeltas, err = f.appendVarints(slices.Grow(b.countDeltas, n))
+	b.countDeltas, err = appendVarints(f, slices.Grow(b.countDeltas, n))
 	return err
 }
 
@@ -187,15 +188,15 @@ func (b *spanBuckets) addSpan(from []byte) error {
 		return nil
 	}
 	var s bucketSpan
-	err := eachField(from, func(f protoField) error {
+	err := wire.EachField(from, func(f wire.Field) error {
 		switch {
-		case f.hasTag(1, protowire.VarintType):
-			s.offset = protowire.DecodeZigZag(f.numericValue)
+		case f.HasTag(1, protowire.VarintType):
+			s.offset = protowire.DecodeZigZag(f.Varint)
 			if s.offset != int64(int32(s.offset)) {
 				return errors.New("the offset of a bucket span is out of range")
 			}
-		case f.hasTag(2, protowire.VarintType):
-			s.length = f.numericValue
+		case f.HasTag(2, protowire.VarintType):
+			s.length = f.Varint
 		}
 		return nil
 	})
@@ -216,14 +217,14 @@ type sample struct {
 }
 
 func readSample(b []byte) (s sample, err error) {
-	err = eachField(b, func(f protoField) error {
+	err = wire.EachField(b, func(f wire.Field) error {
 		switch {
-		case f.hasTag(1, protowire.Fixed64Type):
-			s.value = math.Float64frombits(f.numericValue)
-		case f.hasTag(2, protowire.VarintType):
-			s.timestampMs = int64(f.numericValue)
-		case f.hasTag(3, protowire.VarintType):
-			s.startMs = int64(f.numericValue)
+		case f.HasTag(1, protowire.Fixed64Type):
+			s.value = math.Float64frombits(f.Varint)
+		case f.HasTag(2, protowire.VarintType):
+			s.timestampMs = int64(f.Varint)
+		case f.HasTag(3, protowire.VarintType):
+			s.startMs = int64(f.Varint)
 		}
 		return nil
 	})

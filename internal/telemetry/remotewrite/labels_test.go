@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/wire"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
@@ -60,8 +61,8 @@ func FuzzScanLabels(f *testing.F) {
 	f.Add(writetest.Labels("A", "", "__name__", "x", "le", "1", "le", "2"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var got, want seriesLabels
-		if err := eachField(b[:len(b)-len(got.scan(b))], func(f protoField) error {
-			l, err := readLabel(f.bytes)
+		if err := wire.EachField(b[:len(b)-len(got.scan(b))], func(f wire.Field) error {
+			l, err := readLabel(f.Bytes)
 			want.decoded = append(want.decoded, l)
 			return err
 		}); err != nil {

@@ -3,6 +3,7 @@ package remotewrite
 import (
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/wire"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 )
 
@@ -12,12 +13,12 @@ import (
 //	message WriteRequest { repeated TimeSeries timeseries = 1; repeated MetricMetadata metadata = 3; }
 func DecodeV1(request []byte, o Options) (*Request, error) {
 	return decodeRequest(o, func(d *decoder) error {
-		return eachField(request, func(f protoField) error {
+		return wire.EachField(request, func(f wire.Field) error {
 			switch {
-			case f.hasTag(1, protowire.BytesType):
-				return d.readSeriesV1(f.bytes)
-			case f.hasTag(3, protowire.BytesType):
-				return d.readMetadataV1(f.bytes)
+			case f.HasTag(1, protowire.BytesType):
+				return d.readSeriesV1(f.Bytes)
+			case f.HasTag(3, protowire.BytesType):
+				return d.readMetadataV1(f.Bytes)
 			}
 			return nil
 		})
@@ -35,18 +36,18 @@ func DecodeV1(request []byte, o Options) (*Request, error) {
 func (d *decoder) readSeriesV1(b []byte) error {
 	d.beginSeries()
 	labels := &d.currentSeries.labels
-	if err := eachField(labels.scan(b), func(f protoField) error {
+	if err := wire.EachField(labels.scan(b), func(f wire.Field) error {
 		switch {
-		case f.hasTag(1, protowire.BytesType) && len(labels.all()) < maxLabels:
-			l, err := readLabel(f.bytes)
+		case f.HasTag(1, protowire.BytesType) && len(labels.all()) < maxLabels:
+			l, err := readLabel(f.Bytes)
 			labels.decoded = append(labels.decoded, l)
 			return err
-		case f.hasTag(2, protowire.BytesType):
-			return d.addSample(f.bytes)
-		case f.hasTag(3, protowire.BytesType):
+		case f.HasTag(2, protowire.BytesType):
+			return d.addSample(f.Bytes)
+		case f.HasTag(3, protowire.BytesType):
 			d.addExemplar()
-		case f.hasTag(4, protowire.BytesType):
-			return d.addHistogram(f.bytes)
+		case f.HasTag(4, protowire.BytesType):
+			return d.addHistogram(f.Bytes)
 		}
 		return nil
 	}); err != nil {
@@ -59,12 +60,12 @@ func (d *decoder) readSeriesV1(b []byte) error {
 //
 //	message Label { string name = 1; string value = 2; }
 func readLabel(b []byte) (l label, err error) {
-	err = eachField(b, func(f protoField) error {
+	err = wire.EachField(b, func(f wire.Field) error {
 		switch {
-		case f.hasTag(1, protowire.BytesType):
-			l.name = unsafeString(f.bytes)
-		case f.hasTag(2, protowire.BytesType):
-			l.value = unsafeString(f.bytes)
+		case f.HasTag(1, protowire.BytesType):
+			l.name = unsafeString(f.Bytes)
+		case f.HasTag(2, protowire.BytesType):
+			l.value = unsafeString(f.Bytes)
 		}
 		return nil
 	})
@@ -78,12 +79,12 @@ func readLabel(b []byte) (l label, err error) {
 func (d *decoder) readMetadataV1(b []byte) error {
 	var kind metricType
 	var name []byte
-	err := eachField(b, func(f protoField) error {
+	err := wire.EachField(b, func(f wire.Field) error {
 		switch {
-		case f.hasTag(1, protowire.VarintType):
-			kind = metricType(f.numericValue)
-		case f.hasTag(2, protowire.BytesType):
-			name = f.bytes
+		case f.HasTag(1, protowire.VarintType):
+			kind = metricType(f.Varint)
+		case f.HasTag(2, protowire.BytesType):
+			name = f.Bytes
 		}
 		return nil
 	})

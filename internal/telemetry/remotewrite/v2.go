@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/wire"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 )
 
@@ -21,12 +22,12 @@ func DecodeV2(request []byte, o Options) (*Request, error) {
 	return decodeRequest(o, func(d *decoder) error {
 		r := readerV2{decoder: d}
 		// Read the symbols in a separate pass, because protobuf allows them to follow the series.
-		if err := eachField(request, r.readSymbol); err != nil {
+		if err := wire.EachField(request, r.readSymbol); err != nil {
 			return err
 		}
-		return eachField(request, func(f protoField) error {
-			if f.hasTag(5, protowire.BytesType) {
-				return r.readSeries(f.bytes)
+		return wire.EachField(request, func(f wire.Field) error {
+			if f.HasTag(5, protowire.BytesType) {
+				return r.readSeries(f.Bytes)
 			}
 			return nil
 		})
@@ -39,16 +40,16 @@ type readerV2 struct {
 	labelRefs []uint64 // symbol indexes of the current series' label names and values
 }
 
-func (r *readerV2) readSymbol(f protoField) error {
+func (r *readerV2) readSymbol(f wire.Field) error {
 	switch {
-	case f.hasTag(1, protowire.BytesType):
+	case f.HasTag(1, protowire.BytesType):
 		return errors.New("the body is a remote write 1.0 request, but Content-Type specifies 2.0")
-	case !f.hasTag(4, protowire.BytesType):
+	case !f.HasTag(4, protowire.BytesType):
 		return nil
-	case len(r.symbols) == 0 && len(f.bytes) > 0:
+	case len(r.symbols) == 0 && len(f.Bytes) > 0:
 		return errors.New("the first symbol of the symbol table must be the empty string")
 	}
-	r.symbols = append(r.symbols, unsafeString(f.bytes))
+	r.symbols = append(r.symbols, unsafeString(f.Bytes))
 	return r.memoryEstimate.Add(symbolBytes)
 }
 
@@ -66,20 +67,20 @@ func (r *readerV2) readSymbol(f protoField) error {
 func (r *readerV2) readSeries(b []byte) error {
 	r.beginSeries()
 	r.labelRefs = r.labelRefs[:0]
-	if err := eachField(b, func(f protoField) error {
+	if err := wire.EachField(b, func(f wire.Field) error {
 		switch {
-		case f.number == 1:
+		case f.Number == 1:
 			return r.addLabelRefs(f)
-		case f.hasTag(2, protowire.BytesType):
-			return r.addSample(f.bytes)
-		case f.hasTag(3, protowire.BytesType):
-			return r.addHistogram(f.bytes)
-		case f.hasTag(4, protowire.BytesType):
+		case f.HasTag(2, protowire.BytesType):
+			return r.addSample(f.Bytes)
+		case f.HasTag(3, protowire.BytesType):
+			return r.addHistogram(f.Bytes)
+		case f.HasTag(4, protowire.BytesType):
 			r.addExemplar()
-		case f.hasTag(5, protowire.BytesType):
-			return r.readMetadata(f.bytes)
-		case f.hasTag(6, protowire.VarintType):
-			r.currentSeries.startMs = int64(f.numericValue)
+		case f.HasTag(5, protowire.BytesType):
+			return r.readMetadata(f.Bytes)
+		case f.HasTag(6, protowire.VarintType):
+			r.currentSeries.startMs = int64(f.Varint)
 		}
 		return nil
 	}); err != nil {
@@ -91,11 +92,11 @@ func (r *readerV2) readSeries(b []byte) error {
 	return r.endSeries()
 }
 
-func (r *readerV2) addLabelRefs(f protoField) (err error) {
-	if len(r.labelRefs)+max(1, intake.CountVarints(f.bytes)) > 2*maxLabels {
+func (r *readerV2) addLabelRefs(f wire.Field) (err error) {
+	if len(r.labelRefs)+max(1, intake.CountVarints(f.Bytes)) > 2*maxLabels {
 		return fmt.Errorf("a series has more than %d labels", maxLabels)
 	}
-	r.labelRefs, err = f.appendVarints(r.labelRefs)
+	r.labelRefs, err = appendVarints(&f, r.labelRefs)
 	return err
 }
 
@@ -119,9 +120,9 @@ func (r *readerV2) resolveLabels() error {
 //
 //	message Metadata { MetricType type = 1; uint32 help_ref = 3; uint32 unit_ref = 4; }
 func (r *readerV2) readMetadata(b []byte) error {
-	return eachField(b, func(f protoField) error {
-		if f.hasTag(1, protowire.VarintType) {
-			r.currentSeries.metricType = metricType(f.numericValue)
+	return wire.EachField(b, func(f wire.Field) error {
+		if f.HasTag(1, protowire.VarintType) {
+			r.currentSeries.metricType = metricType(f.Varint)
 		}
 		return nil
 	})

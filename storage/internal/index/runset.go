@@ -164,9 +164,6 @@ func (s *RunSet) Runs(yield func(first, last uint32) bool) {
 	}
 }
 
-// Clone returns a set that shares no memory with s.
-func (s *RunSet) Clone() RunSet { return RunSet{slices.Clone(s.chunks)} }
-
 // AddTo adds all numbers to another set.
 func (s *RunSet) AddTo(other *rows.NodeSet) {
 	for first, last := range s.Runs {

@@ -70,9 +70,8 @@ func TestRunSet_KeepsRolloutsInOneChunk(t *testing.T) {
 	for n := range uint32(160) {
 		set.Add(n/10*20 + n%10)
 	}
-	clone := set.Clone()
 	set.Add(1000)
-	if cap(set.chunks) != 1 || clone.Has(1000) {
-		t.Errorf("%d chunks, and the clone has a later number: %v, want 1 and false", cap(set.chunks), clone.Has(1000))
+	if cap(set.chunks) != 1 {
+		t.Errorf("%d chunks, want 1", cap(set.chunks))
 	}
 }

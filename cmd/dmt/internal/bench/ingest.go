@@ -38,6 +38,21 @@ func (b *scenarioRun) runIngestScenario(ctx context.Context) error {
 	opts := b.opts
 	l := loadSpec{duration: opts.duration, clientCount: cmp.Or(opts.clientCount, defaultIngestClients), batchSize: opts.batchSize, nodeCount: cmp.Or(opts.nodeCount, defaultIngestNodes), metricsPerNode: opts.metricsPerNode}
 	began := time.Now()
+	err := b.measureLoad(ctx, l, func(result *loadResult) {
+		b.reportResult("sketches", result.sketchesPerSecond(), "sketches/s", "%d clients, batches of %d", l.clientCount, l.batchSize)
+		b.reportResult("values", result.sketchesPerSecond()*valuesPerSketch, "values/s", "%d in each sketch", valuesPerSketch)
+		b.reportAckLatency(result)
+		b.reportResult("sketch_bytes", b.meanSketchBytes, "B/sketch", "encoded")
+		b.reportResult("wire_bytes", float64(result.requestBytes)/float64(result.sketchCount), "B/sketch", "with metric, node and time, uncompressed")
+	})
+	if err == nil {
+		b.reportRollupLag(ctx, began)
+	}
+	return err
+}
+
+// measureLoad runs a load after a warm-up. It reports the members' resources after the results of report.
+func (b *scenarioRun) measureLoad(ctx context.Context, l loadSpec, report func(*loadResult)) error {
 	if err := b.warmUp(ctx, l); err != nil {
 		return err
 	}
@@ -49,14 +64,10 @@ func (b *scenarioRun) runIngestScenario(ctx context.Context) error {
 		return err
 	}
 	after := b.readResourceUsage()
-	b.reportResult("sketches", result.sketchesPerSecond(), "sketches/s", "%d clients, batches of %d", l.clientCount, l.batchSize)
-	b.reportResult("values", result.sketchesPerSecond()*valuesPerSketch, "values/s", "%d in each sketch", valuesPerSketch)
-	b.reportAckLatency(result)
-	b.reportResult("sketch_bytes", b.meanSketchBytes, "B/sketch", "encoded")
-	b.reportResult("wire_bytes", float64(result.requestBytes)/float64(result.sketchCount), "B/sketch", "with metric, node and time, uncompressed")
+
+	report(result)
 	b.reportUsage(before, after, result)
 	b.reportPeakMemory(maximum)
-	b.reportRollupLag(ctx, began)
 	return nil
 }
 
@@ -74,22 +85,10 @@ func (b *scenarioRun) oneSketchPerRequestLoad() loadSpec {
 // runOneSketchPerRequestScenario measures the throughput with one sketch per request.
 func (b *scenarioRun) runOneSketchPerRequestScenario(ctx context.Context) error {
 	l := b.oneSketchPerRequestLoad()
-	if err := b.warmUp(ctx, l); err != nil {
-		return err
-	}
-	b.printProgress("%d clients, for %v", l.clientCount, l.duration)
-	before, stopWatching := b.readResourceUsage(), b.watchMemory()
-	result, err := b.runLoad(ctx, l)
-	maximum := stopWatching()
-	if err != nil {
-		return err
-	}
-	after := b.readResourceUsage()
-	b.reportResult("sketches", result.sketchesPerSecond(), "sketches/s", "%d clients, one sketch in each call", l.clientCount)
-	b.reportAckLatency(result)
-	b.reportUsage(before, after, result)
-	b.reportPeakMemory(maximum)
-	return nil
+	return b.measureLoad(ctx, l, func(result *loadResult) {
+		b.reportResult("sketches", result.sketchesPerSecond(), "sketches/s", "%d clients, one sketch in each call", l.clientCount)
+		b.reportAckLatency(result)
+	})
 }
 
 // runFixedRateScenario measures the acknowledgement latency at a fixed rate that the cluster can

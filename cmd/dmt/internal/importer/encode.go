@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/importer/source"
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/importer/wire"
+	"github.com/distributed-median-tracker/dmt/internal/base/wire"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 

@@ -4,9 +4,9 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/importer/wire"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/wire"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/window"
 )

@@ -14,8 +14,8 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/importer/wire"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/wire"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"

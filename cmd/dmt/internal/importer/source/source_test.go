@@ -18,7 +18,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/importer/wire"
+	"github.com/distributed-median-tracker/dmt/internal/base/wire"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/upstream"
 	"github.com/distributed-median-tracker/dmt/window"
 )

@@ -1,5 +1,5 @@
-// Package wire reads and writes the few protobuf messages of Prometheus that an import needs. Their
-// generated code would link a second protobuf runtime into dmt.
+// Package wire reads and writes the fields of protobuf messages. The generated code for those of
+// Prometheus would link a second protobuf runtime into dmt.
 package wire
 
 import (
@@ -62,28 +62,39 @@ func (m Message) Signeds(n protowire.Number, list []int64) Message {
 	return m.Bytes(n, packed)
 }
 
-// Field is a field of a message. It has a value only if it is a varint, or has a length.
+// Field is a field of a message. Its wire type determines whether it has a value, and which.
 type Field struct {
 	Number protowire.Number
-	Varint uint64
+	Type   protowire.Type
+	Varint uint64 // also the bits of a fixed64
 	Bytes  []byte // points into the message
 }
 
-// EachField visits the fields of a message in order.
-func EachField(b []byte, visit func(Field) error) error {
+// HasTag reports whether the field has a number and a wire type.
+func (f *Field) HasTag(n protowire.Number, kind protowire.Type) bool {
+	return f.Number == n && f.Type == kind
+}
+
+// EachField calls f for each field of a message, in order. Fields that are not varint, fixed64 or
+// length-delimited are passed without a value.
+func EachField(b []byte, f func(Field) error) error {
 	for len(b) > 0 {
-		number, kind, n := protowire.ConsumeTag(b)
-		if n < 0 {
-			return protowire.ParseError(n)
+		number, kind, n := protowire.Number(b[0]>>3), protowire.Type(b[0]&7), 1
+		if b[0] >= 0x80 || number == 0 {
+			if number, kind, n = protowire.ConsumeTag(b); n < 0 {
+				return protowire.ParseError(n)
+			}
 		}
 		b = b[n:]
-
-		f := Field{Number: number}
+		var bits uint64
+		var bytes []byte
 		switch kind {
 		case protowire.VarintType:
-			f.Varint, n = protowire.ConsumeVarint(b)
+			bits, n = protowire.ConsumeVarint(b)
+		case protowire.Fixed64Type:
+			bits, n = protowire.ConsumeFixed64(b)
 		case protowire.BytesType:
-			f.Bytes, n = protowire.ConsumeBytes(b)
+			bytes, n = protowire.ConsumeBytes(b)
 		default:
 			n = protowire.ConsumeFieldValue(number, kind, b)
 		}
@@ -91,8 +102,7 @@ func EachField(b []byte, visit func(Field) error) error {
 			return protowire.ParseError(n)
 		}
 		b = b[n:]
-
-		if err := visit(f); err != nil {
+		if err := f(Field{number, kind, bits, bytes}); err != nil {
 			return err
 		}
 	}
