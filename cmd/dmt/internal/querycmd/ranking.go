@@ -109,11 +109,11 @@ func (r *Ranking) Query(source Source, q window.Query) (answer window.Answer, gr
 	}
 
 	var first []window.Result
-	withLabel := make(map[string]window.Result) // a group with a value of each label
+	withLabel := make(map[string]window.Result) // the first group with a value of each label
 	answer, err = readParts(source(whole), func(results []window.Result) {
 		for _, result := range results {
 			for _, l := range result.Labels {
-				if l.Value != "" {
+				if _, ok := withLabel[l.Name]; !ok && l.Value != "" {
 					withLabel[l.Name] = result
 				}
 			}
@@ -166,10 +166,10 @@ func chooseSeries(groupBy []string, winners []window.Result, withLabel map[strin
 		add(r)
 	}
 
-	// A server warns of a label that none of its results has.
-	for i, name := range groupBy {
-		hasValue := func(s window.ResultSeries) bool { return s.Values[i] != "" }
-		if r, ok := withLabel[name]; ok && !slices.ContainsFunc(list, hasValue) {
+	// A server warns of a label that none of its first results has.
+	lacksLabel := slices.ContainsFunc(list, func(s window.ResultSeries) bool { return slices.Contains(s.Values, "") })
+	for _, name := range groupBy {
+		if r, ok := withLabel[name]; ok && lacksLabel {
 			add(r)
 		}
 	}
