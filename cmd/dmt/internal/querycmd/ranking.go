@@ -186,7 +186,10 @@ func withoutSteps(source Source, q window.Query) (window.Query, error) {
 
 	// On old data, the ends of such a window move with its steps. Without them it would be widened instead.
 	if q.CalendarStep != 0 && q.Period == "" && !q.Zone.IsUTC() && !q.Span.IsAll() {
-		for head, err := range source(q) {
+		// The window does not depend on the listed series, so any one will do, even if it does not exist.
+		probe := q
+		probe.OnlySeries = []window.ResultSeries{{Values: make([]string, len(q.GroupBy))}}
+		for head, err := range source(probe) {
 			if err != nil && !errors.Is(err, client.ErrNoData) {
 				return q, err
 			}

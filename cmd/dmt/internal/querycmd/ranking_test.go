@@ -5,9 +5,11 @@ import (
 	"slices"
 	"strconv"
 	"testing"
+	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -48,6 +50,24 @@ func TestRanking_KeepsTheTopOfAStream(t *testing.T) {
 	}
 	if held := cap(answer.Results); held > 20 {
 		t.Errorf("Query held %d results, want at most 20", held)
+	}
+}
+
+func TestWithoutSteps_FindsTheWindowFromOneSeries(t *testing.T) {
+	zone := window.ZoneOf(time.FixedZone("+01:00", 3600))
+	moved := window.Span{To: 86400}
+	source := func(q window.Query) iter.Seq2[window.Answer, error] {
+		if len(q.OnlySeries) != 1 || len(q.OnlySeries[0].Values) != len(q.GroupBy) {
+			t.Errorf("OnlySeries = %q, want one valid series", q.OnlySeries)
+		}
+		return func(yield func(window.Answer, error) bool) {
+			yield(window.Answer{Span: moved, UTCUntil: moved.To}, client.ErrNoData)
+		}
+	}
+
+	q := window.Query{Span: window.Span{From: 1, To: 2}, CalendarStep: window.Monthly, Zone: zone, GroupBy: []string{"route"}}
+	if got, err := withoutSteps(source, q); err != nil || got.Span != moved || got.OnlySeries != nil {
+		t.Errorf("withoutSteps = %+v, %v, want all series in %v", got, err, moved)
 	}
 }
 
