@@ -254,6 +254,13 @@ func (im *Importer) applyExamined(ctx context.Context, series []*replay.Series, 
 			s.Taken = spanset.Add(s.Taken, api.ImportSpanFromProto(span))
 		}
 
+		// The first rows after a hole may have had its values, which must not return once they are deleted.
+		for i, run := range s.Seam.Stored {
+			if i > 0 && spanset.Overlaps(s.Seam.Deleted, run.Intersect(nearTime(run.From))) {
+				s.Taken = spanset.Add(s.Taken, window.Span{From: s.Seam.Stored[i-1].To, To: run.From})
+			}
+		}
+
 		// The next point of a stream will bring all values since its checkpoint.
 		if n := len(s.Seam.Stored); n > 0 {
 			checkpoints, err := im.receiver.Node.Store().Marks(ctx, s.StreamKeys())

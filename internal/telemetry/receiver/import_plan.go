@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
+	"math"
 	"slices"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/pastdata"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
@@ -212,6 +214,18 @@ func (im *Importer) listRuns(ctx context.Context, req *dmtv1.PlanImportRequest, 
 	}
 
 	runs, err := im.past.RunsOf(ctx, stored)
+	if err == nil {
+		// A silent partner may be a series that has ended in the source too.
+		err = im.awaitSilentStreams(ctx, req.GetName(), runs[:firstPartner])
+	}
+	if err != nil {
+		return nil, err
+	}
+	seams, err := im.past.SeamsOf(ctx, stored)
+	if err != nil {
+		return nil, err
+	}
+
 	for k, s := range stored {
 		var partner uint64
 		if k >= firstPartner {
@@ -219,10 +233,62 @@ func (im *Importer) listRuns(ctx context.Context, req *dmtv1.PlanImportRequest, 
 		}
 		for _, i := range users[k] {
 			list = appendRuns(list, uint32(i), partner, runs[k], im.receiver.Node.Now())
+
+			// An omitted scrape would carry its values across the edge of a delete. The command omits none near
+			// a run, even an empty one.
+			for d := range spanset.Within(seams[k].Deleted, window.Span{From: req.GetFrom(), To: req.GetTo()}) {
+				list = append(list, &dmtv1.StoredRun{Series: uint32(i), From: d.From, To: d.From}, &dmtv1.StoredRun{Series: uint32(i), From: d.To, To: d.To})
+			}
 		}
 	}
-	return list, err
+	return list, nil
 }
+
+// awaitSilentStreams extends the last run of each series for ever, if a stream fell silent at its end. The next
+// point of that stream would bring all values since. Its key may differ from those of the source, and a checkpoint
+// does not name its series, so only the time connects the two.
+func (im *Importer) awaitSilentStreams(ctx context.Context, name string, runsBySeries [][]pastdata.Run) error {
+	now := im.receiver.Node.Now()
+	var lastRuns []*pastdata.Run
+	var ends, silences spanset.Set
+	for _, runs := range runsBySeries {
+		if n := len(runs); n > 0 && runs[n-1].To <= storage.AliveFrom(now.Unix()) {
+			lastRuns = append(lastRuns, &runs[n-1])
+			ends = spanset.Add(ends, nearTime(runs[n-1].To))
+		}
+	}
+	if len(lastRuns) == 0 {
+		return nil
+	}
+
+	group := intake.GroupOfHash(intake.Hash([]byte(name)))
+	for _, s := range im.past.EndedStreams(now.UnixMilli(), math.MaxInt) {
+		if !spanset.Contains(ends, s.LastMs/1000) {
+			continue
+		}
+		checkpoints, err := im.past.Marks(ctx, []stream.Key{s.Key})
+		if err != nil {
+			return err
+		}
+
+		// Only the group of a scraped stream tells its name.
+		header, _ := stream.Split(checkpoints[0])
+		if header.Group == group || stream.LayoutOf(checkpoints[0]).Replica == 0 {
+			silences = spanset.Add(silences, nearTime(s.LastMs/1000))
+		}
+	}
+
+	for _, r := range lastRuns {
+		if spanset.Contains(silences, r.To) {
+			r.To = window.MaxTime
+		}
+	}
+	return nil
+}
+
+// nearTime returns the time within which a point may still belong to the edge of a run. An end marker can follow
+// the last scrape by five minutes. A longer time leaves more holes.
+func nearTime(t int64) window.Span { return window.Span{From: t - 360, To: t + 360} }
 
 func labelsDiffer(a, b []window.Label) bool {
 	return slices.ContainsFunc(a, func(x window.Label) bool {

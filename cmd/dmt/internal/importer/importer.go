@@ -33,7 +33,7 @@ const (
 	minSliceSeconds   = int64(replay.Alignment)
 	firstSliceSeconds = 6 * minSliceSeconds
 	maxSliceSeconds   = 144 * minSliceSeconds
-	defaultSliceBytes = 128 << 20
+	defaultSliceBytes = 64 << 20 // two slices are held at once
 
 	// defaultRequestWeight is that of about 6,000 points. Heavier requests delay live writes for longer, and
 	// lighter ones cost more round trips.
@@ -59,7 +59,8 @@ type Options struct {
 	Selectors []Selector  // none selects all histograms
 
 	DryRun, IncludeDeleted bool
-	// AllowOverlap also fills the time that the cluster seems to have under other labels or nodes.
+	// AllowOverlap also fills the time that the cluster seems to have under other labels or nodes, and the
+	// holes of merged series.
 	AllowOverlap bool
 	// Resolution is the time of which one scrape suffices, up to MaxResolution, even if the retention keeps more.
 	Resolution time.Duration
@@ -142,6 +143,7 @@ type nameImport struct {
 
 	// isPlanned has the hash of each series that the source has shown. It is true once runs has those of the series.
 	isPlanned map[uint64]bool
+	isMerged  map[uint64]bool // several streams may feed the series
 	runs      map[uint64][]*storedRun
 	samples   []source.Sample // reused
 	requests  chan *dmtv1.ImportRequest
@@ -159,6 +161,7 @@ func (n *nameImport) run(ctx context.Context, onProgress func(share float64)) (e
 		return err
 	}
 	n.isPlanned = make(map[uint64]bool)
+	n.isMerged = make(map[uint64]bool)
 	n.runs = make(map[uint64][]*storedRun)
 
 	var sent NameResult

@@ -104,6 +104,25 @@ func (b *batcher) sendAlone(ctx context.Context, tracks []track, span window.Spa
 	return b.send(ctx, span, request, appendExamined(nil, cut))
 }
 
+// mayCutAnywhere reports whether a node is so large that sendAlone may cut it between multiples of replay.Alignment.
+func mayCutAnywhere(tracks []track, span window.Span) bool {
+	isTooHeavy := func(from, to int64) bool {
+		_, weight := cutTracks(tracks, span.Intersect(window.Span{From: from, To: to}), leadInPoints)
+		return weight > maxRequestWeight
+	}
+	if !isTooHeavy(span.From, span.To) {
+		return false
+	}
+
+	// Only a part of under twice the alignment lacks a multiple in its first half.
+	for from := floorToCut(span.From, 1); from < span.To; from += minSliceSeconds {
+		if isTooHeavy(from, from+2*minSliceSeconds) {
+			return true
+		}
+	}
+	return false
+}
+
 func appendExamined(series []*dmtv1.ImportSeries, tracks []track) []*dmtv1.ImportSeries {
 	isListed := map[*dmtv1.ImportSeries]bool{nil: true}
 	for _, t := range tracks {

@@ -35,6 +35,9 @@ const (
 var reasonOtherLabels = outcome.Reason{Kind: outcome.Duplicate, Code: "other_labels",
 	Remedy: "dmt seems to have part of this time under other labels or nodes; if those are other measurements, pass --allow-overlap"}
 
+var reasonMergedSeries = outcome.Reason{Kind: outcome.Duplicate, Code: "merged_series",
+	Remedy: "a hole in a merged series is left, because later points may have its values; if an earlier import left it, pass --allow-overlap"}
+
 // storedRun is a run of a series or of its partner.
 type storedRun struct {
 	*dmtv1.StoredRun
@@ -48,6 +51,7 @@ func (n *nameImport) planSlice(ctx context.Context, s *slice) error {
 	byHash := make(map[uint64]*dmtv1.SourceSeries)
 	var hashes []byte
 	var unplanned []*dmtv1.SourceSeries
+	mergedLabels := n.options.MergeRules.LabelsOf(s.name)
 	for _, st := range s.streams {
 		if st.Rejection != nil {
 			continue
@@ -62,6 +66,9 @@ func (n *nameImport) planSlice(ctx context.Context, s *slice) error {
 		}
 		if x, instance := byHash[st.hash], intake.RepairLabelValue(st.labels.Get(remotewrite.DefaultNodeLabel)); !slices.Contains(x.Instances, instance) {
 			x.Instances = append(x.Instances, instance)
+		}
+		if len(byHash[st.hash].Instances) > 1 || slices.ContainsFunc(mergedLabels, st.labels.Has) {
+			n.isMerged[st.hash] = true
 		}
 	}
 
@@ -131,16 +138,21 @@ func (n *nameImport) runsOf(hash uint64) []*storedRun {
 	})
 }
 
-// takenTime returns the time that a series must not get, and the part of it that is due to other series.
-func (n *nameImport) takenTime(s *slice, hash uint64) (taken, byOthers spanset.Set) {
+// takenTime returns the time that a series must not get, and its parts that are due to other series and to merging.
+func (n *nameImport) takenTime(s *slice, hash uint64) (taken, byOthers, byMerging spanset.Set) {
 	byOthers = spanset.Add(nil, s.doubt)
 	for _, r := range n.runsOf(hash) {
 		taken = spanset.Add(taken, r.taken)
 		if r.Partner != 0 {
 			byOthers = spanset.Add(byOthers, r.taken)
 		}
+
+		// Each stream of a merged series resumes at its own time, so the first rows prove nothing about the hole.
+		if n.isMerged[hash] && r.PreviousTo != 0 && !n.AllowOverlap {
+			byMerging = spanset.Add(byMerging, window.Span{From: r.PreviousTo, To: r.From})
+		}
 	}
-	return spanset.AddAll(taken, byOthers), byOthers
+	return spanset.AddAll(spanset.AddAll(taken, byOthers), byMerging), byOthers, byMerging
 }
 
 // findOpenRuns returns the runs of a node's series whose first rows may have values of the slice. If the node has
@@ -149,7 +161,7 @@ func (n *nameImport) findOpenRuns(s *slice, node string) (open map[*storedRun]ui
 	open = make(map[*storedRun]uint64)
 	var skipped uint64
 	for _, st := range s.byNode[node] {
-		taken, byOthers := n.takenTime(s, st.hash)
+		taken, byOthers, byMerging := n.takenTime(s, st.hash)
 		totals := st.totals()
 		if len(taken) == 0 || len(totals) == 0 {
 			isWanted = true
@@ -167,6 +179,9 @@ func (n *nameImport) findOpenRuns(s *slice, node string) (open map[*storedRun]ui
 			case v.IsStale() || !s.span.Contains(at):
 			case !spanset.Contains(taken, at):
 				free = append(free, window.Span{From: at, To: at + 1})
+			case spanset.Contains(byMerging, at):
+				n.result.skip(reasonMergedSeries, 0)
+				skipped++
 			case spanset.Contains(byOthers, at):
 				n.result.skip(reasonOtherLabels, 0)
 				fallthrough
@@ -221,6 +236,11 @@ func (n *nameImport) examineNode(ctx context.Context, s *slice, node string, d *
 		}
 	}
 	tracks, err := d.decodeNode(s.byNode[node])
+	if err == nil && mayCutAnywhere(tracks, s.span) {
+		// The first point after a cut must not have the values of omitted scrapes, which another import may store.
+		whole := decoder{fromMs: d.fromMs, skip: func(outcome.Reason, int64) {}, columns: d.columns}
+		tracks, err = whole.decodeNode(s.byNode[node])
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -234,7 +254,7 @@ func (n *nameImport) examineNode(ctx context.Context, s *slice, node string, d *
 	}
 
 	for hash, list := range bySeries {
-		taken, _ := n.takenTime(s, hash)
+		taken, _, _ := n.takenTime(s, hash)
 		if n.isPlanned[hash] {
 			series := &dmtv1.ImportSeries{Hash: hash, Taken: lists.Map(taken, api.ImportSpanToProto)}
 			for _, t := range list {

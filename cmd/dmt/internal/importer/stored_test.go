@@ -2,6 +2,7 @@ package importer
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -13,6 +14,7 @@ import (
 	"github.com/klauspost/compress/snappy"
 	"github.com/prometheus/prometheus/model/labels"
 
+	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/wire"
@@ -309,4 +311,92 @@ func TestRun_KeepsEachScrapeAtASeam(t *testing.T) {
 		o.Resolution = MaxResolution
 		wantResult(s.t, o, "x 132 after_first_data")
 	})
+}
+
+func TestRun_AwaitsASilentStreamWithAnotherKey(t *testing.T) {
+	withSite(t, func(s *site) {
+		list := steady(0, 0, 3*hour)
+		for i := 10; i < 60; i++ { // it is idle before the silence
+			list[i].total = list[9].total
+		}
+		s.scraped("x", list, "instance", "a", "k8s.zone", "z")
+		s.sendLive("x", list[:60], "instance", "a", "k8s_zone", "z")
+		wantResult(s.t, s.options("x", 0, 3*hour), "x 0 after_first_data")
+
+		// The stream says nothing about another name.
+		s.scraped("y", steady(0, 0, 3*hour), "instance", "a")
+		mustRun(s.t, s.options("y", 0, hour))
+		wantResult(s.t, s.options("y", 0, 3*hour), "y 1190 after_first_data")
+	})
+}
+
+// mergingCluster tells the command that the label worker is merged.
+type mergingCluster struct{ Cluster }
+
+func (c mergingCluster) PlanImport(ctx context.Context, r *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error) {
+	res, err := c.Cluster.PlanImport(ctx, r)
+	if err == nil {
+		res.MergedLabels = []string{"worker"}
+	}
+	return res, err
+}
+
+func TestRun_LeavesTheHolesOfMergedSeries(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.scraped("x", steady(0, 0, 3*hour), "instance", "a")
+		mustRun(s.t, s.options("x", 0, hour))
+		mustRun(s.t, s.options("x", 2*hour, 3*hour))
+
+		s.source = new(fakeSource)
+		s.scraped("x", steady(0, 0, 3*hour), "instance", "a", "worker", "1")
+		o := s.options("x", hour, 2*hour)
+		o.Cluster = mergingCluster{o.Cluster}
+		wantResult(s.t, o, "x 0 merged_series after_first_data")
+		o.AllowOverlap = true
+		wantResult(s.t, o, "x 600")
+	})
+}
+
+func TestRun_ReturnsNoDeletedValues(t *testing.T) {
+	withSite(t, func(s *site) {
+		f := func(name string, live []scrape, deleted window.Span, want uint64) {
+			s.scraped(name, steady(0, 0, 3*hour), "instance", "a")
+			s.sendLive(name, live, "instance", "a")
+			if _, err := s.cluster.Client().Delete(s.t.Context(), client.Deletion{Metric: name, Span: deleted}); err != nil {
+				s.t.Fatal(err)
+			}
+			if got := mustRun(s.t, s.options(name, 0, 3*hour)).Names[0].Values; got != want {
+				s.t.Errorf("%s: imported %d values, want %d", name, got, want)
+			}
+		}
+		f("caught_up", slices.Concat(steady(0, 0, hour), steady(0, 2*hour, 3*hour)), spanOf(2*hour, 2*hour+10*minute), 0)
+
+		// Recent rows are narrow, so a delete can end between two kept scrapes.
+		from := time.Since(time.Unix(began, 0)).Truncate(hour) - 2*hour
+		list := steady(from, from, from+hour)
+		s.scraped("omitted", list, "instance", "a")
+		s.sendLive("omitted", list, "instance", "b", "job", "other")
+		if _, err := s.cluster.Client().Delete(s.t.Context(), client.Deletion{Metric: "omitted{*}", Span: spanOf(from+20*minute, from+25*minute)}); err != nil {
+			s.t.Fatal(err)
+		}
+		o := s.options("omitted", from, from+hour)
+		o.Resolution = MaxResolution
+		o.OnOverlap = func(*NameResult) {}
+		wantResult(s.t, o, "omitted 540 deleted unknown_age")
+	})
+}
+
+func TestRun_OmitsNoScrapeOfANodeThatIsCutAnywhere(t *testing.T) {
+	const histograms, scrapes = 2000, 20
+	from := new(fakeSource)
+	for i := range histograms {
+		for n := range 30 {
+			from.addNative("x", time.Duration(n+1)*minute, 1.5*float64(n), []uint64{uint64(n)}, "instance", "a", "route", fmt.Sprint(i))
+		}
+	}
+	o := optionsFor(t, from, "x")
+	o.Span, o.Resolution = spanOf(10*minute, 30*minute), MaxResolution
+	if got := mustRun(t, o).Names[0].Points; got != histograms*scrapes {
+		t.Errorf("imported %d points, want all %d", got, histograms*scrapes)
+	}
 }

@@ -24,7 +24,7 @@ const (
 	jumpFactor, jumpValues = 4, 100
 )
 
-// thinner chooses the scrapes of a slice to omit.
+// thinner chooses the scrapes of a slice to omit. The zero value omits none.
 type thinner struct {
 	span            window.Span
 	base            window.Width
