@@ -7,6 +7,9 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/prometheus/prometheus/model/labels"
+
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/importer/source"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
@@ -87,6 +90,10 @@ func (n *nameImport) planSlice(ctx context.Context, s *slice) error {
 		}
 	}
 
+	if err := n.findUnselectedSeries(ctx, s); err != nil {
+		return sourceError{err}
+	}
+
 	request := &dmtv1.PlanImportRequest{Name: s.name, From: s.span.From, To: s.span.To, SeriesHashes: hashes}
 	request.LabelHashes, request.CommonLabels = summariseLabels(byHash)
 	plan, err := n.Cluster.PlanImport(ctx, request)
@@ -106,6 +113,37 @@ func (n *nameImport) planSlice(ctx context.Context, s *slice) error {
 		n.OnOverlap(n.result)
 	}
 	return nil
+}
+
+// findUnselectedSeries records the series of the source that a selector hides, if they might pass for partners. With
+// {error="timeout"}, the stored series without that label would look as if the label had been dropped.
+func (n *nameImport) findUnselectedSeries(ctx context.Context, s *slice) error {
+	hasPartner := slices.ContainsFunc(s.streams, func(st *stream) bool {
+		return slices.ContainsFunc(n.runsOf(st.hash), func(r *storedRun) bool { return r.Partner != 0 && r.taken.Overlaps(s.span) })
+	})
+
+	// A partner agrees in all shared labels, so only one of the two series has the selector's label.
+	var hidden []source.Selector
+	for _, selector := range s.selectors {
+		for _, m := range selector.others {
+			other := labels.MustNewMatcher(labels.MatchEqual, m.Name, "")
+			if m.Matches("") {
+				other = labels.MustNewMatcher(labels.MatchNotEqual, m.Name, "")
+			}
+			hidden = append(hidden, source.Selector{s.matchSeriesNames(), matchAny(edgeLabel, "", "+Inf"), other})
+		}
+	}
+	if !hasPartner || len(hidden) == 0 {
+		return nil
+	}
+
+	all := newSlice(&histogramName{name: s.name, selectors: []*Selector{{}}}, s.span, n.options)
+	return readInParts(ctx, n.Source, hidden, s.span, func(series source.Series) error {
+		if hash := all.streamOf(series.Labels).hash; !n.isPlanned[hash] {
+			n.isPlanned[hash] = false
+		}
+		return nil
+	})
 }
 
 // summariseLabels returns the fields label_hashes and common_labels of a PlanImportRequest.

@@ -220,6 +220,27 @@ func TestRun_TellsPartnersFromOtherSeries(t *testing.T) {
 	})
 }
 
+func TestRun_SeriesThatASelectorHidesIsNoPartner(t *testing.T) {
+	withSite(t, func(s *site) {
+		f := func(selector string, want uint64) {
+			s.t.Helper()
+			if got := mustRun(s.t, s.options(selector, 0, 2*hour)).Names[0].Values; got != want {
+				s.t.Errorf("%s: imported %d values, want %d", selector, got, want)
+			}
+		}
+		for name, order := range map[string][]string{"a": {`{error=""}`, `{error="x"}`}, "b": {`{error="x"}`, `{error=""}`}} {
+			s.scraped(name, steady(0, 0, 2*hour), "instance", "n")
+			s.scraped(name, steady(0, 0, 2*hour), "instance", "n", "error", "x")
+			f(name+order[0], 1190)
+			f(name+order[1], 1190)
+		}
+
+		s.scraped("dropped", steady(0, 0, 2*hour), "instance", "n", "pod", "p")
+		s.sendLive("dropped", steady(0, hour, 2*hour), "instance", "n")
+		f(`dropped{pod="p"}`, 590)
+	})
+}
+
 func TestRun_FillsOnlyWhatNoSenderBrings(t *testing.T) {
 	withSite(t, func(s *site) {
 		f := func(name string, source, live []scrape, want int, more ...string) {
