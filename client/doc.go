@@ -1,20 +1,10 @@
 // Package client records values for a dmt cluster and queries it for medians and
 // other quantiles over any window of time.
-//
-// Most programs need only these ten names:
-//
-//   - [NewMedianTracker] returns a tracker of one metric, in memory or in a cluster.
-//   - [MedianTracker.AddValue] records a value of a node.
-//   - [MedianTracker.EstimateMedian] returns the median of all time.
-//   - [MedianTracker.MedianOver] returns the median of a window, with its interval.
-//   - [New] connects to a cluster, for programs with several metrics.
-//   - [Client.Recorder] returns the recorder of one node.
-//   - [Recorder.Metric] returns the handle of one metric.
-//   - [Handle.AddInt] records a value.
-//   - [Client.Query] returns any quantiles, for any nodes and steps.
-//   - [Client.Close] delivers the remaining values.
-//
-// This is a complete program:
+// Most programs need only ten names. For one metric, [NewMedianTracker] returns a
+// tracker with [MedianTracker.AddValue], [MedianTracker.EstimateMedian] for all time,
+// and [MedianTracker.MedianOver] for a window. For several metrics, [New] returns a
+// client. It records through [Client.Recorder], [Recorder.Metric] and [Handle.AddInt],
+// reads with [Client.Query], and delivers its last values in [Client.Close].
 //
 //	package main
 //

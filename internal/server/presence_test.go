@@ -21,8 +21,8 @@ type recordedCluster struct {
 	results []window.Result
 }
 
-func (c *recordedCluster) Query(ctx context.Context, q window.Query) (window.Answer, error) {
-	a, err := c.Client.Query(ctx, q)
+func (c *recordedCluster) Query(ctx context.Context, q window.Query, o clienthook.QueryOptions) (window.Answer, error) {
+	a, err := clienthook.Of(c.Client).Query(ctx, q, o)
 	c.results = a.Results
 	return a, err
 }
@@ -42,12 +42,12 @@ func TestFindCoverage_GetsOneResultForEachRunOfDays(t *testing.T) {
 			c := &recordedCluster{Client: connectTo(t, address, "")}
 			for _, byNode := range []bool{false, true} {
 				q := window.Query{Metric: "lat", Period: "2026-02", Hours: []string{"Mon-Fri"}, ByNode: byNode}
-				a, err := c.Query(t.Context(), q)
+				a, err := c.Client.Query(t.Context(), q)
 				if err != nil {
 					t.Fatal(err)
 				}
 
-				coverage, err := slo.FindCoverage(t.Context(), clienthook.Of(c), q, a, time.Now())
+				coverage, err := slo.FindCoverage(t.Context(), c, q, a, time.Now())
 				if err != nil || coverage.IsUpperBound || !slices.EqualFunc(c.results, want, isRun) {
 					t.Errorf("the coverage of %+v at %s reads %+v with the error %v, want the runs %v", q, address, c.results, err, want)
 				}

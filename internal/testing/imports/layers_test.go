@@ -106,6 +106,26 @@ func TestLayers_NameExistingDirectories(t *testing.T) {
 	}
 }
 
+func TestArchitecture_FollowsAValueThroughExistingFunctions(t *testing.T) {
+	text, err := os.ReadFile(filepath.Join(root, architecture))
+	steps := regexp.MustCompile("(?m)^\\| \\d+\\. \\| `(.*?)` \\|(.*)").FindAllStringSubmatch(string(text), -1)
+	if len(steps) == 0 {
+		t.Fatalf("%s has no steps: %v", architecture, err)
+	}
+
+	for _, step := range steps {
+		code, err := os.ReadFile(filepath.Join(root, step[1]))
+		if err != nil {
+			t.Error(err)
+		}
+		for _, name := range regexp.MustCompile("`(\\w+)`").FindAllStringSubmatch(step[2], -1) {
+			if !strings.Contains(string(code), ") "+name[1]+"(") {
+				t.Errorf("%s has no method %s", step[1], name[1])
+			}
+		}
+	}
+}
+
 func TestLayers_AllowOnlyImportsDownwards(t *testing.T) {
 	l := readLayers(t)
 	for _, c := range []struct {
