@@ -216,7 +216,7 @@ func (im *Importer) listRuns(ctx context.Context, req *dmtv1.PlanImportRequest, 
 	runs, err := im.past.RunsOf(ctx, stored)
 	if err == nil {
 		// A silent partner may be a series that has ended in the source too.
-		err = im.awaitSilentStreams(ctx, req.GetName(), runs[:firstPartner])
+		err = im.awaitSilentStreams(ctx, req.GetName(), im.receiver.Node.Identity().History, runs[:firstPartner])
 	}
 	if err != nil {
 		return nil, err
@@ -244,10 +244,14 @@ func (im *Importer) listRuns(ctx context.Context, req *dmtv1.PlanImportRequest, 
 	return list, nil
 }
 
+// salvagePeriod is how long after a restore or recovery a salvage is expected. With a shorter one, more late salvages
+// count imported values again. With a longer one, series without live data keep their holes for longer.
+const salvagePeriod = 7 * 24 * time.Hour
+
 // awaitSilentStreams extends the last run of each series for ever, if a stream fell silent at its end. The next
 // point of that stream would bring all values since. Its key may differ from those of the source, and a checkpoint
 // does not name its series, so only the time connects the two.
-func (im *Importer) awaitSilentStreams(ctx context.Context, name string, runsBySeries [][]pastdata.Run) error {
+func (im *Importer) awaitSilentStreams(ctx context.Context, name, epoch string, runsBySeries [][]pastdata.Run) error {
 	now := im.receiver.Node.Now()
 	var lastRuns []*pastdata.Run
 	var ends, silences spanset.Set
@@ -259,6 +263,12 @@ func (im *Importer) awaitSilentStreams(ctx context.Context, name string, runsByS
 	}
 	if len(lastRuns) == 0 {
 		return nil
+	}
+
+	// A restore has lost the streams that began after its backup, and a salvage may still bring their values.
+	// The name of its epoch begins with its date.
+	if epoch >= now.Add(-salvagePeriod).UTC().Format("20060102T150405") {
+		silences = slices.Clone(ends)
 	}
 
 	group := intake.GroupOfHash(intake.Hash([]byte(name)))

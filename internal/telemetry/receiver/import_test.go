@@ -23,6 +23,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/pastdata"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/replay"
@@ -395,6 +396,20 @@ func TestImport_ListsOnlyRunsThatTheCallerMayWrite(t *testing.T) {
 		req.Name, req.Token = "y", ""
 		if _, err := f.Plan(f.t.Context(), req); connect.CodeOf(err) != connect.CodeInvalidArgument {
 			f.t.Errorf("Plan with a series of another name = %v, want invalid_argument", err)
+		}
+	})
+}
+
+func TestAwaitSilentStreams_LeavesTimeForASalvageAfterARestore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		im := newTestReceiver(t, validate.Limits{}).NewImporter(remotewrite.Options{}, nil)
+		end := time.Now().Add(-5 * time.Hour).Unix()
+
+		for epoch, want := range map[string]int64{"": end, "19991220T100000Z-1a": end, "19991231T100000Z-1a": window.MaxTime} {
+			runs := [][]pastdata.Run{{{Span: window.Span{From: end - 3600, To: end}}}}
+			if err := im.awaitSilentStreams(t.Context(), "x", epoch, runs); err != nil || runs[0][0].To != want {
+				t.Errorf("in the epoch %q, the run ends at %d with the error %v, want %d", epoch, runs[0][0].To, err, want)
+			}
 		}
 	})
 }
