@@ -68,3 +68,10 @@ func TestDeleteHistory_KnowsItsEncodedLength(t *testing.T) {
 		}
 	}
 }
+
+func (h deleteHistory) append(b []byte) []byte {
+	for i := range h {
+		b = h[i].append(b)
+	}
+	return b
+}

@@ -156,7 +156,7 @@ func TestRead_RejectsAFirstRowThatContinuesASeries(t *testing.T) {
 			End:  new(dmtv1.ReadEnd),
 		}}
 
-		run, err := s.startMerge(t.Context(), s.participants, new(dmtv1.ReadRequest), evaluate.Options{}, groupKey)
+		run, err := s.startMerge(t.Context(), s.participants, new(dmtv1.ReadRequest), evaluate.Options{}, evaluate.GroupKey)
 		if err == nil {
 			run.close()
 		}

@@ -46,7 +46,7 @@ func TestAddValues_FirstResponseIsLost(t *testing.T) {
 
 		// The producer limit rejects the retry, because the state does not show the producer of the
 		// first attempt yet.
-		_, limitErr := validate.NewLimiter(validate.Limits{Producers: 1}).Reserve(srv.raftNode.Store(), []*validate.Batch{{}}, validate.BatchField)
+		_, limitErr := validate.NewLimiter(validate.Limits{Producers: 1}).Reserve(srv.Node.Store(), []*validate.Batch{{}}, validate.BatchField)
 		srv.producers.idleProducers = nil
 		loseFirst(func(context.Context, []*dmtv1.IngestRequest) []requestResult {
 			return failedResults(1, limitErr, false)
@@ -54,7 +54,7 @@ func TestAddValues_FirstResponseIsLost(t *testing.T) {
 		f("m", "resource_exhausted")
 
 		named, lost := &dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}, RequestId: "r"}, false
-		res, err := forward.AtLeader(t.Context(), srv.forwarder, named, func(ctx context.Context, r *dmtv1.AddValuesRequest) (*dmtv1.AddValuesResponse, error) {
+		res, err := forward.AtLeader(t.Context(), srv.Forwarder, named, func(ctx context.Context, r *dmtv1.AddValuesRequest) (*dmtv1.AddValuesResponse, error) {
 			res, err := srv.addWithIdempotencyKey(ctx, r)
 			if err == nil && !lost {
 				lost, err = true, raftfsm.ErrIndeterminate
@@ -64,7 +64,7 @@ func TestAddValues_FirstResponseIsLost(t *testing.T) {
 		if err != nil || !res.GetDuplicate() {
 			t.Errorf("AddValues with an id = %v, %v, want a duplicate", res, err)
 		}
-		infos, _, err := srv.raftNode.Store().Metrics(t.Context())
+		infos, _, err := srv.Node.Store().Metrics(t.Context())
 		if err != nil || len(infos) != 1 || infos[0].Count != 3 {
 			t.Errorf("the cluster has %+v, %v, want 3 values of one metric", infos, err)
 		}
