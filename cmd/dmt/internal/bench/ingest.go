@@ -38,7 +38,7 @@ func (b *scenarioRun) runIngestScenario(ctx context.Context) error {
 	opts := b.opts
 	l := loadSpec{duration: opts.duration, clientCount: cmp.Or(opts.clientCount, defaultIngestClients), batchSize: opts.batchSize, nodeCount: cmp.Or(opts.nodeCount, defaultIngestNodes), metricsPerNode: opts.metricsPerNode}
 	began := time.Now()
-	err := b.measureLoad(ctx, l, func(result *loadResult) {
+	err := b.measureLoad(ctx, l, fmt.Sprintf("%d clients, batches of %d", l.clientCount, l.batchSize), func(result *loadResult) {
 		b.reportResult("sketches", result.sketchesPerSecond(), "sketches/s", "%d clients, batches of %d", l.clientCount, l.batchSize)
 		b.reportResult("values", result.sketchesPerSecond()*valuesPerSketch, "values/s", "%d in each sketch", valuesPerSketch)
 		b.reportAckLatency(result)
@@ -52,11 +52,11 @@ func (b *scenarioRun) runIngestScenario(ctx context.Context) error {
 }
 
 // measureLoad runs a load after a warm-up. It reports the members' resources after the results of report.
-func (b *scenarioRun) measureLoad(ctx context.Context, l loadSpec, report func(*loadResult)) error {
+func (b *scenarioRun) measureLoad(ctx context.Context, l loadSpec, title string, report func(*loadResult)) error {
 	if err := b.warmUp(ctx, l); err != nil {
 		return err
 	}
-	b.printProgress("%d clients, batches of %d, for %v", l.clientCount, l.batchSize, l.duration)
+	b.printProgress("%s, for %v", title, l.duration)
 	before, stopWatching := b.readResourceUsage(), b.watchMemory()
 	result, err := b.runLoad(ctx, l)
 	maximum := stopWatching()
@@ -85,7 +85,7 @@ func (b *scenarioRun) oneSketchPerRequestLoad() loadSpec {
 // runOneSketchPerRequestScenario measures the throughput with one sketch per request.
 func (b *scenarioRun) runOneSketchPerRequestScenario(ctx context.Context) error {
 	l := b.oneSketchPerRequestLoad()
-	return b.measureLoad(ctx, l, func(result *loadResult) {
+	return b.measureLoad(ctx, l, fmt.Sprintf("%d clients", l.clientCount), func(result *loadResult) {
 		b.reportResult("sketches", result.sketchesPerSecond(), "sketches/s", "%d clients, one sketch in each call", l.clientCount)
 		b.reportAckLatency(result)
 	})

@@ -11,6 +11,8 @@ import (
 	"github.com/klauspost/compress/snappy"
 	dto "github.com/prometheus/client_model/go"
 	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/wire"
 )
 
 // Compressed returns a Snappy-compressed request body with the given series.
@@ -18,65 +20,53 @@ func Compressed(series ...[]byte) []byte { return snappy.Encode(nil, Request(ser
 
 // Request returns an uncompressed request with the given series.
 func Request(series ...[]byte) []byte {
-	var b []byte
+	var b wire.Message
 	for _, s := range series {
-		b = appendMessage(b, 1, s)
+		b = b.Bytes(1, s)
 	}
 	return b
 }
 
 // Labels begins a series with the given labels, as alternating names and values.
 func Labels(pairs ...string) []byte {
-	var b []byte
+	var b wire.Message
 	for i := 0; i < len(pairs); i += 2 {
-		l := appendMessage(nil, 1, []byte(pairs[i]))
-		b = appendMessage(b, 1, appendMessage(l, 2, []byte(pairs[i+1])))
+		l := wire.Message{}.Text(1, pairs[i])
+		b = b.Bytes(1, l.Text(2, pairs[i+1]))
 	}
 	return b
 }
 
 // Sample appends a single value to a series.
-func Sample(series []byte, at time.Time, v float64) []byte {
-	s := appendDoubleField(nil, 1, v)
-	return appendMessage(series, 2, appendVarintField(s, 2, uint64(at.UnixMilli())))
+func Sample(series wire.Message, at time.Time, v float64) []byte {
+	s := wire.Message{}.Double(1, v)
+	return series.Bytes(2, s.Varint(2, uint64(at.UnixMilli())))
 }
 
 // Histogram appends a native histogram to a series. more holds additional encoded fields of the
 // histogram.
-func Histogram(series []byte, at time.Time, h *dto.Histogram, more ...byte) []byte {
-	b := appendVarintField(nil, 1, h.GetSampleCount())
-	b = appendDoubleField(b, 3, h.GetSampleSum())
-	b = appendVarintField(b, 4, protowire.EncodeZigZag(int64(h.GetSchema())))
-	b = appendDoubleField(b, 5, h.GetZeroThreshold())
-	b = appendVarintField(b, 6, h.GetZeroCount())
+func Histogram(series wire.Message, at time.Time, h *dto.Histogram, more ...byte) []byte {
+	b := wire.Message{}.Varint(1, h.GetSampleCount())
+	b = b.Double(3, h.GetSampleSum())
+	b = b.Signed(4, int64(h.GetSchema()))
+	b = b.Double(5, h.GetZeroThreshold())
+	b = b.Varint(6, h.GetZeroCount())
 	b = appendBuckets(b, 8, h.GetNegativeSpan(), h.GetNegativeDelta())
 	b = appendBuckets(b, 11, h.GetPositiveSpan(), h.GetPositiveDelta())
-	b = appendVarintField(b, 15, uint64(at.UnixMilli()))
-	return appendMessage(series, 4, append(b, more...))
+	b = b.Varint(15, uint64(at.UnixMilli()))
+	return series.Bytes(4, append(b, more...))
 }
 
-func appendBuckets(b []byte, spans protowire.Number, list []*dto.BucketSpan, deltas []int64) []byte {
+func appendBuckets(b wire.Message, spans protowire.Number, list []*dto.BucketSpan, deltas []int64) []byte {
 	for _, s := range list {
-		span := appendVarintField(nil, 1, protowire.EncodeZigZag(int64(s.GetOffset())))
-		b = appendMessage(b, spans, appendVarintField(span, 2, uint64(s.GetLength())))
+		span := wire.Message{}.Signed(1, int64(s.GetOffset()))
+		b = b.Bytes(spans, span.Varint(2, uint64(s.GetLength())))
 	}
 	var packed []byte
 	for _, d := range deltas {
 		packed = protowire.AppendVarint(packed, protowire.EncodeZigZag(d))
 	}
-	return appendMessage(b, spans+1, packed)
-}
-
-func appendMessage(b []byte, n protowire.Number, m []byte) []byte {
-	return protowire.AppendBytes(protowire.AppendTag(b, n, protowire.BytesType), m)
-}
-
-func appendVarintField(b []byte, n protowire.Number, v uint64) []byte {
-	return protowire.AppendVarint(protowire.AppendTag(b, n, protowire.VarintType), v)
-}
-
-func appendDoubleField(b []byte, n protowire.Number, v float64) []byte {
-	return protowire.AppendFixed64(protowire.AppendTag(b, n, protowire.Fixed64Type), math.Float64bits(v))
+	return b.Bytes(spans+1, packed)
 }
 
 // Classic returns the bucket, sum and count series of one scrape of a classic histogram. pairs
@@ -120,41 +110,41 @@ func CustomBuckets(series []byte, at time.Time, h *dto.Histogram, more ...byte) 
 	}
 	add(h.GetSampleCount())
 	custom.PositiveSpan = []*dto.BucketSpan{{Length: new(uint32(len(custom.PositiveDelta)))}}
-	return Histogram(series, at, custom, append(appendMessage(nil, 16, edges), more...)...)
+	return Histogram(series, at, custom, append(wire.Message{}.Bytes(16, edges), more...)...)
 }
 
 // TypeV2 appends the metric type to a series for RequestV2.
-func TypeV2(series []byte, kind uint64) []byte {
-	return appendMessage(series, 5, appendVarintField(nil, 1, kind))
+func TypeV2(series wire.Message, kind uint64) []byte {
+	return series.Bytes(5, wire.Message{}.Varint(1, kind))
 }
 
 // CreatedV2 appends the series-wide start time to a series for RequestV2.
-func CreatedV2(series []byte, start time.Time) []byte {
-	return appendVarintField(series, 6, uint64(start.UnixMilli()))
+func CreatedV2(series wire.Message, start time.Time) []byte {
+	return series.Varint(6, uint64(start.UnixMilli()))
 }
 
 // RequestV2 converts the series to remote write 2.0, and returns an uncompressed request.
 func RequestV2(series ...[]byte) []byte {
-	symbols, refs := appendMessage(nil, 4, nil), map[string]uint64{"": 0}
-	var all []byte
+	symbols, refs := wire.Message{}.Bytes(4, nil), map[string]uint64{"": 0}
+	var all wire.Message
 	for _, s := range series {
-		var labels, rest []byte
+		var labels, rest wire.Message
 		eachField(s, func(n protowire.Number, whole, message []byte) {
 			switch n {
 			case 1:
 				eachField(message, func(_ protowire.Number, _, text []byte) {
 					if _, ok := refs[string(text)]; !ok {
-						refs[string(text)], symbols = uint64(len(refs)), appendMessage(symbols, 4, text)
+						refs[string(text)], symbols = uint64(len(refs)), symbols.Bytes(4, text)
 					}
 					labels = protowire.AppendVarint(labels, refs[string(text)])
 				})
 			case 3, 4: // version 2.0 swaps the field numbers of exemplars and histograms
-				rest = appendMessage(rest, 7-n, message)
+				rest = rest.Bytes(7-n, message)
 			default:
 				rest = append(rest, whole...)
 			}
 		})
-		all = appendMessage(all, 5, append(appendMessage(nil, 1, labels), rest...))
+		all = all.Bytes(5, append(wire.Message{}.Bytes(1, labels), rest...))
 	}
 	return append(symbols, all...)
 }

@@ -1,10 +1,10 @@
 package fleet
 
 import (
-	"math"
-
 	"github.com/klauspost/compress/snappy"
 	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/wire"
 )
 
 const (
@@ -28,10 +28,10 @@ type seriesID struct{ name, pod, route, service, status string }
 //	               11: Span { 1: offset, 2: length }, 12: deltas, 15: milliseconds }
 type remoteWriteEncoder struct {
 	finishedRequests  [][]byte // each is compressed with Snappy
-	requestBeingBuilt []byte
+	requestBeingBuilt wire.Message
 	openPointCount    int
 
-	seriesBuf, pointBuf, spanBuf, deltasBuf []byte // buffers that are reused for the nested protobuf messages
+	seriesBuf, pointBuf, spanBuf, deltasBuf wire.Message // buffers that are reused for the nested protobuf messages
 }
 
 // addPoint appends one histogram point to the request that is being built. firstBin is the native
@@ -39,23 +39,23 @@ type remoteWriteEncoder struct {
 func (e *remoteWriteEncoder) addPoint(id seriesID, h *histogram, firstBin int, unixMs int64) {
 	e.seriesBuf = appendLabels(e.seriesBuf[:0],
 		"__name__", id.name, "instance", id.pod, "route", id.route, "service", id.service, "status", id.status)
-	e.pointBuf = appendVarint(e.pointBuf[:0], 1, h.count)
-	e.pointBuf = appendDouble(e.pointBuf, 3, h.sum)
-	e.pointBuf = appendVarint(e.pointBuf, 4, protowire.EncodeZigZag(nativeSchema))
-	e.pointBuf = appendDouble(e.pointBuf, 5, zeroThreshold)
-	e.pointBuf = appendVarint(e.pointBuf, 6, 0)
+	e.pointBuf = e.pointBuf[:0].Varint(1, h.count)
+	e.pointBuf = e.pointBuf.Double(3, h.sum)
+	e.pointBuf = e.pointBuf.Signed(4, nativeSchema)
+	e.pointBuf = e.pointBuf.Double(5, zeroThreshold)
+	e.pointBuf = e.pointBuf.Varint(6, 0)
 	e.appendBins(h, firstBin)
-	e.pointBuf = appendVarint(e.pointBuf, 15, uint64(unixMs))
-	e.seriesBuf = appendBytes(e.seriesBuf, 4, e.pointBuf)
-	e.requestBeingBuilt = appendBytes(e.requestBeingBuilt, 1, e.seriesBuf)
+	e.pointBuf = e.pointBuf.Varint(15, uint64(unixMs))
+	e.seriesBuf = e.seriesBuf.Bytes(4, e.pointBuf)
+	e.requestBeingBuilt = e.requestBeingBuilt.Bytes(1, e.seriesBuf)
 	e.openPointCount++
 }
 
 // addSample appends one float sample of the series with the given encoded labels.
 func (e *remoteWriteEncoder) addSample(labels []byte, value float64, unixMs int64) {
-	e.pointBuf = appendVarint(appendDouble(e.pointBuf[:0], 1, value), 2, uint64(unixMs))
-	e.seriesBuf = appendBytes(append(e.seriesBuf[:0], labels...), 2, e.pointBuf)
-	e.requestBeingBuilt = appendBytes(e.requestBeingBuilt, 1, e.seriesBuf)
+	e.pointBuf = e.pointBuf[:0].Double(1, value).Varint(2, uint64(unixMs))
+	e.seriesBuf = append(e.seriesBuf[:0], labels...).Bytes(2, e.pointBuf)
+	e.requestBeingBuilt = e.requestBeingBuilt.Bytes(1, e.seriesBuf)
 	e.openPointCount++
 	e.closeRequestIfFull()
 }
@@ -75,14 +75,14 @@ func (e *remoteWriteEncoder) appendBins(h *histogram, firstBin int) {
 			continue
 		}
 		if length > 0 {
-			e.spanBuf = appendVarint(e.spanBuf[:0], 1, protowire.EncodeZigZag(int64(gap)))
-			e.spanBuf = appendVarint(e.spanBuf, 2, uint64(length))
-			e.pointBuf = appendBytes(e.pointBuf, 11, e.spanBuf)
+			e.spanBuf = e.spanBuf[:0].Signed(1, int64(gap))
+			e.spanBuf = e.spanBuf.Varint(2, uint64(length))
+			e.pointBuf = e.pointBuf.Bytes(11, e.spanBuf)
 			gap, length = 0, 0
 		}
 		gap++
 	}
-	e.pointBuf = appendBytes(e.pointBuf, 12, e.deltasBuf)
+	e.pointBuf = e.pointBuf.Bytes(12, e.deltasBuf)
 }
 
 // closeRequestIfFull closes the open request if it has at least pointsPerRequest points.
@@ -108,22 +108,10 @@ func (e *remoteWriteEncoder) takeRequests() [][]byte {
 }
 
 // appendLabels appends the labels of a TimeSeries, given as alternating names and values.
-func appendLabels(b []byte, pairs ...string) []byte {
+func appendLabels(b wire.Message, pairs ...string) []byte {
 	var buf [128]byte
 	for ; len(pairs) > 0; pairs = pairs[2:] {
-		b = appendBytes(b, 1, appendBytes(appendBytes(buf[:0], 1, []byte(pairs[0])), 2, []byte(pairs[1])))
+		b = b.Bytes(1, wire.Message(buf[:0]).Text(1, pairs[0]).Text(2, pairs[1]))
 	}
 	return b
-}
-
-func appendBytes(b []byte, field protowire.Number, v []byte) []byte {
-	return protowire.AppendBytes(protowire.AppendTag(b, field, protowire.BytesType), v)
-}
-
-func appendVarint(b []byte, field protowire.Number, v uint64) []byte {
-	return protowire.AppendVarint(protowire.AppendTag(b, field, protowire.VarintType), v)
-}
-
-func appendDouble(b []byte, field protowire.Number, v float64) []byte {
-	return protowire.AppendFixed64(protowire.AppendTag(b, field, protowire.Fixed64Type), math.Float64bits(v))
 }
