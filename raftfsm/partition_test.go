@@ -155,7 +155,7 @@ func (p memPeers) find(ctx context.Context, addr string) (*Node, error) {
 	if n := to.running(); n != nil {
 		return n, nil
 	}
-	return nil, fmt.Errorf("%s does not run", to.id)
+	return nil, fmt.Errorf("%s does not run", addr)
 }
 
 func (p memPeers) Hello(ctx context.Context, addr string, me Hello) (Hello, error) {
