@@ -69,7 +69,8 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 	return db.firstMetrics(ctx, most, Filter{})
 }
 
-// SearchMetrics is FirstMetrics for this module's server. A limit of 0 lists all metrics. f is as in SelectMetrics.
+// SearchMetrics is FirstMetrics for this module's server. A limit of 0 lists all metrics. f may also have Names
+// and Metric, unlike in SelectMetrics.
 func (db *DB) SearchMetrics(ctx context.Context, limit int, f Filter) ([]MetricInfo, map[string]int, error) {
 	if limit > 0 {
 		return db.firstMetrics(ctx, limit, f)

@@ -47,9 +47,14 @@ func (s metricVisibility) hidesName(name string) bool {
 	return slices.Contains(s.hiddenNames, name) || s.dependsOnlyOnMetricName && s.isVisible != nil && !s.isVisible(window.Metric(name))
 }
 
-// withoutNames returns s with some names hidden from every familyReader.
-func (s metricVisibility) withoutNames(names []string) metricVisibility {
-	s.hiddenNames = names
+// restrict returns s without some names, and without the metrics that match rejects, unless it is nil.
+func (s metricVisibility) restrict(hiddenNames []string, match func(window.Metric) bool) metricVisibility {
+	s.hiddenNames = hiddenNames
+	if match != nil {
+		isVisible := s.isVisible
+		s.isVisible = func(m window.Metric) bool { return (isVisible == nil || isVisible(m)) && match(m) }
+		s.dependsOnlyOnMetricName = false
+	}
 	return s
 }
 

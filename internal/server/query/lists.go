@@ -67,47 +67,35 @@ type Search struct {
 	Grid   federation.Grid  // as in storage.Filter
 }
 
-func (s *Search) matches(m window.Metric) bool {
-	if ok := (s.Name == "" || m.Name() == s.Name) && (s.Selector == nil || s.Selector.Match(m)); !ok || len(s.Words) == 0 {
+func (s *Search) matchesLabels(m window.Metric) bool {
+	if ok := s.Selector == nil || s.Selector.Match(m); !ok || len(s.Words) == 0 {
 		return ok
 	}
 	text := strings.ToLower(strings.ReplaceAll(string(m), window.ResourcePrefix, "")) // faster than Metric.Short
 	return !slices.ContainsFunc(s.Words, func(w string) bool { return !strings.Contains(text, w) })
 }
 
-func (s *Search) mayMatchName(name string) bool {
-	return (s.Name == "" || name == s.Name) && (s.Selector == nil || name == s.Selector.Name())
-}
-
-// hideOthers returns a context in which storage sees only the matches.
-func (s *Search) hideOthers(ctx context.Context) context.Context {
-	// The new filter replaces that of the context, which hides the metrics outside the caller's scope.
-	c := auth.CallerOf(ctx)
-	matches := func(m window.Metric) bool { return (!c.Scoped || c.CanSee(m)) && s.matches(m) }
-
-	if s.Selector == nil && len(s.Words) == 0 { // storage then loads no past label set to test it
-		return storage.VisibleNames(ctx, func(name string) bool { return matches(window.Metric(name)) })
-	}
-	return storage.Visible(ctx, matches)
-}
-
 // SearchMetrics returns the metrics that a search selects, and the number of matches for
 // each metric name. A positive limit truncates the list, but not the counts. It reads local state
 // without contacting the leader.
 func (r *Reader) SearchMetrics(ctx context.Context, s Search, limit int) (list []MetricInfo, names map[string]int, err error) {
-	// Storage cannot tell from a filter on whole metrics which names it hides.
-	c := auth.CallerOf(ctx)
-	awaits := func(n removalwait.Name) bool {
-		return (!c.Scoped || c.CanSee(window.Metric(n.Name))) && s.mayMatchName(n.Name) && s.Awaits.Accepts(n)
+	f := storage.Filter{Awaits: s.Awaits, Grid: s.Grid}
+	if s.Name != "" {
+		f.Names = []string{s.Name}
+	} else if s.Selector != nil {
+		f.Names = []string{s.Selector.Name()}
+	}
+	if s.Selector != nil || len(s.Words) > 0 {
+		f.Metric = s.matchesLabels
 	}
 
-	found, err := runRead(s.hideOthers(ctx), r, func(ctx context.Context) (found []storage.MetricInfo, err error) {
+	found, err := runRead(ctx, r, func(ctx context.Context) (found []storage.MetricInfo, err error) {
 		if limit <= 0 { // as Metrics does, reject a complete list of data that may be wrong
 			if err := r.raftNode.CatchUp(ctx, window.Stale); err != nil {
 				return nil, err
 			}
 		}
-		found, names, err = r.raftNode.Store().SearchMetrics(ctx, limit, storage.Filter{Awaits: awaits, Grid: s.Grid})
+		found, names, err = r.raftNode.Store().SearchMetrics(ctx, limit, f)
 		return found, err
 	})
 	return lists.Map(found, ofOneCluster), names, err
