@@ -9,8 +9,10 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"path/filepath"
 	"runtime/debug"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -28,11 +30,21 @@ import (
 
 func TestMain(m *testing.M) {
 	testenv.ReduceGC()
-	raftlog.SparseJournals = !testenv.RunsBenchmarks()
 	if seedRuntime != nil {
 		debug.SetGCPercent(-1) // the collector reorders goroutines by real time
 	}
 	goleak.VerifyTestMain(m)
+}
+
+// openSparse creates journals at their full size, so that hundreds of logs need not write their blocks.
+func openSparse(name string, flag int, perm os.FileMode) (*os.File, error) {
+	const journalBytes = 4 << 20
+
+	file, err := os.OpenFile(name, flag, perm)
+	if err != nil || !strings.HasPrefix(filepath.Base(name), "raft.journal-") || testenv.RunsBenchmarks() {
+		return file, err
+	}
+	return file, file.Truncate(journalBytes)
 }
 
 // testCluster is a set of members with real files in one process. Peers calls go directly to the
@@ -228,7 +240,8 @@ func (m *testMember) options() Options {
 				m.c.t.Errorf("member %s: fatal: %v", m.id, err)
 			}
 		},
-		Storage: storage.Options{FlushEvery: -1},
+		Storage:    storage.Options{FlushEvery: -1},
+		logOptions: raftlog.Options{OpenFile: openSparse},
 	}
 	if m.c.wiring == raftInmem {
 		o.Transport = m.inmemTransport

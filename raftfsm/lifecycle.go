@@ -90,7 +90,7 @@ func (n *Node) open() error {
 	identity := n.Identity()
 	n.id, n.uuid, n.localID = identity.ID, identity.UUID, identity.ServerID()
 	n.log = n.o.Logger.With("member", n.id)
-	if n.logStore, err = logstore.Open(n.dir, n.stopProcess, n.o.beforeAppend); err != nil {
+	if n.logStore, err = logstore.Open(n.dir, n.o.logOptions, n.stopProcess, n.o.beforeAppend); err != nil {
 		return err
 	}
 	// Make the group directory durable in case it was just created. logstore.Open has synced the files

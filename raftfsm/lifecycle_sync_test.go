@@ -11,6 +11,7 @@ import (
 func openLonelyMember(t *testing.T, m *testMember, dir string) error {
 	o := m.options()
 	o.Dir = dir
+	o.logOptions.OpenFile = nil // the member must fill and sync its journals itself
 	o.Join = []string{"nobody:1"}
 
 	n, err := Open(o)

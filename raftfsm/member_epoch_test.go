@@ -150,7 +150,7 @@ func TestBootstrap_CrashBetweenTwoWrites(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		c.members[0].start()
 		c.members[0].kill()
-		l, err := logstore.Open(filepath.Join(c.members[0].dir, "group-0"), func(err error) { t.Error(err) }, nil)
+		l, err := logstore.Open(filepath.Join(c.members[0].dir, "group-0"), raftlog.Options{}, func(err error) { t.Error(err) }, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

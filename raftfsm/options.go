@@ -15,6 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/proposer"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -166,6 +167,7 @@ type Options struct {
 
 	wrapFSM          func(raft.FSM) raft.FSM // test hook: wraps the state machine that Raft calls
 	beforeAppend     func()                  // test hook: called before every log append, to simulate a slow disk
+	logOptions       raftlog.Options         // test hook: replaces the files of the log
 	sharedEntryBytes int                     // benchmark hook: 1 gives each write its own log entry
 
 	freeDiskBytes     func(dir string) int64 // test hook: returns the free disk space in bytes

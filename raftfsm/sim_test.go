@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -272,6 +273,7 @@ func (s *sim) start(m *simMember) {
 		TrailingLogs: s.plan.trailing, SnapshotEntries: s.plan.snapshots, SnapshotInterval: 500 * time.Millisecond,
 		HoldLog:      []time.Duration{2 * time.Second, -1, -1}[s.plan.seed%3], // most seeds are about installs
 		Storage:      storage.Options{FlushEvery: s.plan.flushEvery},
+		logOptions:   raftlog.Options{OpenFile: openSparse},
 		onOpened:     func(db *storage.DB) { s.slowDownFlushes(m, db) },
 		wrapFSM:      func(f raft.FSM) raft.FSM { return &simFSM{f.(raft.BatchingFSM), s, m} },
 		beforeAppend: func() { s.net.sleep(simLatency + time.Duration(m.disk.Load())) },

@@ -71,9 +71,9 @@ type Store struct {
 
 // Open opens the log in dir. Failed writes are passed to fatal. Tests may pass beforeAppend, to
 // simulate a slow disk.
-func Open(dir string, fatal func(error), beforeAppend func()) (*Store, error) {
+func Open(dir string, o raftlog.Options, fatal func(error), beforeAppend func()) (*Store, error) {
 	path := filepath.Join(dir, raftlog.FileName)
-	store, err := raftlog.Open(dir, raftlog.Options{})
+	store, err := raftlog.Open(dir, o)
 	if err != nil {
 		return nil, fmt.Errorf("raftfsm: open log %s: %w", path, err)
 	}

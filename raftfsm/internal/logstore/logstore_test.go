@@ -20,7 +20,7 @@ import (
 
 func testLog(t *testing.T, dir string) *Store {
 	t.Helper()
-	l, err := Open(dir, func(err error) { t.Errorf("fatal: %v", err) }, nil)
+	l, err := Open(dir, raftlog.Options{}, func(err error) { t.Errorf("fatal: %v", err) }, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

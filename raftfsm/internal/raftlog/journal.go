@@ -79,7 +79,9 @@ func openJournal(path string, o Options) (*journal, error) {
 	}
 	j := &journal{file: file}
 	if size := fileops.Size(path); size < journalSize {
-		if err = extendJournal(file, size); err == nil {
+		// Write the blocks instead of only allocating them. Otherwise each fdatasync
+		// would also wait for file system metadata.
+		if _, err = file.WriteAt(make([]byte, journalSize-size), size); err == nil {
 			err = fileops.Sync(file)
 		}
 	}
@@ -87,22 +89,6 @@ func openJournal(path string, o Options) (*journal, error) {
 		return nil, errors.Join(err, file.Close())
 	}
 	return j, nil
-}
-
-// SparseJournals is for tests that create hundreds of logs. If it is set, a new journal has the same
-// size and content, but no disk space is reserved for it. Set it before the first log is opened.
-var SparseJournals bool
-
-// extendJournal appends zeros to a file of the given size, up to journalSize.
-func extendJournal(file *os.File, size int64) error {
-	if SparseJournals {
-		return file.Truncate(journalSize)
-	}
-
-	// Write the blocks instead of only allocating them. Otherwise each fdatasync
-	// would also wait for file system metadata.
-	_, err := file.WriteAt(make([]byte, journalSize-size), size)
-	return err
 }
 
 // reset discards the journal's content by writing a new header. magic selects the format version.
