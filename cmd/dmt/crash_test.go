@@ -26,7 +26,7 @@ func mainWithCrash() {
 			crashes[kind]()
 		}
 	}()
-	main()
+	mainWithoutProgress()
 }
 
 // The systemd units do not restart after exit code 2, the runtime's default for a crash.

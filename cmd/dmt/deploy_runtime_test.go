@@ -30,7 +30,7 @@ func mainInContainer() {
 	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "udp", os.Getenv(dnsVariable))
 	}}
-	main()
+	mainWithoutProgress()
 }
 
 func check(t *testing.T, err error) {

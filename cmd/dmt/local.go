@@ -30,10 +30,6 @@ const maxLocal = 9
 // maxLocalClusters is the maximum number of local clusters.
 const maxLocalClusters = 16
 
-// localTimeoutScale is the raftfsm.Options.TimeoutScale of a local cluster with several
-// members. Only tests set it, so that a busy machine does not cause elections.
-var localTimeoutScale float64
-
 type localArgs struct {
 	memberCount  int
 	clusterCount int // 0 for one cluster without a gateway
@@ -43,12 +39,12 @@ type localArgs struct {
 	precision    int
 	limits       member.LimitFlags
 	logs         cli.LogFlags
+	timeoutScale float64 // raftfsm.Options.TimeoutScale of a cluster with several members
 
 	addrFlagSet, membersFlagSet, clustersFlagSet bool
 }
 
-func newLocalCmd(s cli.Streams) *cobra.Command {
-	a := &localArgs{}
+func newLocalCmd(s cli.Streams, a *localArgs) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "local",
 		Short: "Run a whole cluster on this machine, for development and tests",
@@ -129,7 +125,7 @@ func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
 			o.Raft.Precision = a.precision
 			o.Raft.Tiers = tiers
 			if len(listeners) > 1 {
-				o.Raft.TimeoutScale = localTimeoutScale
+				o.Raft.TimeoutScale = a.timeoutScale
 			}
 			return o
 		})

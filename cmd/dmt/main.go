@@ -14,6 +14,7 @@ import (
 	"runtime/debug"
 	"slices"
 	"syscall"
+	"time"
 	_ "time/tzdata" // for machines without zone files
 
 	"golang.org/x/term"
@@ -22,7 +23,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/suggest"
 )
 
-func main() {
+func main() { runProcess(2 * time.Second) }
+
+// runProcess runs the command line of the process, and exits.
+func runProcess(progressInterval time.Duration) {
 	// Make a panic or a fatal runtime error abort with SIGABRT. By default it exits with code 2,
 	// which dmt uses for usage errors. The systemd units do not restart after that code.
 	debug.SetTraceback("crash")
@@ -38,6 +42,8 @@ func main() {
 		OutTerminal: term.IsTerminal(int(os.Stdout.Fd())),
 		ErrTerminal: term.IsTerminal(int(os.Stderr.Fd())),
 		InTerminal:  term.IsTerminal(int(os.Stdin.Fd())),
+
+		ProgressInterval: progressInterval,
 	})
 	stop()
 	os.Exit(code)

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/rogpeppe/go-internal/testscript"
+	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/testing/loopback"
@@ -41,15 +42,19 @@ const minParallel = 10
 func TestMain(m *testing.M) {
 	// Output must not depend on the speed of the machine. So "dmt local" holds no election for a
 	// pause of less than 5 s, and slow commands print no progress.
-	localTimeoutScale, cli.ProgressInterval = 5, time.Hour
+	local := slices.IndexFunc(subcommands, func(c subcommand) bool { return c.name == "local" })
+	subcommands[local].build = func(s cli.Streams) *cobra.Command { return newLocalCmd(s, &localArgs{timeoutScale: 5}) }
+
 	cli.Must(flag.Set("test.parallel", strconv.Itoa(max(minParallel, runtime.GOMAXPROCS(0)))))
 	if filepath.Base(os.Args[0]) != "dmt" { // child commands inherit the timeout, unless a test overrides it
 		cli.Must(os.Setenv("DMT_TIMEOUT", testTimeout.String()))
 	}
 	testscript.Main(m, map[string]func(){
-		"dmt": main, "dmt-crash": mainWithCrash, "dmt-container": mainInContainer, "fake-prometheus": mainFakePrometheus,
+		"dmt": mainWithoutProgress, "dmt-crash": mainWithCrash, "dmt-container": mainInContainer, "fake-prometheus": mainFakePrometheus,
 	})
 }
+
+func mainWithoutProgress() { runProcess(0) }
 
 // TestScripts runs the command scripts in testdata/script.
 func TestScripts(t *testing.T) {

@@ -68,7 +68,7 @@ var subcommands = []subcommand{
 	{"salvage", "Repair", cli.Changes, newSalvageCmd},
 
 	{"demo", "Try", cli.Runs, demo.New},
-	{"local", "Try", cli.Runs, newLocalCmd},
+	{"local", "Try", cli.Runs, func(s cli.Streams) *cobra.Command { return newLocalCmd(s, &localArgs{}) }},
 	{"bench", "Try", cli.Runs, func(s cli.Streams) *cobra.Command { return bench.New(s, newServeCmd(s)) }},
 
 	{"version", "", cli.ReadOnly, newVersionCmd},

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"strings"
+	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
@@ -21,6 +22,9 @@ type Streams struct {
 
 	// Whether stdout, stderr and stdin are terminals.
 	OutTerminal, ErrTerminal, InTerminal bool
+
+	// ProgressInterval is the minimum time between two progress lines of one task. With 0, none are printed.
+	ProgressInterval time.Duration
 }
 
 // Printable escapes all non-printable characters in s except newlines, using Go syntax. Names are

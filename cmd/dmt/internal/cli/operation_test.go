@@ -18,7 +18,7 @@ func TestStallLimit_RunsAsLongAsThereIsProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var stderr strings.Builder
 		limit := StallLimit{Timeout: time.Minute}
-		err := limit.Run(t.Context(), Streams{Err: &stderr}, func(ctx context.Context, op *Operation) error {
+		err := limit.Run(t.Context(), Streams{Err: &stderr, ProgressInterval: 2 * time.Second}, func(ctx context.Context, op *Operation) error {
 			op.Pause()
 			time.Sleep(time.Hour)
 

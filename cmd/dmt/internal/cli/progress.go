@@ -76,7 +76,7 @@ func (b *Bar) Finish() {
 }
 
 // ProgressLines prints the progress of several tasks to stderr. Each task gets at most one line per
-// ProgressInterval, and no line if it finishes within the first interval.
+// Streams.ProgressInterval, and no line if it finishes within the first interval.
 type ProgressLines struct {
 	Streams        Streams
 	startedAt      time.Time
@@ -88,9 +88,6 @@ type progressLine struct {
 	at   time.Time
 }
 
-// ProgressInterval is the minimum time between two progress lines of one task. Only tests set it.
-var ProgressInterval = 2 * time.Second
-
 // Update prints the progress of the named task, unless it is unchanged or was printed too recently.
 func (p *ProgressLines) Update(name, text string) {
 	now := time.Now()
@@ -101,7 +98,7 @@ func (p *ProgressLines) Update(name, text string) {
 	if !ok {
 		old.at = p.startedAt
 	}
-	if text == old.text || now.Sub(old.at) < ProgressInterval {
+	if interval := p.Streams.ProgressInterval; interval == 0 || text == old.text || now.Sub(old.at) < interval {
 		return
 	}
 	p.lastLineByTask[name] = progressLine{text, now}

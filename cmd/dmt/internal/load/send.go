@@ -175,8 +175,10 @@ func (l *loader) sendPlannedRows(ctx context.Context, f *loadFile, plan loadPlan
 		return loadRecord{}, err
 	}
 
+	streams := l.streams
+	streams.Err = notes
 	s := &partSender{
-		loader: l, file: f, rows: rows, onWait: reportLoadWait(notes, f.name),
+		loader: l, file: f, rows: rows, onWait: reportLoadWait(streams, f.name),
 		ignoresEarlierLoads: plan.ignoresEarlierLoads, recordSoFar: loadRecord{isTracked: true},
 	}
 	for _, part := range plan.parts {
@@ -352,10 +354,10 @@ func (l *loader) addStats(st client.LoadStats) {
 // loadTimeoutUsage is the help for --timeout, which limits a stall and not the whole load.
 const loadTimeoutUsage = "fail if no batch is acknowledged for this long, plus any retry delay requested by a busy cluster"
 
-// reportLoadWait returns a callback that prints to w, every few seconds, the progress of a stalled
+// reportLoadWait returns a callback that prints to stderr, every few seconds, the progress of a stalled
 // load and the reason for the stall.
-func reportLoadWait(w io.Writer, file string) func(client.LoadWait) {
-	lines := &cli.ProgressLines{Streams: cli.Streams{Err: w}}
+func reportLoadWait(s cli.Streams, file string) func(client.LoadWait) {
+	lines := &cli.ProgressLines{Streams: s}
 	return func(wait client.LoadWait) {
 		text := "waiting for the cluster"
 		if wait.Busy {

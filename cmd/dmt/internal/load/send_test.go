@@ -12,11 +12,9 @@ import (
 )
 
 func TestReportLoadWait_WritesALineEveryFewSeconds(t *testing.T) {
-	defer func(d time.Duration) { cli.ProgressInterval = d }(cli.ProgressInterval)
-	cli.ProgressInterval = 2 * time.Second
 	synctest.Test(t, func(t *testing.T) {
 		var out strings.Builder
-		report := reportLoadWait(&out, "a.csv")
+		report := reportLoadWait(cli.Streams{Err: &out, ProgressInterval: 2 * time.Second}, "a.csv")
 		for i := range 4 {
 			report(client.LoadWait{Acknowledged: uint64(100 * i), Busy: true, Err: errors.New("overloaded")})
 			time.Sleep(time.Second)
