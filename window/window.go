@@ -3,7 +3,7 @@
 //
 // Most programs need only these ten names:
 //
-//   - [Query] says what to compute.
+//   - [Query] selects a metric, a window and the quantiles to compute.
 //   - [Metric] names the values, or selects several label sets.
 //   - [Span] is a window of time. Its zero value is all time.
 //   - [Last] returns the window that ends now.
