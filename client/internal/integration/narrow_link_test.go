@@ -161,28 +161,15 @@ func TestNarrowLink_BacklogDrains(t *testing.T) {
 		c := b.newClient(b.link, "")
 		clienthook.Of(c).BeginWith(b.cluster.Addr(b.cluster.Leader()))
 		b.record(c, "m")
-		b.beginDrain()
-
-		closed := make(chan error)
-		go func() { closed <- c.Close(context.Background()) }()
 
 		// With short round trips, the first flush is in flight as a whole, and the kill wastes all of its time so far.
-		time.Sleep(time.Duration(5+b.rng.IntN(15)) * time.Second)
-		b.cluster.Kill(b.cluster.Leader())
-		b.must(<-closed)
+		b.closeAndKillLeader(c, 20)
 	})
 
 	f("killed leader after an outage", 3, func(b *backlog) {
 		c := b.newClient(b.link, "")
 		b.recordDuringOutage(c, b.link, func() {})
-		b.beginDrain()
-
-		closed := make(chan error)
-		go func() { closed <- c.Close(context.Background()) }()
-
-		time.Sleep(time.Duration(5+b.rng.IntN(55)) * time.Second)
-		b.cluster.Kill(b.cluster.Leader())
-		b.must(<-closed)
+		b.closeAndKillLeader(c, 60)
 	})
 
 	// A fast link leaves batches of the full size in the spool, as earlier releases do.
@@ -203,4 +190,15 @@ func TestNarrowLink_BacklogDrains(t *testing.T) {
 		}
 		b.must(l.Finish(b.Context()))
 	})
+}
+
+// closeAndKillLeader drains the backlog in Close, and kills the leader after 5 s to limitSeconds.
+func (b *backlog) closeAndKillLeader(c *client.Client, limitSeconds int) {
+	b.beginDrain()
+	closed := make(chan error)
+	go func() { closed <- c.Close(context.Background()) }()
+
+	time.Sleep(time.Duration(5+b.rng.IntN(limitSeconds-5)) * time.Second)
+	b.cluster.Kill(b.cluster.Leader())
+	b.must(<-closed)
 }
