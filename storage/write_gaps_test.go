@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 
@@ -150,6 +151,8 @@ func TestConfirmGaps_KeepsOnlyUnusualSilences(t *testing.T) {
 		{"unpunctual slow streams with joined spans", "v100 v300 v500 v700 v900 v1100 v1300 v1500 v1700 v1900 v2100 v2300 v2500 " +
 			"v2700 v2900 v3100 v3300 v3320 v3500 v3520 v3700 v3720", 3725, 3900, 0},
 		{"slow sender at the edge of a bucket", "v100 v400 v700", 710, 1000, 0},
+		{"a fast series turns into slow streams", "v100 v200 v300 v700 v720 v1300 v1320 v1800 v1820", 1805, 2350, 0},
+		{"the first of two distant slow streams ends", "v100 v190 v700 v790 v1300 v1390", 1395, 1990, 0},
 		{"slow sender restarts", "v100 v400 v700 v750", 755, 1050, 0},
 		{"the first of two slow streams ends", "v100 v140 v700 v740 v1300 v1340", 1345, 1940, 0},
 		{"the second of two slow streams is idle", "v100 v140 v700 v740 v1300 r1340", 1305, 1900, 0},
@@ -220,4 +223,32 @@ func BenchmarkGaps(b *testing.B) {
 			}
 		})
 	}
+}
+
+func TestMeasureGaps_FollowsALongCrashLoop(t *testing.T) {
+	// After an hour of health, the scraper runs for runSeconds in every ten minutes.
+	f := func(runSeconds int64, wantGaps int) {
+		t.Helper()
+		var write Marked
+		for at, previous := int64(0), int64(0); at < 3600+41*600; at += 10 {
+			if at < 3600 || at%600 <= runSeconds {
+				d := Delta{Start: at}
+				if at-previous > maxLiveGapSeconds {
+					d.GapSeconds = uint32(at + 5 - previous)
+				}
+				write.Deltas = append(write.Deltas, d)
+				previous = at
+			}
+		}
+
+		measureGaps(&write, nil, 10)
+		gaps := slices.DeleteFunc(write.Deltas, func(d Delta) bool { return d.GapSeconds == 0 })
+		if len(gaps) < wantGaps {
+			t.Errorf("runs of %d s: %d of 40 silences are gaps, want at least %d", runSeconds, len(gaps), wantGaps)
+		}
+	}
+	f(150, 40)
+	f(50, 40)
+	f(40, 14)
+	f(20, 14)
 }
