@@ -90,7 +90,7 @@ func (s *scanner) readRuns(series pastdata.Series, seam pastdata.Seam) (runs []p
 		// Values without a live span may lie between two.
 		if i > 0 {
 			hole := window.Span{From: seam.Stored[i-1].To, To: span.From}
-			n, err := s.countValues(series, grid.cover(grid.alignInward(hole, grid.alignOutward(hole))))
+			n, _, err := s.countValues(series, grid.cover(grid.alignInward(hole, grid.alignOutward(hole))))
 			if err != nil {
 				return nil, err
 			}
@@ -104,20 +104,28 @@ func (s *scanner) readRuns(series pastdata.Series, seam pastdata.Seam) (runs []p
 		first := grid.alignOutward(window.Span{From: span.From, To: min(span.To, span.From+maxLiveGapSeconds)})
 		run := pastdata.Run{Span: span, FirstRows: slices.Collect(spanset.Within(seam.Stored[i:], first))}
 		if i > 0 || seam.HasValues {
-			if run.FirstValues, err = s.countValues(series, grid.cover(first)); err != nil {
+			if run.FirstValues, _, err = s.countValues(series, grid.cover(first)); err != nil {
 				return nil, err
 			}
 		}
 		runs = append(runs, run)
 	}
+
+	for i, r := range runs {
+		last := grid.alignOutward(window.Span{From: r.To - 1, To: r.To})
+		if _, runs[i].MayContinue, err = s.countValues(series, grid.cover(last)); err != nil {
+			return nil, err
+		}
+	}
 	return runs, nil
 }
 
 // countValues returns the number of a series' values in some buckets, including the quarantined ones.
-func (s *scanner) countValues(series pastdata.Series, cover []window.Run) (n uint64, _ error) {
+// hasRaw is true if a row has only values that came from no histogram.
+func (s *scanner) countValues(series pastdata.Series, cover []window.Run) (n uint64, hasRaw bool, _ error) {
 	nodes, err := s.lookUpNodes(series.Node)
 	if err != nil {
-		return 0, err
+		return 0, false, err
 	}
 	reader := s.newNodeRowReader(nodes, nodeRows)
 	add := func(_ int, r evaluate.Row) error {
@@ -126,6 +134,7 @@ func (s *scanner) countValues(series pastdata.Series, cover []window.Run) (n uin
 			return s.RowError(r, err)
 		}
 		n += h.Count
+		hasRaw = hasRaw || h.ExactExtremes && !h.Layered
 		return nil
 	}
 
@@ -139,10 +148,10 @@ func (s *scanner) countValues(series pastdata.Series, cover []window.Run) (n uin
 			err = s.eachBucketOf(t, cover, func(b bucketRows) error { return reader.read(b, add) })
 		}
 		if err != nil {
-			return 0, err
+			return 0, false, err
 		}
 	}
-	return n, nil
+	return n, hasRaw, nil
 }
 
 func addDeletedSpans(seams []pastdata.Seam, series []pastdata.Series, history deleteHistory) error {

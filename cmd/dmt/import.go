@@ -69,7 +69,7 @@ The --prometheus-upstream flags apply to the URL. See docs/import.md.`,
 	f := cmd.Flags()
 	f.BoolVar(&a.options.DryRun, "dry-run", false, "read everything and list what would be stored, but store nothing")
 	f.BoolVar(&a.options.IncludeDeleted, "include-deleted", false, `also fill the spans that "dmt delete" has emptied`)
-	f.BoolVar(&a.options.AllowOverlap, "allow-overlap", false, "also fill the time that dmt seems to have under other labels")
+	f.BoolVar(&a.options.AllowOverlap, "allow-overlap", false, "also fill the time whose values dmt may have or still get")
 	cli.DurationVar(f, &a.options.Resolution, "resolution", 0, "keep about one scrape per `duration`, up to 2m, which is faster")
 	a.WindowVars(cmd, &a.last, &a.from, &a.to)
 	f.Lookup("last").Usage = "begin this `duration` before now, even with --to"

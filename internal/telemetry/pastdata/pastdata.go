@@ -33,4 +33,7 @@ type Run struct {
 	FirstValues uint64
 	// FirstRows is the stored time that these rows cover from the start of the run. A wide row may reach later runs.
 	FirstRows spanset.Set
+	// MayContinue is true if a sender may still bring the values after the run. Storage sets it if the run ends
+	// with raw values, which no import writes, and whose sender has no checkpoint.
+	MayContinue bool
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/base/epochname"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
@@ -197,9 +198,11 @@ func (im *Importer) listRuns(ctx context.Context, req *dmtv1.PlanImportRequest, 
 		labels[i] = append(metric.Labels(), window.Label{Name: im.options.NodeLabel, Value: s.GetNode()})
 	}
 
+	// A partner that fell silent before the window may still catch up.
+	since := window.Span{From: req.GetFrom() - int64(storage.MarkMemory/time.Second), To: window.MaxTime}
 	firstPartner := len(stored)
 	onNode := func(node string) bool { return indexesByNode[node] != nil }
-	err := im.past.EachPastSeries(ctx, name, window.Span{From: req.GetFrom(), To: window.MaxTime}, onNode, func(s pastdata.Series, _ int64) {
+	err := im.past.EachPastSeries(ctx, name, since, onNode, func(s pastdata.Series, _ int64) {
 		if !isOther(s) {
 			return
 		}
@@ -215,8 +218,7 @@ func (im *Importer) listRuns(ctx context.Context, req *dmtv1.PlanImportRequest, 
 
 	runs, err := im.past.RunsOf(ctx, stored)
 	if err == nil {
-		// A silent partner may be a series that has ended in the source too.
-		err = im.awaitSilentStreams(ctx, req.GetName(), im.receiver.Node.Identity().History, runs[:firstPartner])
+		err = im.awaitSilentStreams(ctx, req.GetName(), im.receiver.Node.Identity().History, runs)
 	}
 	if err != nil {
 		return nil, err
@@ -244,11 +246,7 @@ func (im *Importer) listRuns(ctx context.Context, req *dmtv1.PlanImportRequest, 
 	return list, nil
 }
 
-// salvagePeriod is how long after a restore or recovery a salvage is expected. With a shorter one, more late salvages
-// count imported values again. With a longer one, series without live data keep their holes for longer.
-const salvagePeriod = 7 * 24 * time.Hour
-
-// awaitSilentStreams extends the last run of each series for ever, if a stream fell silent at its end. The next
+// awaitSilentStreams sets MayContinue for the last run of each series, if a stream fell silent at its end. The next
 // point of that stream would bring all values since. Its key may differ from those of the source, and a checkpoint
 // does not name its series, so only the time connects the two.
 func (im *Importer) awaitSilentStreams(ctx context.Context, name, epoch string, runsBySeries [][]pastdata.Run) error {
@@ -265,10 +263,15 @@ func (im *Importer) awaitSilentStreams(ctx context.Context, name, epoch string, 
 		return nil
 	}
 
-	// A restore has lost the streams that began after its backup, and a salvage may still bring their values.
-	// The name of its epoch begins with its date.
-	if epoch >= now.Add(-salvagePeriod).UTC().Format("20060102T150405") {
+	// A restore has lost the streams that began after its backup. A salvage brings their values, unless their
+	// checkpoints would have expired by now.
+	if epoch >= epochname.Prefix(time.UnixMilli(im.past.MarksKnownFrom())) {
 		silences = slices.Clone(ends)
+	}
+
+	// Of the streams that were evicted before their expiry, only the newest point is known.
+	if expiry, evicted := now.Add(-storage.MarkMemory).Unix(), im.past.ForgottenMs()/1000; evicted > expiry {
+		silences = spanset.Add(silences, window.Span{From: expiry, To: nearTime(evicted).To})
 	}
 
 	group := intake.GroupOfHash(intake.Hash([]byte(name)))
@@ -290,7 +293,7 @@ func (im *Importer) awaitSilentStreams(ctx context.Context, name, epoch string, 
 
 	for _, r := range lastRuns {
 		if spanset.Contains(silences, r.To) {
-			r.To = window.MaxTime
+			r.MayContinue = true
 		}
 	}
 	return nil
@@ -311,7 +314,7 @@ func appendRuns(list []*dmtv1.StoredRun, series uint32, partner uint64, runs []p
 	var previousTo int64
 	for i, r := range runs {
 		run := &dmtv1.StoredRun{
-			Series: series, Partner: partner, From: r.From, To: r.To, PreviousTo: previousTo,
+			Series: series, Partner: partner, From: r.From, To: r.To, PreviousTo: previousTo, MayContinue: r.MayContinue,
 			FirstValues: r.FirstValues, FirstRows: lists.Map(r.FirstRows, api.ImportSpanToProto),
 		}
 		if i > 0 && r.From > now.Add(-replay.QueueDelay).Unix() { // the values of the hole may still be held

@@ -405,10 +405,25 @@ func TestAwaitSilentStreams_LeavesTimeForASalvageAfterARestore(t *testing.T) {
 		im := newTestReceiver(t, validate.Limits{}).NewImporter(remotewrite.Options{}, nil)
 		end := time.Now().Add(-5 * time.Hour).Unix()
 
-		for epoch, want := range map[string]int64{"": end, "19991220T100000Z-1a": end, "19991231T100000Z-1a": window.MaxTime} {
+		for epoch, want := range map[string]bool{"": false, "19991220T100000Z-1a": false, "19991231T100000Z-1a": true} {
 			runs := [][]pastdata.Run{{{Span: window.Span{From: end - 3600, To: end}}}}
-			if err := im.awaitSilentStreams(t.Context(), "x", epoch, runs); err != nil || runs[0][0].To != want {
-				t.Errorf("in the epoch %q, the run ends at %d with the error %v, want %d", epoch, runs[0][0].To, err, want)
+			if err := im.awaitSilentStreams(t.Context(), "x", epoch, runs); err != nil || runs[0][0].MayContinue != want {
+				t.Errorf("in the epoch %q, MayContinue = %v with the error %v, want %v", epoch, runs[0][0].MayContinue, err, want)
+			}
+		}
+	})
+}
+
+func TestImport_AwaitsAnEvictedStream(t *testing.T) {
+	withImporter(t, validate.Limits{Streams: 1}, func(f *importFixture) {
+		f.sendLive(f.scrapes("200", 0, 0, 1))
+		f.sendLive(f.scrapes("500", threeDays-120, 0, 1))
+		f.wantImport(f.request(3600, 4200, f.scrapes("404", 3600, 0, 1)), "1")
+
+		for metric, want := range map[string]bool{`x{code="200"}`: true, `x{code="404"}`: false} {
+			plan, err := f.Plan(f.t.Context(), &dmtv1.PlanImportRequest{Name: "x", To: 10, Series: []*dmtv1.SourceSeries{{Metric: metric, Node: "a"}}})
+			if runs := plan.GetRuns(); len(runs) == 0 || runs[0].MayContinue != want {
+				f.t.Errorf("Plan of %s = %v, %v; want a run that may continue: %v", metric, runs, err, want)
 			}
 		}
 	})

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/epochname"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -220,7 +221,7 @@ func readTokens(path string, changes []storage.Token) ([]storage.Token, error) {
 // newEpoch returns the name of a new epoch. The name sorts after the previous epoch's name, even if
 // the wall clock is wrong.
 func newEpoch(previous string) string {
-	next := time.Now().UTC().Format("20060102T150405Z") + "-" + roster.RandomHex(4)
+	next := epochname.Prefix(time.Now()) + "-" + roster.RandomHex(4)
 	if next <= previous {
 		return previous + "-" + roster.RandomHex(4)
 	}

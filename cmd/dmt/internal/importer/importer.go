@@ -59,8 +59,8 @@ type Options struct {
 	Selectors []Selector  // none selects all histograms
 
 	DryRun, IncludeDeleted bool
-	// AllowOverlap also fills the time that the cluster seems to have under other labels or nodes, and the
-	// holes of merged series.
+	// AllowOverlap also fills the time that the cluster seems to have under other labels or nodes, the
+	// holes of merged series, and the time that a silent sender may still bring.
 	AllowOverlap bool
 	// Resolution is the time of which one scrape suffices, up to MaxResolution, even if the retention keeps more.
 	Resolution time.Duration

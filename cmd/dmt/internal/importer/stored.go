@@ -41,6 +41,9 @@ var reasonOtherLabels = outcome.Reason{Kind: outcome.Duplicate, Code: "other_lab
 var reasonMergedSeries = outcome.Reason{Kind: outcome.Duplicate, Code: "merged_series",
 	Remedy: "a hole in a merged series is left, because later points may have its values; if an earlier import left it, pass --allow-overlap"}
 
+var reasonSilentSender = outcome.Reason{Kind: outcome.Duplicate, Code: "silent_sender",
+	Remedy: "a silent sender or a salvage may still bring the time after a series' data; if neither will, pass --allow-overlap"}
+
 // storedRun is a run of a series or of its partner.
 type storedRun struct {
 	*dmtv1.StoredRun
@@ -100,7 +103,7 @@ func (n *nameImport) planSlice(ctx context.Context, s *slice) error {
 	if err != nil {
 		return err
 	}
-	if plan.GetDoubtFrom() != 0 && !n.AllowOverlap {
+	if plan.GetDoubtFrom() != 0 {
 		s.doubt = window.Span{From: plan.GetDoubtFrom() - edgeSeconds, To: s.span.To}
 	}
 
@@ -116,11 +119,35 @@ func (n *nameImport) planSlice(ctx context.Context, s *slice) error {
 }
 
 // findUnselectedSeries records the series of the source that a selector hides, if they might pass for partners. With
-// {error="timeout"}, the stored series without that label would look as if the label had been dropped.
+// {error="timeout"}, the stored series without that label would look as if the label had been dropped. The span of
+// the slice hides series in the same way.
 func (n *nameImport) findUnselectedSeries(ctx context.Context, s *slice) error {
-	hasPartner := slices.ContainsFunc(s.streams, func(st *stream) bool {
-		return slices.ContainsFunc(n.runsOf(st.hash), func(r *storedRun) bool { return r.Partner != 0 && r.taken.Overlaps(s.span) })
-	})
+	var hasPartner bool
+	var earlierEnds spanset.Set
+	for _, st := range s.streams {
+		for _, r := range n.runsOf(st.hash) {
+			hasPartner = hasPartner || r.Partner != 0 && r.taken.Overlaps(s.span)
+			if r.Partner != 0 && r.MayContinue && r.To <= s.span.From {
+				earlierEnds = spanset.Add(earlierEnds, window.Span{From: r.To - leadInSeconds, To: r.To})
+			}
+		}
+	}
+
+	all := newSlice(&histogramName{name: s.name, selectors: []*Selector{{}}}, s.span, n.options)
+	record := func(series source.Series) error {
+		if hash := all.streamOf(series.Labels).hash; !n.isPlanned[hash] {
+			n.isPlanned[hash] = false
+		}
+		return nil
+	}
+
+	// A silent partner may be a series that has ended in the source too.
+	names, totals := s.matchSeriesNames(), matchAny(edgeLabel, "", "+Inf")
+	for _, span := range earlierEnds {
+		if err := readInParts(ctx, n.Source, []source.Selector{{names, totals}}, span, record); err != nil {
+			return err
+		}
+	}
 
 	// A partner agrees in all shared labels, so only one of the two series has the selector's label.
 	var hidden []source.Selector
@@ -130,20 +157,13 @@ func (n *nameImport) findUnselectedSeries(ctx context.Context, s *slice) error {
 			if m.Matches("") {
 				other = labels.MustNewMatcher(labels.MatchNotEqual, m.Name, "")
 			}
-			hidden = append(hidden, source.Selector{s.matchSeriesNames(), matchAny(edgeLabel, "", "+Inf"), other})
+			hidden = append(hidden, source.Selector{names, totals, other})
 		}
 	}
 	if !hasPartner || len(hidden) == 0 {
 		return nil
 	}
-
-	all := newSlice(&histogramName{name: s.name, selectors: []*Selector{{}}}, s.span, n.options)
-	return readInParts(ctx, n.Source, hidden, s.span, func(series source.Series) error {
-		if hash := all.streamOf(series.Labels).hash; !n.isPlanned[hash] {
-			n.isPlanned[hash] = false
-		}
-		return nil
-	})
+	return readInParts(ctx, n.Source, hidden, s.span, record)
 }
 
 // summariseLabels returns the fields label_hashes and common_labels of a PlanImportRequest.
@@ -176,21 +196,45 @@ func (n *nameImport) runsOf(hash uint64) []*storedRun {
 	})
 }
 
-// takenTime returns the time that a series must not get, and its parts that are due to other series and to merging.
-func (n *nameImport) takenTime(s *slice, hash uint64) (taken, byOthers, byMerging spanset.Set) {
-	byOthers = spanset.Add(nil, s.doubt)
-	for _, r := range n.runsOf(hash) {
-		taken = spanset.Add(taken, r.taken)
-		if r.Partner != 0 {
-			byOthers = spanset.Add(byOthers, r.taken)
-		}
+// suspectedSpan is a time whose values the cluster may have or get. Only AllowOverlap fills it.
+type suspectedSpan struct {
+	window.Span
+	reason *outcome.Reason
+}
 
-		// Each stream of a merged series resumes at its own time, so the first rows prove nothing about the hole.
-		if n.isMerged[hash] && r.PreviousTo != 0 && !n.AllowOverlap {
-			byMerging = spanset.Add(byMerging, window.Span{From: r.PreviousTo, To: r.From})
+// takenTime returns the time that a series must not get, and the parts of it that rest on a suspicion.
+func (n *nameImport) takenTime(s *slice, hash uint64) (taken spanset.Set, suspected []suspectedSpan) {
+	suspect := func(span window.Span, reason *outcome.Reason) {
+		if !n.AllowOverlap && !span.Empty() {
+			taken = spanset.Add(taken, span)
+			suspected = append(suspected, suspectedSpan{span, reason})
 		}
 	}
-	return spanset.AddAll(spanset.AddAll(taken, byOthers), byMerging), byOthers, byMerging
+
+	suspect(s.doubt, &reasonOtherLabels)
+	runs := n.runsOf(hash)
+	for _, r := range runs {
+		// Each stream of a merged series resumes at its own time, so the first rows prove nothing about the hole.
+		if n.isMerged[hash] && r.PreviousTo != 0 {
+			suspect(window.Span{From: r.PreviousTo, To: r.From}, &reasonMergedSeries)
+		}
+
+		if r.Partner != 0 {
+			suspect(r.taken, &reasonOtherLabels)
+		} else {
+			taken = spanset.Add(taken, r.taken)
+		}
+	}
+
+	// Later runs are not reported as missing.
+	for _, r := range runs {
+		if r.MayContinue {
+			for _, span := range spanset.Subtract(spanset.Add(nil, window.Span{From: r.To, To: window.MaxTime}), taken) {
+				suspect(span, &reasonSilentSender)
+			}
+		}
+	}
+	return taken, suspected
 }
 
 // findOpenRuns returns the runs of a node's series whose first rows may have values of the slice. If the node has
@@ -199,7 +243,7 @@ func (n *nameImport) findOpenRuns(s *slice, node string) (open map[*storedRun]ui
 	open = make(map[*storedRun]uint64)
 	var skipped uint64
 	for _, st := range s.byNode[node] {
-		taken, byOthers, byMerging := n.takenTime(s, st.hash)
+		taken, suspected := n.takenTime(s, st.hash)
 		totals := st.totals()
 		if len(taken) == 0 || len(totals) == 0 {
 			isWanted = true
@@ -217,14 +261,11 @@ func (n *nameImport) findOpenRuns(s *slice, node string) (open map[*storedRun]ui
 			case v.IsStale() || !s.span.Contains(at):
 			case !spanset.Contains(taken, at):
 				free = append(free, window.Span{From: at, To: at + 1})
-			case spanset.Contains(byMerging, at):
-				n.result.skip(reasonMergedSeries, 0)
-				skipped++
-			case spanset.Contains(byOthers, at):
-				n.result.skip(reasonOtherLabels, 0)
-				fallthrough
 			default:
 				skipped++
+				if i := slices.IndexFunc(suspected, func(x suspectedSpan) bool { return x.Contains(at) }); i >= 0 {
+					n.result.skip(*suspected[i].reason, 0)
+				}
 			}
 		}
 
@@ -292,7 +333,7 @@ func (n *nameImport) examineNode(ctx context.Context, s *slice, node string, d *
 	}
 
 	for hash, list := range bySeries {
-		taken, _, _ := n.takenTime(s, hash)
+		taken, _ := n.takenTime(s, hash)
 		if n.isPlanned[hash] {
 			series := &dmtv1.ImportSeries{Hash: hash, Taken: lists.Map(taken, api.ImportSpanToProto)}
 			for _, t := range list {

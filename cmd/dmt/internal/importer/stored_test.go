@@ -342,12 +342,47 @@ func TestRun_AwaitsASilentStreamWithAnotherKey(t *testing.T) {
 		}
 		s.scraped("x", list, "instance", "a", "k8s.zone", "z")
 		s.sendLive("x", list[:60], "instance", "a", "k8s_zone", "z")
-		wantResult(s.t, s.options("x", 0, 3*hour), "x 0 after_first_data")
+		wantResult(s.t, s.options("x", 0, 3*hour), "x 0 silent_sender after_first_data")
+
+		// The sender drops a label, and fell silent before the window.
+		s.scraped("dropped", steady(0, 0, 3*hour), "instance", "a", "zone", "z")
+		s.sendLive("dropped", steady(0, 0, hour), "instance", "a")
+		o := s.options("dropped", 2*hour, 3*hour)
+		wantResult(s.t, o, "dropped 0 silent_sender after_first_data")
+		o.AllowOverlap = true
+		wantResult(s.t, o, "dropped 600")
+
+		// No flag overrides the checkpoint of the source's own stream.
+		s.scraped("own", steady(0, 0, 3*hour), "instance", "a")
+		s.sendLive("own", steady(0, 0, hour), "instance", "a")
+		o = s.options("own", 0, 3*hour)
+		o.AllowOverlap = true
+		wantResult(s.t, o, "own 0 after_first_data")
 
 		// The stream says nothing about another name.
 		s.scraped("y", steady(0, 0, 3*hour), "instance", "a")
 		mustRun(s.t, s.options("y", 0, hour))
 		wantResult(s.t, s.options("y", 0, 3*hour), "y 1190 after_first_data")
+	})
+}
+
+func TestRun_AwaitsASenderOfRawValues(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.scraped("x", steady(0, 0, 3*hour), "instance", "a")
+		load, err := s.cluster.Client().Load(s.t.Context(), [16]byte{1}, client.LoadOptions{})
+		if err != nil {
+			s.t.Fatal(err)
+		}
+		if err := errors.Join(load.Add(s.t.Context(), "x", "a", time.Unix(began+3600, 0), 1.5), load.Finish(s.t.Context())); err != nil {
+			s.t.Fatal(err)
+		}
+
+		// The evidence outlasts an import of the earlier time.
+		mustRun(s.t, s.options("x", 0, hour))
+		o := s.options("x", 2*hour, 3*hour)
+		wantResult(s.t, o, "x 0 silent_sender after_first_data")
+		o.AllowOverlap = true
+		wantResult(s.t, o, "x 600")
 	})
 }
 

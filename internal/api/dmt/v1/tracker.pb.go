@@ -1661,8 +1661,8 @@ type PlanImportRequest struct {
 	SeriesHashes []byte `protobuf:"bytes,4,opt,name=series_hashes,json=seriesHashes,proto3" json:"series_hashes,omitempty"`
 	// As in ImportRequest.
 	Token string `protobuf:"bytes,5,opt,name=token,proto3" json:"token,omitempty"`
-	// If set, the response has only the stored runs of these series, and of their partners since from.
-	// The series in series_hashes are no partners.
+	// If set, the response has only the stored runs of these series, and of their partners since a week
+	// before from. The series in series_hashes are no partners.
 	Series []*SourceSeries `protobuf:"bytes,6,rep,name=series,proto3" json:"series,omitempty"`
 	// The labels of the source's series in the span, hashed like a series with the name as metric and the
 	// value as node. Each name also comes with an empty value, and each possible node with an empty name.
@@ -1831,9 +1831,11 @@ type StoredRun struct {
 	To      int64  `protobuf:"varint,4,opt,name=to,proto3" json:"to,omitempty"`
 	// The number of values in the first rows, and the stored time that these rows cover. The values may have been
 	// measured before the run, but not before previous_to, which is 0 for the first run.
-	FirstValues   uint64        `protobuf:"varint,5,opt,name=first_values,json=firstValues,proto3" json:"first_values,omitempty"`
-	FirstRows     []*ImportSpan `protobuf:"bytes,6,rep,name=first_rows,json=firstRows,proto3" json:"first_rows,omitempty"`
-	PreviousTo    int64         `protobuf:"varint,7,opt,name=previous_to,json=previousTo,proto3" json:"previous_to,omitempty"`
+	FirstValues uint64        `protobuf:"varint,5,opt,name=first_values,json=firstValues,proto3" json:"first_values,omitempty"`
+	FirstRows   []*ImportSpan `protobuf:"bytes,6,rep,name=first_rows,json=firstRows,proto3" json:"first_rows,omitempty"`
+	PreviousTo  int64         `protobuf:"varint,7,opt,name=previous_to,json=previousTo,proto3" json:"previous_to,omitempty"`
+	// A sender or a salvage may still bring the values after the run.
+	MayContinue   bool `protobuf:"varint,8,opt,name=may_continue,json=mayContinue,proto3" json:"may_continue,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1915,6 +1917,13 @@ func (x *StoredRun) GetPreviousTo() int64 {
 		return x.PreviousTo
 	}
 	return 0
+}
+
+func (x *StoredRun) GetMayContinue() bool {
+	if x != nil {
+		return x.MayContinue
+	}
+	return false
 }
 
 // ImportSpan is a span in Unix seconds.
@@ -15244,7 +15253,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fSourceSeries\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x1c\n" +
-	"\tinstances\x18\x03 \x03(\tR\tinstances\"\xd8\x01\n" +
+	"\tinstances\x18\x03 \x03(\tR\tinstances\"\xfb\x01\n" +
 	"\tStoredRun\x12\x16\n" +
 	"\x06series\x18\x01 \x01(\rR\x06series\x12\x18\n" +
 	"\apartner\x18\x02 \x01(\x06R\apartner\x12\x12\n" +
@@ -15254,7 +15263,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\n" +
 	"first_rows\x18\x06 \x03(\v2\x12.dmt.v1.ImportSpanR\tfirstRows\x12\x1f\n" +
 	"\vprevious_to\x18\a \x01(\x03R\n" +
-	"previousTo\"0\n" +
+	"previousTo\x12!\n" +
+	"\fmay_continue\x18\b \x01(\bR\vmayContinue\"0\n" +
 	"\n" +
 	"ImportSpan\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x03R\x04from\x12\x0e\n" +
