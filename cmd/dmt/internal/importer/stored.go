@@ -375,7 +375,7 @@ func gainAt(points []point, i int) (gain float64, isRestart bool) {
 	return p.total - previous, false
 }
 
-// reachBack compares the first rows of the run with what the histograms of its series gained in their time. An
+// reachBack compares the first rows of the run with the gain of its series' histograms in the same time. An
 // excess was measured earlier, so the run takes the scrapes that add up to it, at most back to a restart.
 func (r *storedRun) reachBack(histograms [][]point, base window.Width) {
 	excess := float64(r.FirstValues)
@@ -401,6 +401,11 @@ func (r *storedRun) reachBack(histograms [][]point, base window.Width) {
 	r.isSettled = true
 	if excess == 0 || excess == -firstGain {
 		return
+	}
+
+	// The rows have values of a hole. If they have lost some of their own, the excess understates how many.
+	if r.PreviousTo != 0 && excess > lastGain {
+		excess = max(excess, float64(r.FirstValues))
 	}
 
 	// The rows may come from a replica that scraped a moment earlier.

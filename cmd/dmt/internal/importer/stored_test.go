@@ -257,6 +257,13 @@ func TestRun_FillsOnlyWhatNoSenderBrings(t *testing.T) {
 		f("lone_end", whole, slices.Concat(before, []scrape{{90 * minute, -1}}, after), 0)
 		f("restart", slices.Concat(whole[:90], steady(90*minute, 90*minute, 3*hour)), slices.Concat(before, steady(90*minute, 2*hour, 3*hour)), 290)
 
+		// The row with the values of the hole lacks most of its own.
+		lost := slices.Clone(after[:10])
+		for i := range lost {
+			lost[i].total = after[0].total
+		}
+		f("lost", whole[:130], slices.Concat(before, lost), 0)
+
 		glitch := slices.Clone(whole)
 		glitch[90].total -= 11
 		f("glitch", glitch, slices.Concat(before, after), 0)
