@@ -180,6 +180,10 @@ func runImport(ctx context.Context, s cli.Streams, a *importArgs, url string) (e
 		warnOfOverlap(bar.Above(), n)
 		warnedFrom[n.Name] = n.OverlapFrom
 	}
+	o.OnHole = func(name string) {
+		cli.Notef(bar.Above(), "warning: this window leaves a hole in the merged series of %s, which a later import may fill "+
+			"only with --allow-overlap. To avoid that, let the window reach their stored or live data.", cli.Cell(name))
+	}
 	result, err := importer.Run(ctx, o)
 	bar.Finish()
 

@@ -69,6 +69,8 @@ type Options struct {
 	OnProgress func(share float64)
 	// OnOverlap is called when a name first has an overlap, before that time is stored.
 	OnOverlap func(*NameResult)
+	// OnHole is called once for a name, before the import leaves a hole in one of its merged series.
+	OnHole func(name string)
 
 	sliceBytes, requestWeight int // tests make them small
 }
@@ -135,6 +137,7 @@ type nameImport struct {
 	histogram *histogramName
 	result    *NameResult
 	series    distinctCounter
+	hasHole   bool // OnHole has been called
 
 	span            window.Span
 	base            window.Width

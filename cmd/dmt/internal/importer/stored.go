@@ -107,6 +107,11 @@ func (n *nameImport) planSlice(ctx context.Context, s *slice) error {
 		s.doubt = window.Span{From: plan.GetDoubtFrom() - edgeSeconds, To: s.span.To}
 	}
 
+	if !n.hasHole && slices.ContainsFunc(s.streams, func(st *stream) bool { return n.leavesHole(s, st) }) {
+		n.hasHole = true
+		n.OnHole(s.name)
+	}
+
 	switch {
 	case !plan.GetHasOtherSeries():
 	case n.result.HasOverlap:
@@ -116,6 +121,27 @@ func (n *nameImport) planSlice(ctx context.Context, s *slice) error {
 		n.OnOverlap(n.result)
 	}
 	return nil
+}
+
+// leavesHole reports whether the series of a stream is merged, and the import ends short of its other data.
+// Without later data, the hole arises when remote write begins.
+func (n *nameImport) leavesHole(s *slice, st *stream) bool {
+	if !n.isMerged[st.hash] {
+		return false
+	}
+
+	taken, _ := n.takenTime(s, st.hash)
+	isOpen := func(edge int64) bool {
+		return !spanset.Overlaps(taken, window.Span{From: edge - edgeSeconds, To: edge + edgeSeconds})
+	}
+	if len(taken) > 0 && taken[0].From < n.span.From && isOpen(n.span.From) {
+		return true
+	}
+
+	// A series that ends within the window leaves no hole.
+	goesOn := slices.ContainsFunc(st.totals(), func(c source.Chunk) bool { return secondOf(c.MaxMs) >= n.span.To })
+	hasLaterData := len(taken) > 0 && taken[len(taken)-1].To > n.span.To
+	return (goesOn || hasLaterData) && isOpen(n.span.To)
 }
 
 // findUnselectedSeries records the series of the source that a selector hides, if they might pass for partners. With

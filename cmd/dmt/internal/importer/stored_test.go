@@ -420,6 +420,35 @@ func TestRun_LeavesTheHolesOfMergedSeries(t *testing.T) {
 	})
 }
 
+func TestRun_WarnsBeforeLeavingAHoleInAMergedSeries(t *testing.T) {
+	withSite(t, func(s *site) {
+		f := func(from, to time.Duration, want int) {
+			s.t.Helper()
+			o := s.options("x", from, to)
+			o.DryRun = true
+			warnings := 0
+			o.OnHole = func(string) { warnings++ }
+			o.Cluster = mergingCluster{o.Cluster}
+			if mustRun(s.t, o); warnings != want {
+				s.t.Errorf("the import from %v to %v warns %d times, want %d", from, to, warnings, want)
+			}
+		}
+		merged := s.source
+		s.scraped("x", steady(0, 0, 6*hour), "instance", "a", "worker", "1")
+		f(0, hour, 1)
+		f(hour, 7*hour, 0)
+
+		s.source = new(fakeSource)
+		s.scraped("x", steady(0, 0, 6*hour), "instance", "a")
+		mustRun(s.t, s.options("x", 3*hour, 4*hour))
+		s.source = merged
+		f(0, 2*hour, 1)
+		f(hour, 3*hour, 0)
+		f(4*hour, 7*hour, 0)
+		f(5*hour, 7*hour, 1)
+	})
+}
+
 func TestRun_ReturnsNoDeletedValues(t *testing.T) {
 	withSite(t, func(s *site) {
 		f := func(name string, live []scrape, deleted window.Span, want uint64) {
