@@ -2,6 +2,7 @@ package storage
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -217,9 +218,10 @@ func (p *planner) checkSelectedTime(plan *queryPlan) error {
 
 	var split window.Span // from the first to the last bucket that would be split
 	var firstEnd int64
+	checked := int64(math.MinInt64) // most parts of the week begin at the previous end
 	for part := range evaluate.CutAtWeekParts(&plan.query, plan.selectedTime, plan.resultSpan) {
 		for _, end := range [...]int64{part.From, part.To} {
-			if !plan.grid.splitsBucket(end) {
+			if end == checked || !plan.grid.splitsBucket(end) {
 				continue
 			}
 			if split.Empty() {
@@ -227,6 +229,7 @@ func (p *planner) checkSelectedTime(plan *queryPlan) error {
 			}
 			split = spanset.Enclosing(split, plan.grid.alignOutward(window.Span{From: end, To: end + 1}))
 		}
+		checked = part.To
 	}
 	if split.Empty() {
 		return nil

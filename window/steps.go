@@ -1,7 +1,7 @@
 package window
 
 import (
-	"slices"
+	"sort"
 	"time"
 )
 
@@ -80,11 +80,8 @@ func (z Zone) check() error {
 
 // offsetIndex returns the index of the offset that is in effect at time t.
 func (z Zone) offsetIndex(t int64) int {
-	i, found := slices.BinarySearchFunc(z.Offsets, t, func(o Offset, t int64) int { return int(min(max(o.From-t, -1), 1)) })
-	if !found {
-		i--
-	}
-	return max(i, 0)
+	next := sort.Search(len(z.Offsets), func(i int) bool { return z.Offsets[i].From > t })
+	return max(next-1, 0)
 }
 
 // offsetSeconds returns the zone's UTC offset at time t.
@@ -97,11 +94,10 @@ func (z Zone) offsetSeconds(t int64) int64 {
 
 // offsetUntil returns the zone's UTC offset at time t, and the time of its next change.
 func (z Zone) offsetUntil(t int64) (seconds, until int64) {
-	until = MaxTime
-	if next := z.offsetIndex(t) + 1; next < len(z.Offsets) {
-		until = z.Offsets[next].From
+	if i := z.offsetIndex(t); i+1 < len(z.Offsets) {
+		return int64(z.Offsets[i].Seconds), z.Offsets[i+1].From
 	}
-	return z.offsetSeconds(t), until
+	return z.offsetSeconds(t), MaxTime
 }
 
 // wallToUnix converts a local clock reading to Unix time. The reading is given in Unix seconds, as
