@@ -207,3 +207,18 @@ func BenchmarkVotes(b *testing.B) {
 		_ = db.Kill()
 	}
 }
+
+// BenchmarkEveryNode measures the queries that read the rows of each node, over 24 hourly buckets.
+func BenchmarkEveryNode(b *testing.B) {
+	const hour = int64(window.Hour)
+	day := window.Query{Metric: "latency_us", Span: window.Span{From: hour, To: 25 * hour}}
+	db := sparseDB(b, 1000, day.Span, 360)
+
+	exclude, byNode, vote := day, day, day
+	exclude.Exclude = []string{"node-000007"}
+	byNode.ByNode = true
+	vote.Vote = window.PerNode
+	for _, shape := range []queryShape{{"all", day}, {"exclude", exclude}, {"bynode", byNode}, {"vote", vote}} {
+		b.Run(shape.name, func(b *testing.B) { benchShape(b, db, shape.query) })
+	}
+}
