@@ -212,11 +212,12 @@ func (w *riceWriter) writeDense(bins []bin) (used int) {
 func readRice(tmp *scratchBuffers, b []byte, numValues uint64, firstIndex, indexSpan uint32) (bins []bin, rest []byte, ok bool) {
 	// Allocate one spare element, which an empty bin may temporarily occupy.
 	bins = tmp.resizeBins(int(min(numValues, uint64(indexSpan)+1, MaxBins)) + 1)
-	m := newRiceModel(numValues, indexSpan)
-	to := riceReader{
-		bitReader: bitReader{input: b}, riceModel: m, bins: bins,
+	to := &riceReader{
+		bitReader: bitReader{input: b}, riceModel: newRiceModel(numValues, indexSpan), bins: bins,
 		remainingValues: numValues, nextEncodedIndex: uint64(firstIndex), lastEncodedIndex: uint64(firstIndex) + uint64(indexSpan), maxGap: uint64(indexSpan),
 	}
+	to.fillBuffer() // the fast paths load only whole words, which a short payload lacks
+
 	table := loadRiceTable()
 	for to.remainingValues > 0 {
 		if to.meanCount < denseModeThreshold {
