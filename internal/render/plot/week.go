@@ -96,15 +96,27 @@ func (w *Week) colourScale(s Scale, levels int) (levelOf func(weekCell) int, leg
 	axis := newValueAxis(ends, s, 1)
 	bottom, top := axis.heightOf(ends[0]), axis.heightOf(ends[1]) // the round ends of the axis would waste colours
 
-	legend = display.QuantileName(w.quantile) + " " + w.unit.Format(display.Brief(w.lowest)+" to "+display.Brief(w.highest))
-	if ends[2] > ends[1] {
-		legend += ", peak " + w.unit.Format(display.Brief(w.peak))
+	// Close ends get more digits only if they certainly differ.
+	format := display.Brief
+	if w.lowest.Upper.Cmp(w.highest.Lower) < 0 && format(w.lowest) == format(w.highest) {
+		format = display.Value
 	}
+	legend = format(w.lowest)
+	if highest := format(w.highest); highest != legend {
+		legend += " to " + highest
+	} else {
+		bottom = top // one number has one colour
+	}
+	if peak := format(w.peak); peak != format(w.highest) {
+		legend += ", peak " + peak
+	}
+
+	legend = display.QuantileName(w.quantile) + " " + w.unit.Format(legend)
 	if axis.isLogarithmic {
 		legend += ", log scale"
 	}
 	return func(c weekCell) int {
-		share := (axis.heightOf(c.Float64()) - bottom) / max(top-bottom, 1e-9)
+		share := max(axis.heightOf(c.Float64())-bottom, 0) / max(top-bottom, 1e-9)
 		return min(int(min(share, 1)*float64(levels)), levels-1)
 	}, legend
 }

@@ -42,11 +42,27 @@ func TestWeek_DrawsEachKindOfCell(t *testing.T) {
 		}
 	}
 	f(mondayOf(), "unknown", "", 0)
-	f(mondayOf(0, 0), "0 ms to 0 ms", "▁▁▁▁", 2)
+	f(mondayOf(0, 0), "median 0 ms", "▁▁▁▁", 2)
+	f(mondayOf(1001, 1004), "median 1.001 s to 1.004 s", "▁▁██", 2)
 	f(mondayOf(-10, 1, 10), "-10 ms to 10 ms", "▁▁▅▅██", 3)
 	f(mondayOf(1, 200, 10_000), "1 ms to 10 s, log scale", "▁▁▅▅██", 3)
 
-	a := mondayOf(10, 20, 900)
+	// Close estimates whose intervals overlap have one colour.
+	a := mondayOf(100_001, 100_002)
+	for _, r := range a.Results {
+		r.Estimates[0].Lower, r.Estimates[0].Upper = sketch.Int(99_800), sketch.Int(100_300)
+	}
+	f(a, "median 100 s", "▁▁▁▁", 2)
+
+	a = mondayOf(10, 1001, 1004)
+	a.Results[2].Count = 1
+	f(a, "10 ms to 1 s", "▁▁████", 3)
+
+	a = mondayOf(10, 10, 900)
+	a.Results[2].Count = 1
+	f(a, "median 10 ms, peak 900 ms", "▁▁▁▁██", 3)
+
+	a = mondayOf(10, 20, 900)
 	f(a, "10 ms to 900 ms", "▁▁▁▁██", 3)
 	a.Results[2].Count = 1
 	f(a, "10 ms to 20 ms, peak 900 ms", "▁▁████", 3)
