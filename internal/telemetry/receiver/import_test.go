@@ -23,6 +23,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/otlp"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/pastdata"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
@@ -425,6 +426,23 @@ func TestImport_AwaitsAnEvictedStream(t *testing.T) {
 			if runs := plan.GetRuns(); len(runs) == 0 || runs[0].MayContinue != want {
 				f.t.Errorf("Plan of %s = %v, %v; want a run that may continue: %v", metric, runs, err, want)
 			}
+		}
+	})
+}
+
+func TestAwaitSilentStreams_WaitsForOTLPOfAnyName(t *testing.T) {
+	withImporter(t, validate.Limits{}, func(f *importFixture) {
+		body := fmt.Appendf(nil, `{"resourceMetrics":[{"resource":{"attributes":[{"key":"host.name","value":{"stringValue":"n"}}]},
+			"scopeMetrics":[{"metrics":[{"name":"x","exponentialHistogram":{"aggregationTemporality":2,
+			"dataPoints":[{"timeUnixNano":%d,"count":1,"zeroCount":1}]}}]}]}]}`, f.began*int64(time.Second))
+		points, report, err := OTLP(otlp.Options{}, f.receiver.Metrics).Decode(Payload{Body: body, JSON: true})
+		f.must(err)
+		f.must(f.receiver.commitPoints(f.t.Context(), "", points, nil, report))
+
+		runs := [][]pastdata.Run{{{Span: window.Span{To: f.began}}}, {{Span: window.Span{To: f.began + 3600}}}}
+		f.must(f.awaitSilentStreams(f.t.Context(), "other", "", runs))
+		if !runs[0][0].MayContinue || runs[1][0].MayContinue {
+			f.t.Errorf("MayContinue = %v at the stream's last point and %v later, want true and false", runs[0][0].MayContinue, runs[1][0].MayContinue)
 		}
 	})
 }

@@ -393,13 +393,33 @@ func TestRun_AwaitsASenderOfRawValues(t *testing.T) {
 	})
 }
 
-// mergingCluster tells the command that the label worker is merged.
+func TestRun_AwaitsASalvageAfterARecovery(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.scraped("x", steady(0, 0, 2*hour), "instance", "a")
+		mustRun(s.t, s.options("x", 0, hour))
+
+		s.cluster.Stop(s.cluster.Add())
+		s.cluster.Stop(0)
+		if _, err := raftfsm.Recover(s.t.Context(), s.cluster.Dir(0), raftfsm.RecoverOptions{}); err != nil {
+			s.t.Fatal(err)
+		}
+		s.cluster.Restart(0)
+
+		o := s.options("x", 0, 2*hour)
+		wantResult(s.t, o, "x 0 silent_sender after_first_data")
+		o.AllowOverlap = true
+		wantResult(s.t, o, "x 590 after_first_data")
+	})
+}
+
+// mergingCluster tells the command that the label worker is merged, and that the label host names the node.
 type mergingCluster struct{ Cluster }
 
 func (c mergingCluster) PlanImport(ctx context.Context, r *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error) {
 	res, err := c.Cluster.PlanImport(ctx, r)
 	if err == nil {
 		res.MergedLabels = []string{"worker"}
+		res.NodeLabel = "host"
 	}
 	return res, err
 }
@@ -446,6 +466,13 @@ func TestRun_WarnsBeforeLeavingAHoleInAMergedSeries(t *testing.T) {
 		f(hour, 3*hour, 0)
 		f(4*hour, 7*hour, 0)
 		f(5*hour, 7*hour, 1)
+
+		// A second instance on a node makes its series a merged one.
+		s.source = new(fakeSource)
+		for i, instance := range []string{"b", "c"} {
+			s.scraped("x", steady(0, 0, 2*hour), "instance", instance, "host", "h")
+			f(0, hour, i)
+		}
 	})
 }
 
