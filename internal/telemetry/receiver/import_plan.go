@@ -274,8 +274,10 @@ func (im *Importer) awaitSilentStreams(ctx context.Context, name, epoch string, 
 		silences = spanset.Add(silences, window.Span{From: expiry, To: nearTime(evicted).To})
 	}
 
+	// Most imported runs end before any stream, so this bound usually keeps the list empty.
+	silentAt := time.Unix(ends[len(ends)-1].To, 0).Add(storage.StreamSilence + time.Minute)
 	group := intake.GroupOfHash(intake.Hash([]byte(name)))
-	for _, s := range im.past.EndedStreams(now.UnixMilli(), math.MaxInt) {
+	for _, s := range im.past.EndedStreams(silentAt.UnixMilli(), math.MaxInt) {
 		if !spanset.Contains(ends, s.LastMs/1000) {
 			continue
 		}
