@@ -58,7 +58,7 @@ hours are those of --tz, or else local. JSON and CSV are then as in "dmt query".
 	}
 	a.addFlags(cmd)
 	cmd.Flags().StringVar(&a.step, "step", querycmd.AutoStep, "`duration` of each column, or auto")
-	cli.ChoiceVar(cmd, &a.request.By, "by", "draw a quantile for each hour of the week", "", "weekday,hour")
+	querycmd.ByWeekFlag(cmd, &a.request.By, "draw a quantile for each hour of the week")
 	cmd.Flags().StringVarP(&a.quantile, "quantile", "q", "0.5", "with --by: the `quantile`, 0 to 1 or a form like p99")
 	cmd.Flags().Lookup("scale").Usage += ", or of the colours with --by"
 	return cmd

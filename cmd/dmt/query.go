@@ -47,8 +47,8 @@ them over the whole window, and show all steps of the first --top groups.
 
 --period, --step week, --step month, --hours, --except, --by hour and --by weekday follow
 the calendar of --tz, or else of the local zone. With one of them, all times without a
-zone are in that zone, and a note states the time that the result covers. --utc changes
-only how times are shown.
+zone are in that zone. If the flags do not show which time the result covers, as with
+--period last-month, a note states it. --utc changes only how times are shown.
 
 docs/querying.md describes results, selectors such as 'name{*}', steps, counts and
 votes.`,
@@ -67,7 +67,7 @@ votes.`,
 	}
 	a.OffersValue = true
 	a.addFlags(cmd)
-	querycmd.ByNodeOrWeekFlag(cmd, &a.request.By)
+	querycmd.ByWeekFlag(cmd, &a.request.By, "one result per node, or per part of the week", "node", "hour", "weekday")
 	a.ranking.Flags(cmd)
 	a.PartialFlag(cmd, &a.Output)
 	cmd.Flags().StringVar(&a.backupFile, "file", "", "query this `backup` file instead of a cluster")

@@ -2,6 +2,7 @@ package querycmd
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -65,9 +66,9 @@ func ByFlag(cmd *cobra.Command, by *string, output string) {
 	cli.ChoiceVar(cmd, by, "by", output+" per node", "", "node")
 }
 
-// ByNodeOrWeekFlag declares the --by of "dmt query".
-func ByNodeOrWeekFlag(cmd *cobra.Command, by *string) {
-	cli.ChoiceVar(cmd, by, "by", "one result per node, or per part of the week", "", "node", "hour", "weekday", "weekday,hour")
+// ByWeekFlag declares a --by that takes one of the other choices, or weekday and hour in either order.
+func ByWeekFlag(cmd *cobra.Command, by *string, usage string, others ...string) {
+	cli.ChoiceVar(cmd, by, "by", usage, slices.Concat([]string{""}, others, []string{"weekday,hour"})...)
 	flag := cmd.Flags().Lookup("by")
 	flag.Value = singleChoice{flag.Value}
 }
@@ -76,6 +77,9 @@ func ByNodeOrWeekFlag(cmd *cobra.Command, by *string) {
 type singleChoice struct{ pflag.Value }
 
 func (c singleChoice) Set(choice string) error {
+	if choice == "hour,weekday" {
+		choice = "weekday,hour"
+	}
 	if earlier := c.String(); earlier != "" && choice != "" && choice != earlier {
 		return fmt.Errorf("%q is given too; choose one of %s", earlier, c.Type())
 	}

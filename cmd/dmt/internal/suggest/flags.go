@@ -127,7 +127,8 @@ func groupsByTime(f flagArg) bool { return f.name == "by" && timeGroup().MatchSt
 // rejectsTimeGroup reports whether f groups by time, but is none of the command's choices.
 func (l *commandLine) rejectsTimeGroup(f flagArg) bool {
 	by := l.cmd.Flags().Lookup("by")
-	return groupsByTime(f) && (by == nil || !slices.Contains(strings.Split(by.Value.Type(), "|"), f.value))
+	choice := strings.Replace(f.value, "hour,weekday", "weekday,hour", 1)
+	return groupsByTime(f) && (by == nil || !slices.Contains(strings.Split(by.Value.Type(), "|"), choice))
 }
 
 // addGroups divides the value of --by or --group-by between these two flags. In --group-by, "node" and
