@@ -69,9 +69,10 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 	return db.firstMetrics(ctx, most, Filter{})
 }
 
-// SearchMetrics is FirstMetrics for this module's server. A limit of 0 lists all metrics. f may also have Names
-// and Metric, unlike in SelectMetrics.
-func (db *DB) SearchMetrics(ctx context.Context, limit int, f Filter) ([]MetricInfo, map[string]int, error) {
+// SearchMetrics is FirstMetrics for this module's server. A limit of 0 lists all metrics. f may have only Names,
+// Awaits and Grid. match, if not nil, is a further condition, for which each past label set is loaded.
+func (db *DB) SearchMetrics(ctx context.Context, limit int, f Filter, match func(window.Metric) bool) ([]MetricInfo, map[string]int, error) {
+	f.matchMetric = match
 	if limit > 0 {
 		return db.firstMetrics(ctx, limit, f)
 	}

@@ -6,6 +6,21 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
+func TestSearchMetrics_KeepsToTheVisibleNames(t *testing.T) {
+	db := newDB(t)
+	mustApply(t, db, batches(2, 1000, batch(1, 1, 0,
+		newDelta("hidden_ms", "a", 0, 1), newDelta("shop_bytes", "a", 0, 1), newDelta("shop_ms", "a", 0, 1),
+	)))
+
+	scoped := VisibleNames(ctx, func(name string) bool { return name != "hidden_ms" })
+	for limit := range 2 {
+		list, all, err := db.SearchMetrics(scoped, limit, Filter{}, func(m window.Metric) bool { return m != "shop_bytes" })
+		if err != nil || len(all) != 1 || len(list) != 1 || list[0].Metric != "shop_ms" {
+			t.Errorf("SearchMetrics with the limit %d = %v of %v, %v, want only shop_ms", limit, list, all, err)
+		}
+	}
+}
+
 func TestFirstMetrics_SkipsEmptiedLabelSets(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0,

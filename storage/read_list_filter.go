@@ -31,8 +31,6 @@ type Filter struct {
 	Names []string
 	// Labels are conditions that a metric must all meet.
 	Labels []LabelCondition
-	// Metric, if not nil, is a further condition. It is slower than Labels, because each past label set is loaded for it.
-	Metric func(window.Metric) bool
 	// Node selects nodes by id, and with them the metrics that have such a node. Nil
 	// selects all.
 	Node func(id string) bool
@@ -56,6 +54,8 @@ type Filter struct {
 	LiveNeed func(labels []window.Label) window.Span
 	// Grid, if not zero, hides the values that have expired for this module's gateway; see federation.Options.Grid.
 	Grid federation.Grid
+
+	matchMetric func(window.Metric) bool // of SearchMetrics
 }
 
 // appendIDsWithValues appends the IDs of the candidate nodes that have values of a matching metric,
@@ -130,7 +130,7 @@ func newListingEvaluator(ctx context.Context, v *view, f Filter, limits queryLim
 	if f.Labels, onNode = splitConditions(f.Labels, f.Node); onNode != nil {
 		f.Node = onNode.match
 	}
-	return &listingEvaluator{scanner: newScanner(ctx, v, limits.withoutRowLimit()), filter: f, metricVisibility: metricVisibilityOf(ctx).restrict(omitted, f.Metric)}
+	return &listingEvaluator{scanner: newScanner(ctx, v, limits.withoutRowLimit()), filter: f, metricVisibility: metricVisibilityOf(ctx).restrict(omitted, f.matchMetric)}
 }
 
 // needEntries declares the memory for a listing of n entries.

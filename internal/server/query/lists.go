@@ -85,8 +85,10 @@ func (r *Reader) SearchMetrics(ctx context.Context, s Search, limit int) (list [
 	} else if s.Selector != nil {
 		f.Names = []string{s.Selector.Name()}
 	}
+
+	var match func(window.Metric) bool
 	if s.Selector != nil || len(s.Words) > 0 {
-		f.Metric = s.matchesLabels
+		match = s.matchesLabels
 	}
 
 	found, err := runRead(ctx, r, func(ctx context.Context) (found []storage.MetricInfo, err error) {
@@ -95,7 +97,7 @@ func (r *Reader) SearchMetrics(ctx context.Context, s Search, limit int) (list [
 				return nil, err
 			}
 		}
-		found, names, err = r.raftNode.Store().SearchMetrics(ctx, limit, f)
+		found, names, err = r.raftNode.Store().SearchMetrics(ctx, limit, f, match)
 		return found, err
 	})
 	return lists.Map(found, ofOneCluster), names, err
