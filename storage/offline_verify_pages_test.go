@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -172,6 +173,17 @@ func FuzzCheckPages(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
+
+	// bbolt has extended the file by megabytes of zeros, which each input would copy.
+	usedPages := len(bytes.TrimRight(clean, "\x00"))/boltfile.PageSize + 1
+	clean = clean[:min(len(clean), (usedPages+8)*boltfile.PageSize)]
+	if err := os.WriteFile(path, clean, 0o600); err != nil {
+		f.Fatal(err)
+	}
+	if _, err := VerifyFile(path); err != nil {
+		f.Fatalf("VerifyFile of the undamaged file: %v", err)
+	}
+
 	f.Add(uint16(2), uint16(12), []byte{0, 0, 0, 0x80})
 	f.Add(uint16(3), uint16(10), []byte{0xff, 0xff})
 	f.Add(uint16(4), uint16(16), []byte{1, 0, 0, 0, 0, 0, 0, 1})

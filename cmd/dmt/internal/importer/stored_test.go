@@ -449,7 +449,8 @@ func TestRun_WarnsBeforeLeavingAHoleInAMergedSeries(t *testing.T) {
 			warnings := 0
 			o.OnHole = func(string) { warnings++ }
 			o.Cluster = mergingCluster{o.Cluster}
-			if mustRun(s.t, o); warnings != want {
+			mustRun(s.t, o)
+			if warnings != want {
 				s.t.Errorf("the import from %v to %v warns %d times, want %d", from, to, warnings, want)
 			}
 		}
