@@ -31,7 +31,9 @@ func ReduceGC() {
 
 // RunsBenchmarks parses the flags, and reports whether -bench is among them.
 func RunsBenchmarks() bool {
-	flag.Parse()
+	if !flag.Parsed() { // parallel tests must not parse them again
+		flag.Parse()
+	}
 	return flag.Lookup("test.bench").Value.String() != ""
 }
 
