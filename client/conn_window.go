@@ -24,10 +24,6 @@ const (
 	// A smaller factor needs more round trips to fill a fast link.
 	maxUploadWindowGrowth = 8
 
-	// maxQuickResponse is the time of a small request from which the link may be narrow. With a larger value, a
-	// failure wastes more of a first flush. With a smaller one, that flush needs more round trips on a distant link.
-	maxQuickResponse = 500 * time.Millisecond
-
 	// spareRate is the speed from which an upload takes no room in the window. Lost packets limit each TCP connection,
 	// so only several fill a lossy link. With a lower rate, uploads starve each other.
 	spareRate = progress.MinClientRate * 3 / 2
@@ -46,7 +42,6 @@ type uploadWindow struct {
 
 	mu         sync.Mutex // guards the fields below
 	limitBytes int64
-	isUsed     bool // an upload has begun
 	inFlight   []*upload
 }
 
@@ -67,17 +62,17 @@ func newUploadWindow(stallLimit time.Duration) *uploadWindow {
 		targetTime: max(stallLimit, defaultTimeout) / 5 * 4,
 		turnstile:  make(chan struct{}, 1),
 		changed:    make(chan struct{}, 1),
-		limitBytes: minUploadWindowBytes,
+		limitBytes: math.MaxInt64, // until a request is slow or fails
 	}
 }
 
-// observeResponse takes the time of a small request, with its retries. A quick one before the first upload opens the
-// window fully, until an upload is slow or fails.
+// observeResponse takes the time of a small request, with its retries. A slow one shows an outage, which a
+// backlog may follow.
 func (w *uploadWindow) observeResponse(took time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if !w.isUsed && took < maxQuickResponse {
-		w.limitBytes = math.MaxInt64
+	if took > w.targetTime {
+		w.limitBytes = minUploadWindowBytes
 	}
 }
 
@@ -131,7 +126,6 @@ func (w *uploadWindow) tryAdd(sizeBytes int64) *upload {
 
 	u := &upload{window: w, began: time.Now(), sizeBytes: sizeBytes}
 	w.inFlight = append(w.inFlight, u)
-	w.isUsed = true
 	return u
 }
 

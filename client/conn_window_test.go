@@ -23,6 +23,7 @@ func TestUploadWindow_FollowsTheLink(t *testing.T) {
 				t.Errorf("after %d bytes in %v with error %v: window of %d bytes, want %d", sizeBytes, took, err, w.limitBytes, wantBytes)
 			}
 		}
+		f(100, time.Second, io.EOF, minUploadWindowBytes)
 		f(100_000, 0, nil, 800_000)
 		f(100, time.Second, nil, 800_000)
 		f(1_000_000, 0, connect.NewWireError(connect.CodeResourceExhausted, io.EOF), 800_000)
@@ -47,6 +48,7 @@ func TestUploadWindow_OnlyEarlierUploadsMoveTheQueue(t *testing.T) {
 
 func TestUploadWindow_AddsLargeUploadsWhileAllArriveFast(t *testing.T) {
 	w := newUploadWindow(defaultTimeout)
+	w.tryAdd(1).end(io.EOF)
 	first := w.tryAdd(maxBatchBytes)
 	f := func(rate progress.Rate, want bool) {
 		t.Helper()
@@ -61,7 +63,7 @@ func TestUploadWindow_AddsLargeUploadsWhileAllArriveFast(t *testing.T) {
 	f(spareRate, false) // the speed of the second is not known yet
 }
 
-func TestUploadWindow_OpensAfterAQuickFirstResponse(t *testing.T) {
+func TestUploadWindow_IsOpenUntilARequestIsSlow(t *testing.T) {
 	w := newUploadWindow(defaultTimeout)
 	f := func(took time.Duration, wantBytes int64) {
 		t.Helper()
@@ -70,8 +72,7 @@ func TestUploadWindow_OpensAfterAQuickFirstResponse(t *testing.T) {
 			t.Errorf("after a response in %v: batches of %d bytes, want %d", took, got, wantBytes)
 		}
 	}
-	f(600*time.Millisecond, minBatchLimitBytes)
-	f(100*time.Millisecond, maxBatchBytes)
-	w.tryAdd(1).end(io.EOF)
+	f(1800*time.Millisecond, maxBatchBytes)
+	f(5*time.Second, minBatchLimitBytes)
 	f(100*time.Millisecond, minBatchLimitBytes)
 }
