@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"github.com/distributed-median-tracker/dmt/internal/federation"
+	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -24,6 +25,11 @@ func (db *DB) NeededReports(list []SeriesReport) []SeriesReport {
 // was silent. It sets 0 if that silence was short or is usual for the series, and below
 // ClusterFormat7.
 func (db *DB) ConfirmGaps(ctx context.Context, list []Marked) error {
+	return db.ConfirmStreamGaps(ctx, list, make([]metricstream.Pace, len(list)))
+}
+
+// ConfirmStreamGaps is like ConfirmGaps, given the pace of each write's stream. It is for dmt's own server.
+func (db *DB) ConfirmStreamGaps(ctx context.Context, list []Marked, paces []metricstream.Pace) error {
 	db.mu.RLock()
 	series := db.findSilentSeries(list)
 	db.mu.RUnlock()
@@ -42,7 +48,7 @@ func (db *DB) ConfirmGaps(ctx context.Context, list []Marked) error {
 	}
 
 	for i := range series {
-		measureGaps(&list[i], stored[i], base)
+		measureGaps(&list[i], paces[i], stored[i], base)
 	}
 	return nil
 }

@@ -52,14 +52,10 @@ const (
 	// checkedIntervals is how far back a stream's interval must fit the live spans. With a smaller value,
 	// more silences fit by chance. With a larger one, more unpunctual slow streams do not fit.
 	checkedIntervals = 4
-
-	// maxJitterSeconds is how far a slow stream may move among the others from one point to the next. With a smaller
-	// value, more unpunctual streams get gaps. With a larger one, a long crash loop needs longer runs to be noticed.
-	maxJitterSeconds = 40
 )
 
 // measureGaps confirms the gaps of a write, given the stored live spans of its series.
-func measureGaps(write *Marked, spans []rows.LiveSpan, base window.Width) {
+func measureGaps(write *Marked, pace metricstream.Pace, spans []rows.LiveSpan, base window.Width) {
 	reports := write.Reports
 	for k := range write.Deltas {
 		d := &write.Deltas[k]
@@ -68,7 +64,7 @@ func measureGaps(write *Marked, spans []rows.LiveSpan, base window.Width) {
 		}
 		spans = addLivenessSignal(spans, d.Start, rows.SignalValue, base)
 		if d.GapSeconds > 0 {
-			d.GapSeconds = measureGap(d, spans, base)
+			d.GapSeconds = measureGap(d, pace, spans, base)
 		}
 	}
 }
@@ -145,7 +141,7 @@ func (v *view) readLiveSpans(ctx context.Context, series map[int]Series) (map[in
 }
 
 // measureGap returns the confirmed GapSeconds of d, given the live spans of its series including d.
-func measureGap(d *Delta, spans []rows.LiveSpan, base window.Width) uint32 {
+func measureGap(d *Delta, pace metricstream.Pace, spans []rows.LiveSpan, base window.Width) uint32 {
 	end := d.Start + int64(base)
 	from := end - int64(d.GapSeconds)
 	i := slices.IndexFunc(spans, func(s rows.LiveSpan) bool { return s.Last >= d.Start })
@@ -167,7 +163,7 @@ func measureGap(d *Delta, spans []rows.LiveSpan, base window.Width) uint32 {
 			from = max(from, previous.Last-maxLiveGapSeconds)
 		}
 	}
-	if 2*(end-from) <= 3*usualInterval(spans[:i]) && !followsOwnRun(d, from, spans[:i+1], base) {
+	if 2*(end-from) <= 3*usualInterval(spans[:i]) && !followsOwnRun(d, pace, from, spans[:i+1], base) {
 		return 0
 	}
 	return uint32(end - from)
@@ -176,7 +172,7 @@ func measureGap(d *Delta, spans []rows.LiveSpan, base window.Width) uint32 {
 // followsOwnRun reports whether the stream of d, silent since from, sends short runs of points, as through a scraper that
 // keeps crashing. Several slow streams leave the same live spans, but each has only one point in a run. The last
 // span is that of d.
-func followsOwnRun(d *Delta, from int64, spans []rows.LiveSpan, base window.Width) bool {
+func followsOwnRun(d *Delta, pace metricstream.Pace, from int64, spans []rows.LiveSpan, base window.Width) bool {
 	last := len(spans) - 1
 	width := int64(base)
 
@@ -198,13 +194,13 @@ func followsOwnRun(d *Delta, from int64, spans []rows.LiveSpan, base window.Widt
 		return false
 	}
 
-	// A short move may be jitter, unless the series was recently scraped without a pause. Older spans are no evidence
-	// once the list is full, because they may have been joined.
+	// Unpunctual slow streams move too. If the pace is unknown, as after a leader change, the series must recently have
+	// been scraped without a pause. Older spans are no evidence once the list is full, because they may have been joined.
 	exact := spans
 	if len(spans) >= rows.MaxLiveSpans {
 		exact = spans[len(spans)-arrival.ExactLiveSpans:]
 	}
-	if moved <= maxJitterSeconds && !slices.ContainsFunc(exact, isLongSpan) {
+	if pace.IsSlow() || !pace.IsFast() && !slices.ContainsFunc(exact, isLongSpan) {
 		return false
 	}
 

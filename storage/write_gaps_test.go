@@ -7,9 +7,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"go.etcd.io/bbolt"
 
+	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -122,9 +124,14 @@ func TestGaps_AreHashedAndVerified(t *testing.T) {
 	}
 }
 
+var testPaces = map[string]metricstream.Pace{
+	"fast": metricstream.Pace{}.Add(time.Minute).Add(time.Minute).Add(time.Minute),
+	"slow": metricstream.Pace{}.Add(time.Hour).Add(time.Hour),
+}
+
 func TestConfirmGaps_KeepsOnlyUnusualSilences(t *testing.T) {
 	for _, c := range []struct {
-		name, history   string // v is a value, r a report and e an end
+		name, history   string // v is a value, r a report and e an end; the stream's last intervals may have been fast or slow
 		since, at, want int64  // want is the start of the gap, or 0
 	}{
 		{"an hour", "v100 v110", 115, 3700, 115},
@@ -143,21 +150,23 @@ func TestConfirmGaps_KeepsOnlyUnusualSilences(t *testing.T) {
 		{"one point between two gaps", "v100 v110 v1000", 1005, 1900, 1005},
 		{"two short runs between gaps", "v100 v200 v300 v600 v640 v7000 v7070", 7075, 7490, 7075},
 		{"two slow streams", "v100 v140 v700 v740 v1300 v1340", 1305, 1900, 0},
-		{"crashing scraper", "v100 v190 v700 v790 v1300 v1390", 1395, 1900, 1395},
-		{"crashing scraper, second stream", "v100 v190 v700 v790 v1300 v1390 v1900", 1395, 1910, 1395},
-		{"crashing scraper, idle at last", "v100 v190 v700 v790 v1300 v1340 r1390", 1345, 1900, 1390},
+		{"crashing scraper", "fast v100 v190 v700 v790 v1300 v1390", 1395, 1900, 1395},
+		{"crashing scraper, second stream", "fast v100 v190 v700 v790 v1300 v1390 v1900", 1395, 1910, 1395},
+		{"crashing scraper, idle at last", "fast v100 v190 v700 v790 v1300 v1340 r1390", 1345, 1900, 1390},
+		{"slow streams trade places", "v100 v190 v700 v790 v1300 v1390", 1395, 1900, 0},
+		{"slow streams trade places after a long run", "slow v100 v200 v300 v700 v790 v1300 v1390 v1900 v1990", 1995, 2500, 0},
 		{"crashing scraper with brief runs", "v100 v200 v300 v700 v720 v1300 v1320 v1900 v1920", 1925, 2500, 1925},
 		{"unpunctual slow streams", "v100 v120 v700 v720 v1300 v1320 v1900 v1920", 1925, 2500, 0},
 		{"unpunctual slow streams with joined spans", "v100 v300 v500 v700 v900 v1100 v1300 v1500 v1700 v1900 v2100 v2300 v2500 " +
 			"v2700 v2900 v3100 v3300 v3320 v3500 v3520 v3700 v3720", 3725, 3900, 0},
 		{"slow sender at the edge of a bucket", "v100 v400 v700", 710, 1000, 0},
 		{"a fast series turns into slow streams", "v100 v200 v300 v700 v720 v1300 v1320 v1800 v1820", 1805, 2350, 0},
-		{"the first of two distant slow streams ends", "v100 v190 v700 v790 v1300 v1390", 1395, 1990, 0},
-		{"slow sender restarts", "v100 v400 v700 v750", 755, 1050, 0},
+		{"the first of two distant slow streams ends", "fast v100 v190 v700 v790 v1300 v1390", 1395, 1990, 0},
+		{"slow sender restarts", "fast v100 v400 v700 v750", 755, 1050, 0},
 		{"the first of two slow streams ends", "v100 v140 v700 v740 v1300 v1340", 1345, 1940, 0},
 		{"the second of two slow streams is idle", "v100 v140 v700 v740 v1300 r1340", 1305, 1900, 0},
 		{"two slow streams are late", "v100 v140 v700 v740 v1300 v1340", 1305, 1990, 0},
-		{"two jobs with start times", "v100 v140 v700 v740 v1300 v1340", 1700, 1900, 0},
+		{"two jobs with start times", "fast v100 v140 v700 v740 v1300 v1340", 1700, 1900, 0},
 		{"flapping target", "v100 e110 v500 e510 v900 e910", 905, 1300, 905},
 		{"another stream returned first", "v100 v110 v400", 115, 410, 115},
 		{"another stream stayed", "v100 v250 v400 v550 v700 v850", 105, 900, 105},
@@ -174,7 +183,13 @@ func TestConfirmGaps_KeepsOnlyUnusualSilences(t *testing.T) {
 			}
 			db := newLiveDB(t, format, window.ForeverTiers())
 			var m Marked
+			var pace metricstream.Pace
 			for event := range strings.FieldsSeq(c.history) {
+				if known, ok := testPaces[event]; ok {
+					pace = known
+					continue
+				}
+
 				var at int64
 				if _, err := fmt.Sscan(event[1:], &at); err != nil {
 					t.Fatal(err)
@@ -194,7 +209,12 @@ func TestConfirmGaps_KeepsOnlyUnusualSilences(t *testing.T) {
 				db.restart()
 			}
 			m.Deltas = append(m.Deltas, gapDelta("m", "n", c.since, c.at+10))
-			err := db.ConfirmGaps(ctx, []Marked{m})
+			var err error
+			if pace == (metricstream.Pace{}) {
+				err = db.ConfirmGaps(ctx, []Marked{m})
+			} else {
+				err = db.ConfirmStreamGaps(ctx, []Marked{m}, []metricstream.Pace{pace})
+			}
 			if got := m.Deltas[len(m.Deltas)-1].GapSeconds; err != nil || int64(got) != want {
 				t.Errorf("%s, in %s: GapSeconds = %d, %v, want %d", c.name, where, got, err, want)
 			}
@@ -227,7 +247,7 @@ func BenchmarkGaps(b *testing.B) {
 
 func TestMeasureGaps_FollowsALongCrashLoop(t *testing.T) {
 	// After an hour of health, the scraper runs for runSeconds in every ten minutes.
-	f := func(runSeconds int64, wantGaps int) {
+	f := func(runSeconds int64, pace string, wantGaps int) {
 		t.Helper()
 		var write Marked
 		for at, previous := int64(0), int64(0); at < 3600+41*600; at += 10 {
@@ -241,14 +261,14 @@ func TestMeasureGaps_FollowsALongCrashLoop(t *testing.T) {
 			}
 		}
 
-		measureGaps(&write, nil, 10)
+		measureGaps(&write, testPaces[pace], nil, 10)
 		gaps := slices.DeleteFunc(write.Deltas, func(d Delta) bool { return d.GapSeconds == 0 })
 		if len(gaps) < wantGaps {
-			t.Errorf("runs of %d s: %d of 40 silences are gaps, want at least %d", runSeconds, len(gaps), wantGaps)
+			t.Errorf("runs of %d s, pace %s: %d of 40 silences are gaps, want at least %d", runSeconds, pace, len(gaps), wantGaps)
 		}
 	}
-	f(150, 40)
-	f(50, 40)
-	f(40, 14)
-	f(20, 14)
+	f(150, "fast", 40)
+	f(20, "fast", 40)
+	f(150, "unknown", 14)
+	f(20, "unknown", 14)
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	common "go.opentelemetry.io/proto/otlp/common/v1"
 	metrics "go.opentelemetry.io/proto/otlp/metrics/v1"
 	"google.golang.org/protobuf/proto"
 
@@ -233,6 +234,46 @@ func TestGaps_AnOutageShowsNoTraffic(t *testing.T) {
 			f(`increase(lat_count{instance="crashed"}[2m])`, 1250, "600")
 			f(`increase(lat_count{instance="crashed",dmt_bound="upper"}[2m])`, 900, "300")
 			f(`increase(lat_count{instance="crashed",dmt_bound="lower"}[2m])`, 1250, "300")
+		}
+	})
+}
+
+func TestGaps_TellACrashLoopFromSlowStreams(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 1)
+		begin := time.Now().Truncate(time.Minute).Add(-4 * time.Hour)
+		send := func(node string, process int, second int) {
+			start, at := begin.Add(time.Duration(process)), begin.Add(time.Duration(second)*time.Second)
+			export := exportOf(node, "lat", metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_CUMULATIVE, start, at, uint64(second))
+			export.ResourceMetrics[0].ScopeMetrics[0].Scope = &common.InstrumentationScope{Name: fmt.Sprint(process)}
+			body, err := proto.Marshal(export)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if status, response := postExport(t, c.Addr(0), "application/x-protobuf", "", body); status != http.StatusOK {
+				t.Fatalf("export = %d %q, want 200", status, response)
+			}
+		}
+
+		// Both nodes have points at the same times. Those of "slow" come from two streams that keep trading places.
+		const runs = 20
+		for run := range runs {
+			for i := range 2 {
+				send("crashing", 0, 5+600*run+90*i)
+				send("slow", (run+i)%2, 5+600*run+90*i)
+			}
+		}
+
+		g := grafanaClient{t, "http://" + c.Addr(0), httpClient(t)}
+		for run := int64(4); run < runs; run++ {
+			for node, want := range map[string]bool{"crashing": true, "slow": false} {
+				query := url.QueryEscape(fmt.Sprintf(`increase(lat_count{instance=%q}[2m])`, node))
+				_, response := g.call(http.MethodPost, "query", fmt.Sprintf("time=%d&query=%s", begin.Unix()+600*run+60, query))
+				if !strings.Contains(response, node) || strings.Contains(response, "after a gap") != want {
+					t.Errorf("run %d of %s: %s, want a gap: %v", run, node, response, want)
+				}
+			}
 		}
 	})
 }

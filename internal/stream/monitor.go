@@ -28,7 +28,7 @@ const (
 
 // Monitor holds the leader's observations of streams that are not worth a log entry: the arrival of
 // idle points, the times of scrapes and restarts, and events that matter only if they recur. Losing
-// them never counts a value twice. It widens gaps, and can lose a warm-up.
+// them never counts a value twice. It widens gaps, and can lose a warm-up or the gap of a long crash loop.
 // The zero value is ready for use. It is safe for concurrent use.
 type Monitor struct {
 	mu        sync.Mutex
@@ -49,6 +49,7 @@ type arrival struct {
 	at       int64
 	total    uint32 // saturates
 	hasEnded bool   // an end marker has followed a total of at least minPlainRestartValues
+	pace     Pace
 }
 
 type restartStreak struct {
@@ -136,12 +137,7 @@ func (m *Monitor) RecordArrival(id *Identity, p *Point) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	// Classic histograms are never awaited, and must not displace the streams that are.
-	table := &m.arrivals
-	if p.Classic {
-		table = &m.classicArrivals
-	}
-
+	table := m.arrivalsOf(p)
 	before := table.get(key)
 	if p.At <= before.at {
 		return
@@ -160,8 +156,28 @@ func (m *Monitor) RecordArrival(id *Identity, p *Point) {
 		m.plainRestarts.set(scrape, max(before.at, m.plainRestarts.get(scrape)), maxRecurrences)
 	}
 	if !p.Classic || max(total, before.total) >= minPlainRestartValues {
-		table.set(key, arrival{at: p.At, total: total}, maxArrivals)
+		next := arrival{at: p.At, total: total}
+		if before.at != 0 {
+			next.pace = before.pace.Add(time.Duration(p.At - before.at))
+		}
+		table.set(key, next, maxArrivals)
 	}
+}
+
+// arrivalsOf returns the table for a point. Classic histograms are never awaited, and must not displace the streams that are.
+func (m *Monitor) arrivalsOf(p *Point) *recentMap[uint64, arrival] {
+	if p.Classic {
+		return &m.classicArrivals
+	}
+	return &m.arrivals
+}
+
+// PaceOf returns the pace at which RecordArrival has seen the stream of a point.
+func (m *Monitor) PaceOf(id *Identity, p *Point) Pace {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	return m.arrivalsOf(p).get(arrivalKey(id.Key, p.Replica)).pace
 }
 
 // HasArrived reports whether RecordArrival has seen the awaited point.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -28,16 +29,19 @@ func possibleGapSeconds(v *validate.Validator, p intake.Point, since int64) uint
 	return uint32(min(end-since/int64(time.Second), math.MaxUint32))
 }
 
-// confirmGaps keeps only those gaps of the batches in which the series was really silent.
-func (rc *Receiver) confirmGaps(ctx context.Context, batches []*validate.Batch) error {
+// confirmGaps keeps only those gaps of the updates in which the series was really silent.
+func (rc *Receiver) confirmGaps(ctx context.Context, updates []*streamUpdate) error {
 	var list []storage.Marked
-	for _, b := range batches {
+	var paces []stream.Pace
+	for _, u := range updates {
+		b, p := &u.batch, &u.points[0]
 		if slices.ContainsFunc(b.Data.Deltas, func(d storage.Delta) bool { return d.GapSeconds > 0 }) {
 			list = append(list, storage.Marked{Deltas: b.Data.Deltas, Reports: b.StreamFields.Reports})
+			paces = append(paces, rc.monitor.PaceOf(&p.Stream, &p.Point))
 		}
 	}
 	if len(list) == 0 {
 		return nil
 	}
-	return rc.Node.Store().ConfirmGaps(ctx, list)
+	return rc.Node.Store().ConfirmStreamGaps(ctx, list, paces)
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/layout"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/replay"
@@ -57,6 +58,7 @@ type importedSeries struct {
 func (w *importWrite) prepare(ctx context.Context, replayed []*replay.Series) error {
 	w.layouts = make(map[storage.MarkKey][]*intake.Point)
 	var withLeadIn []storage.Marked
+	var paces []stream.Pace
 	for _, s := range replayed {
 		if len(s.Events) == 0 {
 			continue
@@ -76,12 +78,13 @@ func (w *importWrite) prepare(ctx context.Context, replayed []*replay.Series) er
 		}
 
 		withLeadIn = append(withLeadIn, m)
+		paces = append(paces, paceOfFirstStream(s.Events))
 		w.series = append(w.series, importedSeries{s, m.Deltas[deltas:], m.Reports[reports:]})
 		w.addLayouts(s)
 	}
 
 	// The stored live spans lie outside this time, and say nothing about these gaps. So the deltas are named only afterwards.
-	if err := w.rc.Node.Store().ConfirmGaps(ctx, withLeadIn); err != nil {
+	if err := w.rc.Node.Store().ConfirmStreamGaps(ctx, withLeadIn, paces); err != nil {
 		return err
 	}
 	for _, s := range w.series {
@@ -90,6 +93,17 @@ func (w *importWrite) prepare(ctx context.Context, replayed []*replay.Series) er
 		}
 	}
 	return nil
+}
+
+func paceOfFirstStream(events []replay.Event) (pace stream.Pace) {
+	previous := events[0].Point
+	for _, e := range events {
+		if p := e.Point; p.Stream.Key == previous.Stream.Key && p.Replica == previous.Replica && p.At > previous.At && !p.End {
+			pace = pace.Add(time.Duration(p.At - previous.At))
+			previous = p
+		}
+	}
+	return pace
 }
 
 // appendEvents leaves out the reports that earlier events imply, as storage.DB.NeededReports does for live data.

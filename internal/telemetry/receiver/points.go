@@ -181,7 +181,7 @@ func (c *pointCommitter) commitNextLogEntry(ctx context.Context) error {
 		u.batch.MetricName = u.points[0].Metric.Name()
 		batches[i] = &u.batch
 	}
-	if err := c.receiver.confirmGaps(ctx, batches); err != nil {
+	if err := c.receiver.confirmGaps(ctx, prepared); err != nil {
 		return err
 	}
 	outcomes, err := c.receiver.commit(ctx, batches, func(int) string { return "body" })
