@@ -181,8 +181,8 @@ func runImport(ctx context.Context, s cli.Streams, a *importArgs, url string) (e
 		warnedFrom[n.Name] = n.OverlapFrom
 	}
 	o.OnHole = func(name string) {
-		cli.Notef(bar.Above(), "warning: this window leaves a hole in the merged series of %s, which a later import may fill "+
-			"only with --allow-overlap. To avoid that, let the window reach their stored or live data.", cli.Cell(name))
+		cli.Notef(bar.Above(), "warning: this window leaves a hole in some series of %s, which a later import may fill "+
+			"only with --allow-overlap. To avoid that, import the newest time first, and leave no time between windows.", cli.Cell(name))
 	}
 	result, err := importer.Run(ctx, o)
 	bar.Finish()

@@ -85,7 +85,7 @@ func (im *Importer) planAtLeader(ctx context.Context, req *dmtv1.PlanImportReque
 	return res, im.findOtherSeries(ctx, req, metric.Name(), isOther, res)
 }
 
-// describeName adds the retention of the tiers, and whether a sender delivers the name.
+// describeName adds the retention of the tiers, and what is known of the name's senders.
 func (im *Importer) describeName(ctx context.Context, name string, tiers window.Tiers, res *dmtv1.PlanImportResponse) error {
 	now := im.receiver.Node.Now()
 	res.KeptFromByWidth = make(map[int64]int64)
@@ -93,6 +93,8 @@ func (im *Importer) describeName(ctx context.Context, name string, tiers window.
 	for i, tier := range tiers {
 		res.KeptFromByWidth[int64(tier.Width)] = horizons[i]
 	}
+
+	res.ForgottenUntil = im.forgottenUntil(im.receiver.Node.Identity().History)
 
 	// An import alone makes no series live this late.
 	since := now.Add(time.Minute - replay.QueueDelay).Unix()
@@ -263,17 +265,6 @@ func (im *Importer) awaitSilentStreams(ctx context.Context, name, epoch string, 
 		return nil
 	}
 
-	// A restore has lost the streams that began after its backup. A salvage brings their values, unless their
-	// checkpoints would have expired by now.
-	if epoch >= epochname.Prefix(time.UnixMilli(im.past.MarksKnownFrom())) {
-		silences = slices.Clone(ends)
-	}
-
-	// Of the streams that were evicted before their expiry, only the newest point is known.
-	if expiry, evicted := now.Add(-storage.MarkMemory).Unix(), im.past.ForgottenMs()/1000; evicted > expiry {
-		silences = spanset.Add(silences, window.Span{From: expiry, To: nearTime(evicted).To})
-	}
-
 	// Most imported runs end before any stream, so this bound usually keeps the list empty.
 	silentAt := time.Unix(ends[len(ends)-1].To, 0).Add(storage.StreamSilence + time.Minute)
 	group := intake.GroupOfHash(intake.Hash([]byte(name)))
@@ -293,12 +284,28 @@ func (im *Importer) awaitSilentStreams(ctx context.Context, name, epoch string, 
 		}
 	}
 
+	forgotten := im.forgottenUntil(epoch)
 	for _, r := range lastRuns {
-		if spanset.Contains(silences, r.To) {
+		if r.To <= forgotten || spanset.Contains(silences, r.To) {
 			r.MayContinue = true
 		}
 	}
 	return nil
+}
+
+// forgottenUntil returns the time up to which a silent stream may have no checkpoint, or 0.
+func (im *Importer) forgottenUntil(epoch string) int64 {
+	// A restore has lost the streams that began after its backup. A salvage brings their values, unless their
+	// checkpoints would have expired by now.
+	if epoch >= epochname.Prefix(time.UnixMilli(im.past.MarksKnownFrom())) {
+		return storage.AliveFrom(im.receiver.Node.Now().Unix())
+	}
+
+	// Of the evicted and expired streams, only the newest point is known.
+	if newest := im.past.ForgottenMs() / 1000; newest != 0 {
+		return nearTime(newest).To
+	}
+	return 0
 }
 
 // nearTime returns the time within which a point may still belong to the edge of a run. An end marker can follow

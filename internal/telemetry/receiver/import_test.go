@@ -136,17 +136,37 @@ func TestImport_StoresWhatRemoteWriteWould(t *testing.T) {
 	}
 }
 
+func (f *importFixture) prepareWrite(from, to int64, totals ...int) *importWrite {
+	f.t.Helper()
+	decoded, err := remotewrite.DecodeV1(writetest.Request(f.scrapes("200", 0, totals...)...), f.options)
+	f.must(err)
+	validator, err := f.receiver.core.NewValidator()
+	f.must(err)
+
+	slice := replay.NewSlice(decoded.Points, window.Span{From: f.began + from, To: f.began + to}, validator.Tiers.Base())
+	f.must(slice.Replay(f.t.Context(), time.Now(), decoded.Report.Outcomes()))
+	w := &importWrite{rc: f.receiver, limits: entryLimits{Validator: &validator}}
+	f.must(w.prepare(f.t.Context(), slice.Series))
+	return w
+}
+
+func TestImport_GivesGapsToACrashLoop(t *testing.T) {
+	withImporter(t, validate.Limits{}, func(f *importFixture) {
+		var totals []int
+		for run := range 20 {
+			totals = append(totals, 10*run, 10*run+1, -2, -2, -2, -2, -2, -2, -2, -2)
+		}
+
+		deltas := f.prepareWrite(0, 12000, totals...).series[0].deltas
+		if gaps := slices.DeleteFunc(deltas, func(d storage.Delta) bool { return d.GapSeconds == 0 }); len(gaps) != 19 {
+			f.t.Errorf("%d of 19 silences are gaps, want all", len(gaps))
+		}
+	})
+}
+
 func TestImport_GivesGapsOnlyToOutages(t *testing.T) {
 	withImporter(t, validate.Limits{}, func(f *importFixture) {
-		decoded, err := remotewrite.DecodeV1(writetest.Request(f.scrapes("200", 0, 0, 1, 1, 1, 1, 1, 2, -2, -2, -2, -2, 7)...), f.options)
-		f.must(err)
-		validator, err := f.receiver.core.NewValidator()
-		f.must(err)
-
-		slice := replay.NewSlice(decoded.Points, window.Span{From: f.began + 360, To: f.began + 1200}, validator.Tiers.Base())
-		f.must(slice.Replay(f.t.Context(), time.Now(), decoded.Report.Outcomes()))
-		w := importWrite{rc: f.receiver, limits: entryLimits{Validator: &validator}}
-		f.must(w.prepare(f.t.Context(), slice.Series))
+		w := f.prepareWrite(360, 1200, 0, 1, 1, 1, 1, 1, 2, -2, -2, -2, -2, 7)
 		if d := w.series[0].deltas; len(d) != 2 || d[0].GapSeconds != 0 || d[1].GapSeconds != 300 {
 			f.t.Errorf("the deltas are %+v, want one without a gap, and one after 300 s", d)
 		}
@@ -443,6 +463,24 @@ func TestAwaitSilentStreams_WaitsForOTLPOfAnyName(t *testing.T) {
 		f.must(f.awaitSilentStreams(f.t.Context(), "other", "", runs))
 		if !runs[0][0].MayContinue || runs[1][0].MayContinue {
 			f.t.Errorf("MayContinue = %v at the stream's last point and %v later, want true and false", runs[0][0].MayContinue, runs[1][0].MayContinue)
+		}
+	})
+}
+
+func TestImport_AwaitsAnExpiredStream(t *testing.T) {
+	withImporter(t, validate.Limits{}, func(f *importFixture) {
+		f.began -= 2 * threeDays
+		f.sendLive(f.scrapes("200", 0, 0, 1))
+		f.must(f.receiver.evictStreams(f.t.Context(), f.receiver.Node.Store().EndedStreams(time.Now().UnixMilli(), 1)))
+
+		plan, err := f.Plan(f.t.Context(), &dmtv1.PlanImportRequest{Name: "x", To: 10, Series: []*dmtv1.SourceSeries{{Metric: `x{code="200"}`, Node: "a"}}})
+		if runs := plan.GetRuns(); len(runs) == 0 || !runs[0].MayContinue {
+			f.t.Errorf("Plan = %v, %v; want a run that may continue", runs, err)
+		}
+
+		plan, err = f.Plan(f.t.Context(), &dmtv1.PlanImportRequest{Name: "x"})
+		if got, want := plan.GetForgottenUntil(), nearTime(f.began+120).To; got != want {
+			f.t.Errorf("ForgottenUntil = %d, %v; want %d", got, err, want)
 		}
 	})
 }

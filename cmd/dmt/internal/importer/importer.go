@@ -69,7 +69,7 @@ type Options struct {
 	OnProgress func(share float64)
 	// OnOverlap is called when a name first has an overlap, before that time is stored.
 	OnOverlap func(*NameResult)
-	// OnHole is called once for a name, before the import leaves a hole in one of its merged series.
+	// OnHole is called once for a name, before the import leaves a hole that only AllowOverlap may fill.
 	OnHole func(name string)
 
 	sliceBytes, requestWeight int // tests make them small
@@ -143,6 +143,7 @@ type nameImport struct {
 	base            window.Width
 	options         remotewrite.Options
 	keptFromByWidth map[int64]int64
+	forgottenUntil  int64
 
 	// isPlanned has the hash of each series that the source has shown. It is true once runs has those of the series.
 	isPlanned map[uint64]bool
@@ -272,6 +273,7 @@ func (n *nameImport) plan(ctx context.Context) (span window.Span, _ error) {
 		return span, err
 	}
 	n.keptFromByWidth = plan.GetKeptFromByWidth()
+	n.forgottenUntil = plan.GetForgottenUntil()
 	n.result.LacksLiveData = plan.GetLacksLiveData()
 	n.options = remotewrite.Options{
 		NodeLabel: plan.GetNodeLabel(), ReplicaLabels: plan.GetReplicaLabels(), MergeRules: rules, IgnoreClassic: plan.GetIgnoresClassic(),

@@ -123,10 +123,11 @@ func (n *nameImport) planSlice(ctx context.Context, s *slice) error {
 	return nil
 }
 
-// leavesHole reports whether the series of a stream is merged, and the import ends short of its other data.
-// Without later data, the hole arises when remote write begins.
+// leavesHole reports whether the window ends short of a series' other data, so that a later import cannot prove
+// the time beside it to be missing. For a merged series without later data, the hole arises when remote write begins.
 func (n *nameImport) leavesHole(s *slice, st *stream) bool {
-	if !n.isMerged[st.hash] {
+	isMerged := n.isMerged[st.hash]
+	if !isMerged && n.span.To > n.forgottenUntil {
 		return false
 	}
 
@@ -134,14 +135,16 @@ func (n *nameImport) leavesHole(s *slice, st *stream) bool {
 	isOpen := func(edge int64) bool {
 		return !spanset.Overlaps(taken, window.Span{From: edge - edgeSeconds, To: edge + edgeSeconds})
 	}
-	if len(taken) > 0 && taken[0].From < n.span.From && isOpen(n.span.From) {
+	if isMerged && len(taken) > 0 && taken[0].From < n.span.From && isOpen(n.span.From) {
 		return true
 	}
 
 	// A series that ends within the window leaves no hole.
 	goesOn := slices.ContainsFunc(st.totals(), func(c source.Chunk) bool { return secondOf(c.MaxMs) >= n.span.To })
-	hasLaterData := len(taken) > 0 && taken[len(taken)-1].To > n.span.To
-	return (goesOn || hasLaterData) && isOpen(n.span.To)
+	if len(taken) > 0 && taken[len(taken)-1].To > n.span.To {
+		return isMerged && isOpen(n.span.To)
+	}
+	return goesOn && isOpen(n.span.To)
 }
 
 // findUnselectedSeries records the series of the source that a selector hides, if they might pass for partners. With

@@ -477,6 +477,40 @@ func TestRun_WarnsBeforeLeavingAHoleInAMergedSeries(t *testing.T) {
 	})
 }
 
+// forgetfulCluster tells the command that streams of the first five hours have been evicted.
+type forgetfulCluster struct{ Cluster }
+
+func (c forgetfulCluster) PlanImport(ctx context.Context, r *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error) {
+	res, err := c.Cluster.PlanImport(ctx, r)
+	if err == nil {
+		res.ForgottenUntil = began + 5*3600
+	}
+	return res, err
+}
+
+func TestRun_WarnsBeforeEndingASeriesAmongForgottenStreams(t *testing.T) {
+	withSite(t, func(s *site) {
+		f := func(name string, from, to time.Duration, want bool) {
+			s.t.Helper()
+			o := s.options(name, from, to)
+			hasWarned := false
+			o.OnHole = func(string) { hasWarned = true }
+			o.Cluster = forgetfulCluster{o.Cluster}
+			mustRun(s.t, o)
+			if hasWarned != want {
+				s.t.Errorf("the import of %s from %v to %v warns: %v, want %v", name, from, to, hasWarned, want)
+			}
+		}
+		s.scraped("x", steady(0, 0, 7*hour), "instance", "a")
+		f("x", 0, hour, true)
+		f("x", 5*hour, 6*hour, false)
+		f("x", 2*hour, 3*hour, false) // it has later data
+
+		s.scraped("ended", steady(0, 0, hour), "instance", "a")
+		f("ended", 0, 2*hour, false)
+	})
+}
+
 func TestRun_ReturnsNoDeletedValues(t *testing.T) {
 	withSite(t, func(s *site) {
 		f := func(name string, live []scrape, deleted window.Span, want uint64) {

@@ -2116,9 +2116,11 @@ type PlanImportResponse struct {
 	// No sender has delivered the name in the last minutes.
 	LacksLiveData bool `protobuf:"varint,13,opt,name=lacks_live_data,json=lacksLiveData,proto3" json:"lacks_live_data,omitempty"`
 	// The leader has listed the runs, of which there may be none.
-	HasRuns       bool `protobuf:"varint,14,opt,name=has_runs,json=hasRuns,proto3" json:"has_runs,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	HasRuns bool `protobuf:"varint,14,opt,name=has_runs,json=hasRuns,proto3" json:"has_runs,omitempty"`
+	// If a series' data ends by this time, in Unix seconds, a sender that the cluster has forgotten may continue it.
+	ForgottenUntil int64 `protobuf:"varint,15,opt,name=forgotten_until,json=forgottenUntil,proto3" json:"forgotten_until,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *PlanImportResponse) Reset() {
@@ -2247,6 +2249,13 @@ func (x *PlanImportResponse) GetHasRuns() bool {
 		return x.HasRuns
 	}
 	return false
+}
+
+func (x *PlanImportResponse) GetForgottenUntil() int64 {
+	if x != nil {
+		return x.ForgottenUntil
+	}
+	return 0
 }
 
 type ImportRequest struct {
@@ -15275,7 +15284,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fImportSeries\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\x06R\x04hash\x12(\n" +
 	"\x05taken\x18\x02 \x03(\v2\x12.dmt.v1.ImportSpanR\x05taken\x12.\n" +
-	"\alayouts\x18\x03 \x03(\v2\x14.dmt.v1.ImportLayoutR\alayouts\"\x99\x05\n" +
+	"\alayouts\x18\x03 \x03(\v2\x14.dmt.v1.ImportLayoutR\alayouts\"\xc2\x05\n" +
 	"\x12PlanImportResponse\x12\x1d\n" +
 	"\n" +
 	"node_label\x18\x01 \x01(\tR\tnodeLabel\x12%\n" +
@@ -15294,7 +15303,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04runs\x18\v \x03(\v2\x11.dmt.v1.StoredRunR\x04runs\x12\\\n" +
 	"\x12kept_from_by_width\x18\f \x03(\v2/.dmt.v1.PlanImportResponse.KeptFromByWidthEntryR\x0fkeptFromByWidth\x12&\n" +
 	"\x0flacks_live_data\x18\r \x01(\bR\rlacksLiveData\x12\x19\n" +
-	"\bhas_runs\x18\x0e \x01(\bR\ahasRuns\x1aB\n" +
+	"\bhas_runs\x18\x0e \x01(\bR\ahasRuns\x12'\n" +
+	"\x0fforgotten_until\x18\x0f \x01(\x03R\x0eforgottenUntil\x1aB\n" +
 	"\x14KeptFromByWidthEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x03R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\xde\x01\n" +
