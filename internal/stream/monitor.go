@@ -32,7 +32,8 @@ const (
 // The zero value is ready for use. It is safe for concurrent use.
 type Monitor struct {
 	mu        sync.Mutex
-	arrivals  recentMap[uint64, arrival] // by arrivalKey, without classic histograms
+	arrivals  recentMap[uint64, arrival]   // by arrivalKey, without classic histograms
+	paces     recentMap[uint64, timedPace] // by arrivalKey
 	scrapes   recentMap[Source, ScrapeTimes]
 	restarts  recentMap[Key, restartStreak]
 	otherSums recentMap[Key, summary]
@@ -49,7 +50,6 @@ type arrival struct {
 	at       int64
 	total    uint32 // saturates
 	hasEnded bool   // an end marker has followed a total of at least minPlainRestartValues
-	pace     Pace
 }
 
 type restartStreak struct {
@@ -128,7 +128,7 @@ func arrivalKey(k Key, replica uint64) uint64 { return binary.BigEndian.Uint64(k
 // RecordArrival records that the leader has received a point of a stream, and whether that is a plain
 // restart. It needs no checkpoint, so the streams of a request can be processed in any order afterwards.
 func (m *Monitor) RecordArrival(id *Identity, p *Point) {
-	if !p.Cumulative || p.Recheck || p.Provisional || p.Conflicting {
+	if p.Recheck || p.Provisional || p.Conflicting {
 		return
 	}
 	key := arrivalKey(id.Key, p.Replica)
@@ -137,7 +137,17 @@ func (m *Monitor) RecordArrival(id *Identity, p *Point) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	table := m.arrivalsOf(p)
+	m.recordPace(key, p)
+	if !p.Cumulative {
+		return
+	}
+
+	// Classic histograms are never awaited, and must not displace the streams that are.
+	table := &m.arrivals
+	if p.Classic {
+		table = &m.classicArrivals
+	}
+
 	before := table.get(key)
 	if p.At <= before.at {
 		return
@@ -156,28 +166,8 @@ func (m *Monitor) RecordArrival(id *Identity, p *Point) {
 		m.plainRestarts.set(scrape, max(before.at, m.plainRestarts.get(scrape)), maxRecurrences)
 	}
 	if !p.Classic || max(total, before.total) >= minPlainRestartValues {
-		next := arrival{at: p.At, total: total}
-		if before.at != 0 {
-			next.pace = before.pace.Add(time.Duration(p.At - before.at))
-		}
-		table.set(key, next, maxArrivals)
+		table.set(key, arrival{at: p.At, total: total}, maxArrivals)
 	}
-}
-
-// arrivalsOf returns the table for a point. Classic histograms are never awaited, and must not displace the streams that are.
-func (m *Monitor) arrivalsOf(p *Point) *recentMap[uint64, arrival] {
-	if p.Classic {
-		return &m.classicArrivals
-	}
-	return &m.arrivals
-}
-
-// PaceOf returns the pace at which RecordArrival has seen the stream of a point.
-func (m *Monitor) PaceOf(id *Identity, p *Point) Pace {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-
-	return m.arrivalsOf(p).get(arrivalKey(id.Key, p.Replica)).pace
 }
 
 // HasArrived reports whether RecordArrival has seen the awaited point.

@@ -38,3 +38,29 @@ func (p Pace) IsFast() bool { return bits.OnesCount8(p.short) >= minShortInterva
 
 // IsSlow reports whether several intervals are known, and less than a third of them were short.
 func (p Pace) IsSlow() bool { return p.known > 1 && 3*bits.OnesCount8(p.short) < int(p.known) }
+
+// timedPace is the pace of a stream up to its newest point.
+type timedPace struct {
+	Pace
+	at int64
+}
+
+// recordPace adds the interval that ends with a point. The caller holds m.mu.
+func (m *Monitor) recordPace(key uint64, p *Point) {
+	last := m.paces.get(key)
+	if p.End || p.At <= last.at {
+		return
+	}
+	if last.at != 0 {
+		last.Pace = last.Add(time.Duration(p.At - last.at))
+	}
+	m.paces.set(key, timedPace{last.Pace, p.At}, maxArrivals)
+}
+
+// PaceOf returns the pace at which RecordArrival has seen a stream from one replica.
+func (m *Monitor) PaceOf(k Key, replica uint64) Pace {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	return m.paces.get(arrivalKey(k, replica)).Pace
+}

@@ -26,3 +26,26 @@ func TestPace_FollowsTheLastIntervals(t *testing.T) {
 	f("sssL", true, false)
 	f("LLLLLLLLsLsLsL", true, false)
 }
+
+func TestMonitor_FollowsThePaceOfEveryKindOfStream(t *testing.T) {
+	for _, p := range []Point{{}, {Cumulative: true}, {Cumulative: true, Classic: true}} {
+		var m Monitor
+		var id Identity
+		for i := range 5 {
+			p.At += int64(5 * time.Minute)
+			end, otherReplica := p, p
+			end.End = true
+			end.At++
+			otherReplica.Replica = 2
+			otherReplica.At++
+
+			// Only the first of these ends an interval.
+			for _, point := range []Point{p, p, end, otherReplica} {
+				m.RecordArrival(&id, &point)
+			}
+			if got, want := m.PaceOf(id.Key, 0), (Pace{known: uint8(i)}); got != want {
+				t.Errorf("cumulative %v, classic %v: PaceOf = %+v, want %+v", p.Cumulative, p.Classic, got, want)
+			}
+		}
+	}
+}
