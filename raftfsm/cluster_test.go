@@ -12,7 +12,6 @@ import (
 	"path/filepath"
 	"runtime/debug"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -38,13 +37,14 @@ func TestMain(m *testing.M) {
 
 // openSparse creates journals at their full size, so that hundreds of logs need not write their blocks.
 func openSparse(name string, flag int, perm os.FileMode) (*os.File, error) {
-	const journalBytes = 4 << 20
-
 	file, err := os.OpenFile(name, flag, perm)
-	if err != nil || !strings.HasPrefix(filepath.Base(name), "raft.journal-") || testenv.RunsBenchmarks() {
+	if err != nil || !slices.Contains(journalFiles[:], filepath.Base(name)) || testenv.RunsBenchmarks() {
 		return file, err
 	}
-	return file, file.Truncate(journalBytes)
+	if info, err := file.Stat(); err != nil || info.Size() > 0 {
+		return file, err
+	}
+	return file, file.Truncate(journalSize)
 }
 
 // testCluster is a set of members with real files in one process. Peers calls go directly to the
