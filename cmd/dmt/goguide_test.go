@@ -61,9 +61,7 @@ func checkMiddleware(t *testing.T, source, member string) {
 
 // TestDocs_GoGuide runs all code of the guide. A program's output is the block after it.
 func TestDocs_GoGuide(t *testing.T) {
-	if !testenv.Full() {
-		t.Skip("links several programs; needs DMT_TEST_FULL=1")
-	}
+	testenv.Long(t)
 	t.Parallel()
 	members := localCluster(t)
 

@@ -175,9 +175,7 @@ func checkCommand(t *testing.T, page, line string) {
 // TestDocs_FromSource runs the documented "go" commands: a shortened demo and the installation.
 // For "go test", it only checks that the packages exist.
 func TestDocs_FromSource(t *testing.T) {
-	if !testenv.Full() {
-		t.Skip("links several programs; needs DMT_TEST_FULL=1")
-	}
+	testenv.Long(t)
 	t.Parallel()
 	if _, err := exec.LookPath("go"); err != nil {
 		t.Skip("no go command")

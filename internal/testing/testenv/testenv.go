@@ -11,7 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 )
 
-// Full reports whether all tests run, and at full size. This is requested with DMT_TEST_FULL=1, which .ci/run sets.
+// Full reports whether all tests run, and at full size. This is requested with DMT_TEST_FULL=1, which ".ci/run long" sets.
 func Full() bool { return os.Getenv("DMT_TEST_FULL") == "1" }
 
 // Long skips a slow test, unless the run is full or -run has selected it. Call it outside any synctest bubble.
