@@ -218,13 +218,21 @@ func readRice(tmp *scratchBuffers, b []byte, numValues uint64, firstIndex, index
 	}
 	to.fillBuffer() // the fast paths load only whole words, which a short payload lacks
 
-	table := loadRiceTable()
+	// A few full bins have hardly any short codes, so trying the table would cost more than it saves.
+	if numValues < uint64(indexSpan)*uint64(indexSpan) {
+		to.table = loadRiceTable()
+	}
+
 	for to.remainingValues > 0 {
 		if to.meanCount < denseModeThreshold {
-			to.readShortSparse(table)
+			if to.table != nil && to.meanGap+to.meanCountMinusOne < shortSparseMeans {
+				to.readShortSparse(to.table)
+			}
 			ok = to.readSparse()
 		} else {
-			to.readShortDense(table)
+			if to.table != nil {
+				to.readShortDense(to.table)
+			}
 			ok = to.readDense()
 		}
 		if !ok {
@@ -239,6 +247,7 @@ func readRice(tmp *scratchBuffers, b []byte, numValues uint64, firstIndex, index
 type riceReader struct {
 	bitReader
 	riceModel
+	table   *riceTable // nil if the general loops decode the whole payload
 	bins    []bin
 	numBins int
 
@@ -257,9 +266,15 @@ func (r *riceReader) readSparse() bool {
 		gapK, excessK := gaps.riceParameter()&63, extras.riceParameter()&63
 		if r.pos+8 <= len(r.input) {
 			acc, held = r.refillLocalBuffer(acc, held)
+		} else if left := len(r.input) - r.pos; left > 0 && len(r.input) >= 8 {
+			// The last word is much of a short payload. Shift out its bytes that were already loaded.
+			last := binary.LittleEndian.Uint64(r.input[len(r.input)-8:])
+			acc |= last >> (uint(64-8*left) & 63) << (held & 63)
+			loaded := min(left, int(63-held)>>3)
+			r.pos += loaded
+			held += 8 * uint(loaded)
 		}
-		// Decode the Rice codes of the gap and of the count together, unless they are long or near
-		// the end of the input.
+		// Decode the Rice codes of the gap and of the count together, unless they are long.
 		q := trailingOnes(acc)
 		rest := acc >> ((q + 1) & 63)
 		gap := uint64(q)<<gapK | rest&(1<<gapK-1)
@@ -273,11 +288,14 @@ func (r *riceReader) readSparse() bool {
 		} else {
 			r.bitBuffer, r.bitCount = acc, held
 			gap, more = r.readRice(gapK), r.readRice(excessK)
+			if r.failed {
+				return false
+			}
 			acc, held = r.bitBuffer, r.bitCount
 		}
 		n := more + 1
 		r.nextEncodedIndex += min(gap, r.maxGap+1)
-		if r.nextEncodedIndex > r.lastEncodedIndex || more >= r.remainingValues || r.failed || r.numBins >= len(r.bins) {
+		if r.nextEncodedIndex > r.lastEncodedIndex || more >= r.remainingValues || r.numBins >= len(r.bins) {
 			return false
 		}
 		gaps, extras = gaps.next(gap), extras.next(more)
@@ -286,7 +304,7 @@ func (r *riceReader) readSparse() bool {
 		r.numBins++
 		r.remainingValues -= n
 		r.nextEncodedIndex++
-		if max(gaps, extras) < shortCodeMeans {
+		if gaps+extras < shortSparseMeans && r.table != nil {
 			break
 		}
 	}
@@ -314,10 +332,13 @@ func (r *riceReader) readDense() bool {
 		} else {
 			r.bitBuffer, r.bitCount = acc, held
 			deviation = r.readRice(deviationK)
+			if r.failed {
+				return false
+			}
 			acc, held = r.bitBuffer, r.bitCount
 		}
 		n := decodeDeviationFromMean(deviation, density)
-		if r.nextEncodedIndex > r.lastEncodedIndex || n > r.remainingValues || r.failed || r.numBins >= len(r.bins) {
+		if r.nextEncodedIndex > r.lastEncodedIndex || n > r.remainingValues || r.numBins >= len(r.bins) {
 			return false
 		}
 		density, spread = density.next(n), spread.next(deviation)
@@ -328,7 +349,7 @@ func (r *riceReader) readDense() bool {
 		}
 		r.remainingValues -= n
 		r.nextEncodedIndex++
-		if spread < shortCodeMeans {
+		if r.table != nil && spread < shortCodeMeans {
 			break
 		}
 	}

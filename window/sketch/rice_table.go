@@ -17,6 +17,10 @@ const (
 	shortCodeBits  = 7
 )
 
+// Sparse mode switches to the table while its two running means add up to less than shortSparseMeans. With a larger
+// value, the long codes of coarsely rounded values make it switch back and forth. A smaller one uses the table less.
+const shortSparseMeans = 64
+
 // shortCode is a decoded number, and the running mean after it.
 type shortCode struct {
 	value    uint8
