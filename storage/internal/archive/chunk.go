@@ -1,12 +1,14 @@
 package archive
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/binary"
 	"maps"
 	"math"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
@@ -28,8 +30,8 @@ import (
 // The fields of an entry are Values, Live, Gaps, EdgesUntil, the two about nodes, and LowResolution. A field
 // that is omitted equals that of the entry before. Times are relative to the start of that entry's Values.
 type Chunk struct {
-	Entries []Entry
-	First   int // position of the metric whose text sorts first
+	Entries []Entry // shared between readers, which must not modify them
+	First   int     // position of the metric whose text sorts first
 
 	edges, liveSpans []byte
 	labels           []encodedColumn
@@ -278,16 +280,48 @@ func appendChunk(b []byte, members []member) []byte {
 	return b
 }
 
+// recentEntries is a ring of the entries that were decoded last. A PromQL query reads the same chunks in
+// several transactions. The key is the encoding itself, so nothing needs to be invalidated. A longer ring serves
+// names with more label sets, for about 50 KiB a slot.
+var recentEntries struct {
+	slots [32]atomic.Pointer[decodedEntries]
+	last  atomic.Uint32
+}
+
+type decodedEntries struct {
+	encoded []byte // begins with their number, so it is no prefix of another encoding
+	entries []Entry
+}
+
+// readEntries decodes the entries of a chunk, or takes them from recentEntries.
+func readEntries(r *binread.Reader) []Entry {
+	input := r.Rest
+	slots := &recentEntries.slots
+	for i := range slots {
+		if d := slots[i].Load(); d != nil && bytes.HasPrefix(input, d.encoded) {
+			r.Rest = input[len(d.encoded):]
+			return d.entries
+		}
+	}
+
+	entries := make([]Entry, r.Number("entries", maxChunkMetrics))
+	var e Entry
+	for i := range entries {
+		e.advance(r)
+		entries[i] = e
+	}
+
+	if r.Err == nil {
+		encoded := bytes.Clone(input[:len(input)-len(r.Rest)]) // the input is valid only in its transaction
+		slots[recentEntries.last.Add(1)%uint32(len(slots))].Store(&decodedEntries{encoded, entries})
+	}
+	return entries
+}
+
 // parseChunk decodes the entries of a chunk. The columns alias b, and are decoded on demand.
 func parseChunk(b []byte, damaged func(error) error) (*Chunk, error) {
 	r := binread.Reader{Rest: b}
-	c := &Chunk{Entries: make([]Entry, r.Number("entries", maxChunkMetrics)), damaged: damaged}
-	var e Entry
-	for i := range c.Entries {
-		e.advance(&r)
-		c.Entries[i] = e
-	}
-
+	c := &Chunk{Entries: readEntries(&r), damaged: damaged}
 	c.First = int(r.Number("first", uint64(max(len(c.Entries), 1)-1)))
 	c.edges = r.Bytes("edges", len(r.Rest))
 	c.liveSpans = r.Bytes("live spans", len(r.Rest))

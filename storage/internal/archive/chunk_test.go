@@ -5,6 +5,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -52,6 +53,27 @@ func TestChunk_Columns(t *testing.T) {
 	want := LiveSpans{[][]window.Span{nil, {span(0, 20)}, nil}, []uint16{1, 1, 2}}
 	if got, err := c.LiveSpans(); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("LiveSpans = %v, %v, want %v", got, err, want)
+	}
+}
+
+func TestReadEntries_SharesOnlyEqualEntries(t *testing.T) {
+	var buffer []byte // reused, like a page of the file
+	for number := range uint32(2 * len(recentEntries.slots)) {
+		m := newMember(podMetric(number, "m", 100))
+		buffer = m.append(append(buffer[:0], 1), new(Entry))
+
+		var got [2][]Entry
+		for i := range got {
+			read := func(r *binread.Reader) { got[i] = readEntries(r) }
+			if truncated := buffer[:len(buffer)-1]; decodeAll(truncated, read) == nil {
+				t.Fatalf("readEntries(%x) = %v, want an error", truncated, got[i])
+			}
+			must(t, decodeAll(buffer, read))
+		}
+
+		if want := []Entry{m.Entry}; !slices.Equal(got[0], want) || &got[0][0] != &got[1][0] {
+			t.Fatalf("readEntries(%x) twice = %v, want one shared copy of %v", buffer, got, want)
+		}
 	}
 }
 
