@@ -95,6 +95,7 @@ func (w *importWrite) prepare(ctx context.Context, replayed []*replay.Series) er
 	return nil
 }
 
+// paceOfFirstStream returns the final pace of the first event's stream, which stands for all streams of a merged series.
 func paceOfFirstStream(events []replay.Event) (pace stream.Pace) {
 	previous := events[0].Point
 	for _, e := range events {
