@@ -106,12 +106,12 @@ func TestStack_PanelsAgreeWithPrometheus(t *testing.T) {
 	}
 }
 
-// withoutFirstInterval removes the NaN quantiles within one scrape interval before a time. In dmt a series is live
-// from its first scrape on, whereas a rate of Prometheus begins with the second.
+// withoutFirstInterval removes the NaN quantiles between the first two scrapes. In dmt a series is live from its first
+// scrape on, whereas a rate of Prometheus begins with the second. start is the first step after that.
 func withoutFirstInterval(points []model.SamplePair, start model.Time) []model.SamplePair {
 	return slices.DeleteFunc(points, func(p model.SamplePair) bool {
 		before := start.Sub(p.Timestamp)
-		return 0 < before && before <= scrapeInterval && math.IsNaN(float64(p.Value))
+		return 0 < before && before < scrapeInterval+graphStep && math.IsNaN(float64(p.Value))
 	})
 }
 
