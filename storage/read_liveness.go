@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -187,20 +186,16 @@ func followsOwnRun(d *Delta, pace metricstream.Pace, from int64, spans []rows.Li
 		return false
 	}
 
+	// Unpunctual slow streams can leave any spans, so this stream must have had short intervals itself. A new leader
+	// has seen none, but three runs prove them if no other stream feeds the series.
+	if !pace.IsFast() && !(pace.OwnsSeries && runs == 3) {
+		return false
+	}
+
 	// A slow stream keeps its place in the runs. This one must have moved from a later place to an earlier one.
 	previous := spans[last-1]
 	moved := (from - previous.First) - (d.Start + width - spans[last].First)
 	if from > previous.Last+width || moved <= 0 {
-		return false
-	}
-
-	// Unpunctual slow streams move too. If the pace is unknown, as after a leader change, the series must recently have
-	// been scraped without a pause. Older spans are no evidence once the list is full, because they may have been joined.
-	exact := spans
-	if len(spans) >= rows.MaxLiveSpans {
-		exact = spans[len(spans)-arrival.ExactLiveSpans:]
-	}
-	if pace.IsSlow() || !pace.IsFast() && !slices.ContainsFunc(exact, isLongSpan) {
 		return false
 	}
 
@@ -220,8 +215,6 @@ func followsOwnRun(d *Delta, pace metricstream.Pace, from int64, spans []rows.Li
 	return false
 }
 
-func isLongSpan(s rows.LiveSpan) bool { return s.Last-s.First > maxLiveGapSeconds }
-
 // usualInterval returns the interval in seconds of a sender so slow that each of its points begins
 // a live span. It returns 0 for other senders, and for a series without earlier points.
 func usualInterval(spans []rows.LiveSpan) int64 {
@@ -229,13 +222,14 @@ func usualInterval(spans []rows.LiveSpan) int64 {
 		return 0
 	}
 
+	isLong := func(s rows.LiveSpan) bool { return s.Last-s.First > maxLiveGapSeconds }
 	interval := int64(assumedIntervalSeconds)
 	// Examine two intervals, so that a single point between two gaps does not hide the second.
 	for i := len(spans) - 1; i >= max(0, len(spans)-2); i-- {
 		switch s := spans[i]; {
-		case isLongSpan(s), s.Signal == rows.SignalEnd:
+		case isLong(s), s.Signal == rows.SignalEnd:
 			return 0
-		case s.Last > s.First && (i == 0 || isLongSpan(spans[i-1])):
+		case s.Last > s.First && (i == 0 || isLong(spans[i-1])):
 			// Several slow streams also make a short run of points, but then the span before it is short too.
 			return 0
 		case i == 0:

@@ -126,12 +126,18 @@ func TestGaps_AreHashedAndVerified(t *testing.T) {
 
 var testPaces = map[string]metricstream.Pace{
 	"fast": metricstream.Pace{}.Add(time.Minute).Add(time.Minute).Add(time.Minute),
-	"slow": metricstream.Pace{}.Add(time.Hour).Add(time.Hour),
+	"only": {OwnsSeries: true},
+}
+
+func TestPace_AgreesWithTheLiveSpans(t *testing.T) {
+	if want := maxLiveGapSeconds * time.Second; metricstream.MaxShortInterval != want {
+		t.Errorf("MaxShortInterval = %v, want %v", metricstream.MaxShortInterval, want)
+	}
 }
 
 func TestConfirmGaps_KeepsOnlyUnusualSilences(t *testing.T) {
 	for _, c := range []struct {
-		name, history   string // v is a value, r a report and e an end; the stream's last intervals may have been fast or slow
+		name, history   string // v is a value, r a report and e an end; the stream may be fast, or the only one of its series
 		since, at, want int64  // want is the start of the gap, or 0
 	}{
 		{"an hour", "v100 v110", 115, 3700, 115},
@@ -154,8 +160,8 @@ func TestConfirmGaps_KeepsOnlyUnusualSilences(t *testing.T) {
 		{"crashing scraper, second stream", "fast v100 v190 v700 v790 v1300 v1390 v1900", 1395, 1910, 1395},
 		{"crashing scraper, idle at last", "fast v100 v190 v700 v790 v1300 v1340 r1390", 1345, 1900, 1390},
 		{"slow streams trade places", "v100 v190 v700 v790 v1300 v1390", 1395, 1900, 0},
-		{"slow streams trade places after a long run", "slow v100 v200 v300 v700 v790 v1300 v1390 v1900 v1990", 1995, 2500, 0},
-		{"crashing scraper with brief runs", "v100 v200 v300 v700 v720 v1300 v1320 v1900 v1920", 1925, 2500, 1925},
+		{"slow streams trade places after a long run", "v100 v200 v300 v700 v790 v1300 v1390 v1900 v1990", 1995, 2500, 0},
+		{"crashing scraper with brief runs", "only v100 v200 v300 v700 v720 v1300 v1320 v1900 v1920", 1925, 2500, 1925},
 		{"unpunctual slow streams", "v100 v120 v700 v720 v1300 v1320 v1900 v1920", 1925, 2500, 0},
 		{"unpunctual slow streams with joined spans", "v100 v300 v500 v700 v900 v1100 v1300 v1500 v1700 v1900 v2100 v2300 v2500 " +
 			"v2700 v2900 v3100 v3300 v3320 v3500 v3520 v3700 v3720", 3725, 3900, 0},
@@ -163,6 +169,7 @@ func TestConfirmGaps_KeepsOnlyUnusualSilences(t *testing.T) {
 		{"a fast series turns into slow streams", "v100 v200 v300 v700 v720 v1300 v1320 v1800 v1820", 1805, 2350, 0},
 		{"the first of two distant slow streams ends", "fast v100 v190 v700 v790 v1300 v1390", 1395, 1990, 0},
 		{"slow sender restarts", "fast v100 v400 v700 v750", 755, 1050, 0},
+		{"slow sender restarts twice", "only v100 v400 v700 v750 v1050 v1120", 1125, 1420, 0},
 		{"the first of two slow streams ends", "v100 v140 v700 v740 v1300 v1340", 1345, 1940, 0},
 		{"the second of two slow streams is idle", "v100 v140 v700 v740 v1300 r1340", 1305, 1900, 0},
 		{"two slow streams are late", "v100 v140 v700 v740 v1300 v1340", 1305, 1990, 0},
@@ -247,7 +254,7 @@ func BenchmarkGaps(b *testing.B) {
 
 func TestMeasureGaps_FollowsALongCrashLoop(t *testing.T) {
 	// After an hour of health, the scraper runs for runSeconds in every ten minutes.
-	f := func(runSeconds int64, pace string, wantGaps int) {
+	f := func(runSeconds int64, pace string) {
 		t.Helper()
 		var write Marked
 		for at, previous := int64(0), int64(0); at < 3600+41*600; at += 10 {
@@ -263,12 +270,12 @@ func TestMeasureGaps_FollowsALongCrashLoop(t *testing.T) {
 
 		measureGaps(&write, testPaces[pace], nil, 10)
 		gaps := slices.DeleteFunc(write.Deltas, func(d Delta) bool { return d.GapSeconds == 0 })
-		if len(gaps) < wantGaps {
-			t.Errorf("runs of %d s, pace %s: %d of 40 silences are gaps, want at least %d", runSeconds, pace, len(gaps), wantGaps)
+		if len(gaps) < 40 {
+			t.Errorf("runs of %d s, pace %s: %d of 40 silences are gaps, want all", runSeconds, pace, len(gaps))
 		}
 	}
-	f(150, "fast", 40)
-	f(20, "fast", 40)
-	f(150, "unknown", 14)
-	f(20, "unknown", 14)
+	f(150, "fast")
+	f(20, "fast")
+	f(150, "only")
+	f(20, "only")
 }

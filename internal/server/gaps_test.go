@@ -266,14 +266,50 @@ func TestGaps_TellACrashLoopFromSlowStreams(t *testing.T) {
 		}
 
 		g := grafanaClient{t, "http://" + c.Addr(0), httpClient(t)}
-		for run := int64(4); run < runs; run++ {
-			for node, want := range map[string]bool{"crashing": true, "slow": false} {
-				query := url.QueryEscape(fmt.Sprintf(`increase(lat_count{instance=%q}[2m])`, node))
-				_, response := g.call(http.MethodPost, "query", fmt.Sprintf("time=%d&query=%s", begin.Unix()+600*run+60, query))
-				if !strings.Contains(response, node) || strings.Contains(response, "after a gap") != want {
-					t.Errorf("run %d of %s: %s, want a gap: %v", run, node, response, want)
+		checkGapsOfRuns(g, begin, runs)
+	})
+}
+
+func TestGaps_ANewLeaderTellsACrashLoopFromSlowStreams(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 1)
+		begin := time.Now().Truncate(time.Minute).Add(-4 * time.Hour)
+		process := startDualProcess(t)
+
+		// Both nodes have points at the same times. Those of "slow" come from two replicas that keep trading places.
+		const runs = 20
+		for run := range runs {
+			scrapes := 2
+			if run == 0 {
+				scrapes = 4
+			}
+			for i := range scrapes {
+				process.Observe(1)
+				at := begin.Add(time.Duration(5+600*run+90*i) * time.Second)
+				body := writetest.Compressed(process.scrape("crashing", "", at), process.scrape("slow", fmt.Sprint((run+i)%2), at))
+				if status, response := remoteWrite(t, c.Addr(c.Leader()), body); status != http.StatusNoContent {
+					t.Fatalf("write = %d %q, want 204", status, response)
 				}
 			}
+			c.Stop(0)
+			c.Restart(0)
 		}
+
+		checkGapsOfRuns(grafanaClient{t, "http://" + c.Addr(c.Leader()), httpClient(t)}, begin, runs)
 	})
+}
+
+// checkGapsOfRuns checks that each later run of the node "crashing" follows a gap, and that none of "slow" does.
+func checkGapsOfRuns(g grafanaClient, begin time.Time, runs int64) {
+	g.t.Helper()
+	for run := int64(4); run < runs; run++ {
+		for node, want := range map[string]bool{"crashing": true, "slow": false} {
+			query := url.QueryEscape(fmt.Sprintf(`increase(lat_count{instance=%q}[2m])`, node))
+			_, response := g.call(http.MethodPost, "query", fmt.Sprintf("time=%d&query=%s", begin.Unix()+600*run+60, query))
+			if !strings.Contains(response, node) || strings.Contains(response, "after a gap") != want {
+				g.t.Errorf("run %d of %s: %s, want a gap: %v", run, node, response, want)
+			}
+		}
+	}
 }

@@ -6,28 +6,26 @@ import (
 )
 
 const (
-	// maxShortInterval is the longest silence in which storage keeps a series live.
-	maxShortInterval = 150 * time.Second
-
-	// paceIntervals is the number of intervals in a Pace.
-	paceIntervals = 8
+	// MaxShortInterval is the longest silence in which storage keeps a series live.
+	MaxShortInterval = 150 * time.Second
 
 	// minShortIntervals is the number of short intervals that make a stream fast. A slow sender has two when it
 	// restarts, and a scraper that crashes after every second scrape leaves four.
 	minShortIntervals = 3
 )
 
-// Pace describes the last intervals between the points of one stream. The zero value is neither fast nor slow.
+// Pace describes the last eight intervals between the points of one stream.
 type Pace struct {
+	// OwnsSeries is Identity.OwnsSeries. The stored live spans then show the intervals too.
+	OwnsSeries bool
+
 	short uint8 // one bit for each interval, the newest lowest
-	known uint8 // number of intervals
 }
 
 // Add returns the pace after one more interval.
 func (p Pace) Add(interval time.Duration) Pace {
-	p.known = min(p.known+1, paceIntervals)
 	p.short <<= 1
-	if interval <= maxShortInterval {
+	if interval <= MaxShortInterval {
 		p.short |= 1
 	}
 	return p
@@ -35,9 +33,6 @@ func (p Pace) Add(interval time.Duration) Pace {
 
 // IsFast reports whether the stream sends several points between its silences.
 func (p Pace) IsFast() bool { return bits.OnesCount8(p.short) >= minShortIntervals }
-
-// IsSlow reports whether several intervals are known, and less than a third of them were short.
-func (p Pace) IsSlow() bool { return p.known > 1 && 3*bits.OnesCount8(p.short) < int(p.known) }
 
 // timedPace is the pace of a stream up to its newest point.
 type timedPace struct {
@@ -58,9 +53,9 @@ func (m *Monitor) recordPace(key uint64, p *Point) {
 }
 
 // PaceOf returns the pace at which RecordArrival has seen a stream from one replica.
-func (m *Monitor) PaceOf(k Key, replica uint64) Pace {
+func (m *Monitor) PaceOf(id *Identity, replica uint64) Pace {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	return m.paces.get(arrivalKey(k, replica)).Pace
+	return Pace{id.OwnsSeries, m.paces.get(arrivalKey(id.Key, replica)).short}
 }

@@ -36,6 +36,10 @@ type Identity struct {
 	// name and the instance ID. BareFamily also leaves out the instance ID. Each is 0 if unused.
 	Family, BareFamily uint64
 
+	// OwnsSeries is true if the stream's metric and node keep all its labels, so that no other
+	// stream or replica feeds the same series.
+	OwnsSeries bool
+
 	// true if the stream only holds one delta point that overlapped the points of another process
 	isSideStream bool
 }

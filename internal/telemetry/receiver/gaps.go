@@ -37,7 +37,7 @@ func (rc *Receiver) confirmGaps(ctx context.Context, updates []*streamUpdate) er
 		b, p := &u.batch, &u.points[0]
 		if slices.ContainsFunc(b.Data.Deltas, func(d storage.Delta) bool { return d.GapSeconds > 0 }) {
 			list = append(list, storage.Marked{Deltas: b.Data.Deltas, Reports: b.StreamFields.Reports})
-			paces = append(paces, rc.monitor.PaceOf(p.Stream.Key, p.Replica))
+			paces = append(paces, rc.monitor.PaceOf(&p.Stream, p.Replica))
 		}
 	}
 	if len(list) == 0 {

@@ -85,7 +85,7 @@ func (im *Importer) planAtLeader(ctx context.Context, req *dmtv1.PlanImportReque
 	return res, im.findOtherSeries(ctx, req, metric.Name(), isOther, res)
 }
 
-// describeName adds the retention of the tiers, and what is known of the name's senders.
+// describeName adds the retention of the tiers, the time of forgotten streams, and whether the name lacks live data.
 func (im *Importer) describeName(ctx context.Context, name string, tiers window.Tiers, res *dmtv1.PlanImportResponse) error {
 	now := im.receiver.Node.Now()
 	res.KeptFromByWidth = make(map[int64]int64)

@@ -96,8 +96,9 @@ func (w *importWrite) prepare(ctx context.Context, replayed []*replay.Series) er
 }
 
 // paceOfFirstStream returns the final pace of the first event's stream, which stands for all streams of a merged series.
-func paceOfFirstStream(events []replay.Event) (pace stream.Pace) {
+func paceOfFirstStream(events []replay.Event) stream.Pace {
 	previous := events[0].Point
+	pace := stream.Pace{OwnsSeries: previous.Stream.OwnsSeries}
 	for _, e := range events {
 		if p := e.Point; p.Stream.Key == previous.Stream.Key && p.Replica == previous.Replica && p.At > previous.At && !p.End {
 			pace = pace.Add(time.Duration(p.At - previous.At))

@@ -86,7 +86,8 @@ func (si *seriesIdentifier) identify(labels []label, o *Options) (s assembly.Ser
 	if node == "" {
 		node = DefaultNode(labelValueOf(labels, DefaultNodeLabel), labelValueOf(labels, "job"))
 	}
-	for _, merged := range o.MergeRules.LabelsOf(name) {
+	mergedLabels := o.MergeRules.LabelsOf(name)
+	for _, merged := range mergedLabels {
 		si.metricLabels.Delete(merged)
 	}
 	if id := si.targetHasher.Hash(si.targetIdentity); si.sender == nil || si.sender.ID != id {
@@ -99,6 +100,7 @@ func (si *seriesIdentifier) identify(labels []label, o *Options) (s assembly.Ser
 	}
 	key := intake.StreamKey(si.processHasher.Hash(si.processIdentity), si.streamIdentity)
 	s.Stream = stream.Identity{Key: key, LegacyKey: key, Sender: si.sender, Group: intake.GroupOfHash(si.nameHasher.Hash([]byte(name)))}
+	s.Stream.OwnsSeries = len(mergedLabels) == 0 && len(si.replicaIdentity) == 0 && o.NodeLabel == DefaultNodeLabel
 	s.Node, s.Replica = si.node, si.replicaHasher.Hash(si.replicaIdentity)
 	switch {
 	case si.nodeRejection != nil:

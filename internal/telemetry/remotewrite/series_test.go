@@ -7,6 +7,7 @@ import (
 
 	dto "github.com/prometheus/client_model/go"
 
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
 )
 
@@ -71,4 +72,23 @@ func TestDecode_RepairsValuesAndKeepsThemDistinct(t *testing.T) {
 		seen[string(p.Metric)] = true
 		seen[p.Node] = true
 	}
+}
+
+func TestDecode_AStreamOwnsItsSeriesIfNoLabelIsLost(t *testing.T) {
+	rules, err := intake.ParseMergeRules([]string{"merged:worker"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	f := func(nodeLabel, name, replica string, want bool) {
+		t.Helper()
+		labels := writetest.Labels("__name__", name, "instance", "a", "pod", "p", "__replica__", replica)
+		r, err := DecodeV1(writetest.Request(writetest.Histogram(labels, noon, new(dto.Histogram))), Options{NodeLabel: nodeLabel, MergeRules: rules})
+		if err != nil || len(r.Points) != 1 || r.Points[0].Stream.OwnsSeries != want {
+			t.Errorf("node label %q, name %s, replica %q: DecodeV1 = %+v, %v, want OwnsSeries = %v", nodeLabel, name, replica, r, err, want)
+		}
+	}
+	f("", "m", "", true)
+	f("pod", "m", "", false)
+	f("", "merged", "", false)
+	f("", "m", "1", false)
 }
