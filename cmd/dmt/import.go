@@ -45,8 +45,10 @@ func newImportCmd(s cli.Streams) *cobra.Command {
 had sent it. It takes all histograms, or those that a PromQL SELECTOR matches.
 
 It fills only the time that each series lacks, so it may be interrupted, repeated, or run
-with other windows in any order. Start remote write first, and import once its data has
-arrived.
+with other windows. Start remote write first, and import once its data has arrived.
+
+Windows may come in any order, but the newest first is best. A hole in a merged series,
+and time that a silent sender may still bring, are filled only with --allow-overlap.
 
 It skips the time that dmt seems to have under other labels or nodes. Where it cannot
 tell, it warns, also with --dry-run, and --to ends the import before those values.
