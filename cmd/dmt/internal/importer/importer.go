@@ -33,7 +33,7 @@ const (
 	minSliceSeconds   = int64(replay.Alignment)
 	firstSliceSeconds = 6 * minSliceSeconds
 	maxSliceSeconds   = 144 * minSliceSeconds
-	defaultSliceBytes = 64 << 20 // two slices are held at once
+	defaultSliceBytes = 64 << 20 // up to two slices are held at once
 
 	// defaultRequestWeight is that of about 6,000 points. Heavier requests delay live writes for longer, and
 	// lighter ones cost more round trips.
@@ -146,11 +146,12 @@ type nameImport struct {
 	forgottenUntil  int64
 
 	// isPlanned has the hash of each series that the source has shown. It is true once runs has those of the series.
-	isPlanned map[uint64]bool
-	isMerged  map[uint64]bool // several streams may feed the series
-	runs      map[uint64][]*storedRun
-	samples   []source.Sample // reused
-	requests  chan *dmtv1.ImportRequest
+	isPlanned  map[uint64]bool
+	isMerged   map[uint64]bool // several streams may feed the series
+	runs       map[uint64][]*storedRun
+	samples    []source.Sample // reused
+	compressed []byte          // reused; it is as large as an uncompressed request
+	requests   chan *dmtv1.ImportRequest
 }
 
 // fillsHoles reports whether the leader lists stored runs. That of 0.7.0 only fills the time before them.
@@ -184,7 +185,7 @@ func (n *nameImport) run(ctx context.Context, onProgress func(share float64)) (e
 
 	readCtx, stopReading := context.WithCancel(ctx)
 	defer stopReading()
-	read := make(chan *slice)
+	read := make(chan *slice, 1)
 	var reader errgroup.Group
 	reader.Go(func() error {
 		defer close(read)
@@ -215,7 +216,7 @@ func (n *nameImport) run(ctx context.Context, onProgress func(share float64)) (e
 	return err
 }
 
-// readSlices reads the span from the newest slice to the oldest.
+// readSlices reads the span from the newest slice to the oldest. out must have room for one slice.
 func (n *nameImport) readSlices(ctx context.Context, out chan<- *slice) error {
 	seconds, longest := firstSliceSeconds, maxSliceSeconds
 	for to := n.span.To; to > n.span.From; {
@@ -244,9 +245,14 @@ func (n *nameImport) readSlices(ctx context.Context, out chan<- *slice) error {
 		if s.sizeBytes() < n.sliceBytes/2 {
 			seconds = min(2*seconds, longest)
 		}
+		if len(s.streams) == 0 {
+			continue
+		}
 
+		// The next slice is read while the second half of this one is stored, and takes the memory of the first.
+		out <- s
 		select {
-		case out <- s:
+		case <-s.halfStored:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -299,9 +305,6 @@ func (n *nameImport) plan(ctx context.Context) (span window.Span, _ error) {
 
 // store sends a slice node by node.
 func (n *nameImport) store(ctx context.Context, s *slice, onProgress func(share float64)) error {
-	if len(s.streams) == 0 {
-		return nil
-	}
 	if err := n.planSlice(ctx, s); err != nil {
 		return err
 	}
@@ -320,7 +323,12 @@ func (n *nameImport) store(ctx context.Context, s *slice, onProgress func(share 
 		}
 	}}
 	d.thinner = thinner{s.span, n.base, window.Width(n.Resolution / time.Second), n.keptFromByWidth}
-	for i, node := range slices.Sorted(maps.Keys(s.byNode)) {
+	nodes := slices.Sorted(maps.Keys(s.byNode))
+	for i, node := range nodes {
+		if i == len(nodes)/2 {
+			close(s.halfStored)
+		}
+
 		tracks, err := n.examineNode(ctx, s, node, &d)
 		if err != nil {
 			return sourceError{err}
@@ -334,18 +342,17 @@ func (n *nameImport) store(ctx context.Context, s *slice, onProgress func(share 
 		if err := b.addNode(ctx, tracks); err != nil {
 			return err
 		}
-		for _, st := range s.byNode[node] { // makes room for the next slice
-			st.native, st.classic = nil, nil
-		}
-		onProgress(float64(i) / float64(len(s.byNode)))
+		s.releaseNode(node)
+		onProgress(float64(i) / float64(len(nodes)))
 	}
 	return b.flush(ctx)
 }
 
 // send queues a request.
 func (n *nameImport) send(ctx context.Context, span window.Span, request []byte, series []*dmtv1.ImportSeries) error {
+	n.compressed = snappy.Encode(n.compressed[:cap(n.compressed)], request)
 	r := &dmtv1.ImportRequest{
-		From: span.From, To: span.To, WriteRequest: snappy.Encode(nil, request), Series: series, DryRun: n.DryRun, IncludeDeleted: n.IncludeDeleted,
+		From: span.From, To: span.To, WriteRequest: slices.Clone(n.compressed), Series: series, DryRun: n.DryRun, IncludeDeleted: n.IncludeDeleted,
 	}
 	select {
 	case n.requests <- r:

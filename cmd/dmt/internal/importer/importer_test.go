@@ -5,14 +5,22 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"runtime"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
+	"weak"
+
+	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/stream/streamtest"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/upstream"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -200,6 +208,53 @@ func TestRun_ShortensSlicesThatAreSlowOrLarge(t *testing.T) {
 	patience = 0
 	if _, err := Run(t.Context(), o); !errors.Is(err, timeout) {
 		t.Errorf("Run with a source that always times out = %v, want that error", err)
+	}
+}
+
+func TestRun_ReadsAheadOnceHalfASliceIsStored(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		from := new(fakeSource)
+		for _, node := range []string{"a", "b", "c", "d"} {
+			from.addSteady("x", 20*hour, 24*hour, "instance", node)
+		}
+		o := optionsFor(t, from)
+		o.Span = spanOf(22*hour, 24*hour)
+
+		var isSecondRead atomic.Bool
+		from.onRead = func(span window.Span) error {
+			if span.From == o.Span.From-leadInSeconds {
+				isSecondRead.Store(true)
+			}
+			return nil
+		}
+		var got []bool
+		o.OnProgress = func(float64) {
+			synctest.Wait()
+			got = append(got, isSecondRead.Load())
+		}
+
+		wantResult(t, o, "x 28800")
+		if want := []bool{false, false, true, true}; !slices.Equal(got[:4], want) {
+			t.Errorf("after each node of the first slice, the second has been read: %v, want %v", got[:4], want)
+		}
+	})
+}
+
+func TestSlice_ReleasesOnlyOneNode(t *testing.T) {
+	s := newSlice(&histogramName{name: "x", selectors: []*Selector{{}}}, spanOf(0, hour), remotewrite.Options{}.WithDefaults())
+	streamOf := func(node string) *stream {
+		return s.streamOf(labels.FromStrings(nameLabel, "x_bucket", "le", "1", "instance", node))
+	}
+	released := weak.Make(streamOf("a"))
+	kept := streamOf("b")
+
+	s.releaseNode("a")
+	runtime.GC()
+	if released.Value() != nil {
+		t.Error("the stream of the released node is still in memory")
+	}
+	if streamOf("b") != kept {
+		t.Error("the stream of the other node was replaced")
 	}
 }
 

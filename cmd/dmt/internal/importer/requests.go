@@ -34,6 +34,7 @@ type batcher struct {
 	targetWeight int
 	send         func(ctx context.Context, span window.Span, request []byte, series []*dmtv1.ImportSeries) error
 
+	alone         wire.Message // reused by sendAlone
 	pending       wire.Message // has the whole span
 	pendingSeries []*dmtv1.ImportSeries
 	pendingWeight int
@@ -97,11 +98,11 @@ func (b *batcher) sendAlone(ctx context.Context, tracks []track, span window.Spa
 			len(cut), cut[0].Node)
 	}
 
-	var request wire.Message
+	b.alone = b.alone[:0]
 	for _, t := range cut {
-		request = appendTrack(request, t)
+		b.alone = appendTrack(b.alone, t)
 	}
-	return b.send(ctx, span, request, appendExamined(nil, cut))
+	return b.send(ctx, span, b.alone, appendExamined(nil, cut))
 }
 
 // mayCutAnywhere reports whether a node is so large that sendAlone may cut it between multiples of replay.Alignment.

@@ -3,6 +3,7 @@ package importer
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"math"
 	"slices"
@@ -42,10 +43,11 @@ type slice struct {
 	*histogramName
 	span       window.Span
 	identifier remotewrite.Identifier
-	doubt      window.Span // other series may have the values of this time
+	doubt      window.Span   // other series may have the values of this time
+	halfStored chan struct{} // closed once half of the nodes are released
 
 	streams     []*stream
-	byLabels    map[string]*stream
+	byLabels    map[streamKey]*stream
 	byNode      map[string][]*stream
 	keyBuffer   []byte
 	storedBytes int
@@ -100,8 +102,8 @@ type column struct {
 
 func newSlice(name *histogramName, span window.Span, options remotewrite.Options) *slice {
 	return &slice{
-		histogramName: name, span: span, identifier: remotewrite.Identifier{Options: options},
-		byLabels: make(map[string]*stream), byNode: make(map[string][]*stream), decodedBytesByNode: make(map[string]int),
+		histogramName: name, span: span, identifier: remotewrite.Identifier{Options: options}, halfStored: make(chan struct{}),
+		byLabels: make(map[streamKey]*stream), byNode: make(map[string][]*stream), decodedBytesByNode: make(map[string]int),
 	}
 }
 
@@ -142,8 +144,8 @@ func (s *slice) read(ctx context.Context, from Source, limitBytes int) error {
 
 // streamOf returns the stream of a series, which it adds if necessary. It returns nil unless the series is selected.
 func (s *slice) streamOf(series labels.Labels) *stream {
-	s.keyBuffer = series.BytesWithoutLabels(s.keyBuffer, nameLabel, edgeLabel, "vmrange")
-	if st := s.byLabels[string(s.keyBuffer)]; st != nil {
+	key := s.keyOf(series)
+	if st := s.byLabels[key]; st != nil {
 		return st
 	}
 	if !slices.ContainsFunc(s.selectors, func(x *Selector) bool { return x.others.Matches(series) }) {
@@ -160,11 +162,28 @@ func (s *slice) streamOf(series labels.Labels) *stream {
 		st.IgnoredClassic = &assembly.ReasonGauge
 	}
 
-	s.byLabels[string(s.keyBuffer)] = st
+	s.byLabels[key] = st
 	s.streams = append(s.streams, st)
 	s.byNode[st.Node] = append(s.byNode[st.Node], st)
-	s.storedBytes += streamOverheadBytes + 3*len(s.keyBuffer)
+	s.storedBytes += streamOverheadBytes + 3*int(st.labels.ByteSize())
 	return st
+}
+
+// streamKey is a hash of the labels that the series of a stream share. It saves a copy of those labels.
+type streamKey [sha256.Size]byte
+
+func (s *slice) keyOf(series labels.Labels) streamKey {
+	s.keyBuffer = series.BytesWithoutLabels(s.keyBuffer, nameLabel, edgeLabel, "vmrange")
+	return sha256.Sum256(s.keyBuffer)
+}
+
+// releaseNode frees the streams of a node. The other streams then remain only in byNode and byLabels.
+func (s *slice) releaseNode(node string) {
+	for _, st := range s.byNode[node] {
+		delete(s.byLabels, s.keyOf(st.labels))
+	}
+	delete(s.byNode, node)
+	s.streams = nil
 }
 
 // add appends the chunks of a series to a list of its stream, and returns that list, or nil.
