@@ -3,6 +3,7 @@ package sketch
 import (
 	"fmt"
 	"math"
+	"slices"
 )
 
 // Explicit is a histogram with bucket edges chosen by its sender. OpenTelemetry calls it an
@@ -35,7 +36,8 @@ func (h Explicit) Sketch(precision int) (*Sketch, error) {
 	if len(h.Counts) != len(h.Edges)+1 {
 		return nil, fmt.Errorf("sketch: %d counts for %d edges, want %d", len(h.Counts), len(h.Edges), len(h.Edges)+1)
 	}
-	var list []valueRange
+
+	list := make([]valueRange, 0, 32) // usually stays on the stack
 	var total uint64
 	low := math.Inf(-1)
 	for i, n := range h.Counts {
@@ -55,7 +57,7 @@ func (h Explicit) Sketch(precision int) (*Sketch, error) {
 	}
 	s := New(precision)
 	if total > 0 {
-		s.layerSet = &layerSet{ranges: newRangeSet(list, h.Min, h.Max, h.Bounds)}
+		s.layerSet = &layerSet{ranges: newRangeSet(slices.Clone(list), h.Min, h.Max, h.Bounds)}
 		s.layerSet.setSum(h.Sum)
 	}
 	return s, nil

@@ -112,6 +112,7 @@ func paceOfFirstStream(events []replay.Event) stream.Pace {
 func (w *importWrite) appendEvents(m *storage.Marked, s *replay.Series) error {
 	base := int64(w.limits.Tiers.Base())
 	liveUntil := window.MinTime
+	m.Deltas = slices.Grow(m.Deltas, len(s.Events))
 	for _, e := range s.Events {
 		if !e.Point.End {
 			w.points++

@@ -149,8 +149,9 @@ type nameImport struct {
 	isPlanned  map[uint64]bool
 	isMerged   map[uint64]bool // several streams may feed the series
 	runs       map[uint64][]*storedRun
-	samples    []source.Sample // reused
-	compressed []byte          // reused; it is as large as an uncompressed request
+	samples    []source.Sample   // reused
+	columns    [][]source.Sample // reused
+	compressed []byte            // reused; it is as large as an uncompressed request
 	requests   chan *dmtv1.ImportRequest
 }
 
@@ -317,7 +318,7 @@ func (n *nameImport) store(ctx context.Context, s *slice, onProgress func(share 
 	}
 
 	b := batcher{span: s.span, base: n.base, targetWeight: n.requestWeight, send: n.send}
-	d := decoder{fromMs: s.span.From * 1000, skip: func(reason outcome.Reason, atMs int64) {
+	d := decoder{fromMs: s.span.From * 1000, columns: n.columns, skip: func(reason outcome.Reason, atMs int64) {
 		if s.span.Contains(secondOf(atMs)) {
 			n.result.skip(reason, 1)
 		}
@@ -345,6 +346,7 @@ func (n *nameImport) store(ctx context.Context, s *slice, onProgress func(share 
 		s.releaseNode(node)
 		onProgress(float64(i) / float64(len(nodes)))
 	}
+	n.columns = d.columns
 	return b.flush(ctx)
 }
 
