@@ -30,10 +30,8 @@ type delta struct {
 	precision uint8
 	sendCount uint8 // number of batches that have contained this delta
 
-	// The remaining fields are needed only if the client has a spool.
-	spoolID      uint64 // key in the spool; 0 until one is assigned
-	createdUnix  int64  // time when the delta was queued, in Unix seconds
-	mayBeInSpool bool   // the spool file may hold a separate record for this delta
+	createdUnix int64 // time when the delta was queued, in Unix seconds
+	deltaSpoolState
 }
 
 func (d *delta) memoryBytes() int64 { return int64(len(d.encodedSketch)) + deltaOverheadBytes }

@@ -53,6 +53,12 @@ type spoolWriter struct {
 	retryDelay     time.Duration
 }
 
+// deltaSpoolState holds the fields of a delta that are needed only if the client has a spool.
+type deltaSpoolState struct {
+	spoolID      uint64 // key in the spool; 0 until one is assigned
+	mayBeInSpool bool   // the spool file may hold a separate record for this delta
+}
+
 // openSpool opens the spool in dir and queues the data that an earlier process left there.
 func (s *sender) openSpool(dir string) error {
 	s.spoolOpenMu.Lock()
