@@ -23,6 +23,13 @@ import (
 // maxSeriesLimit is the upper bound of --max-series. Each series uses up to 12 KB.
 const maxSeriesLimit = 1_000_000
 
+// These are the default and the lower bound of --max-pending. The default is the client's. The bound is
+// the size of one batch: a smaller limit saves little memory, and is usually a number that lacks its unit.
+const (
+	defaultPendingBytes = 64 << 20
+	minPendingBytes     = 1 << 20
+)
+
 type options struct {
 	cli.RequestFlags
 	node              string
@@ -34,6 +41,7 @@ type options struct {
 	noDiscovery       bool
 	flushEvery        time.Duration
 	maxSeries         int
+	maxPendingBytes   int64
 	socketBufferBytes int64
 	spoolDir          string
 	logs              cli.LogFlags
@@ -85,6 +93,7 @@ docs/settings.md how to set flags in the environment or a --config file.`,
 	f.BoolVar(&a.insecure, "insecure", false, "allow UDP on non-loopback addresses; anyone who can reach the port can add values")
 	cli.DurationVar(f, &a.flushEvery, "flush-every", 10*time.Second, "`duration` between sends; by default, each ten-second bucket is sent when it ends")
 	f.IntVar(&a.maxSeries, "max-series", 10_000, "maximum number of metrics, counting each label set; lines for further metrics are rejected")
+	cli.SizeVar(f, &a.maxPendingBytes, "max-pending", defaultPendingBytes, "maximum `size` of the unsent sketches; beyond it, the oldest are merged into wider buckets, then dropped")
 	f.StringVar(&a.spoolDir, "spool", "", "`directory` that keeps unacknowledged values across restarts")
 	f.BoolVar(&a.noDiscovery, "no-discovery", false, "use only the addresses of --addr, and do not learn the other members")
 	a.RequestFlags.Flags(cmd)
@@ -121,6 +130,8 @@ func (a *options) check() error {
 		return cli.BadFlagf("flush-every", "%v is not between 100ms and 1h", a.flushEvery)
 	case a.maxSeries < 1 || a.maxSeries > maxSeriesLimit:
 		return cli.BadFlagf("max-series", "%d is not in 1..%d", a.maxSeries, maxSeriesLimit)
+	case a.maxPendingBytes < minPendingBytes:
+		return cli.BadFlagf("max-pending", "%s is less than the minimum of %s; give a size like 16MiB", cli.Size(a.maxPendingBytes), cli.Size(minPendingBytes))
 	case a.socketBufferBytes < minBufferBytes || a.socketBufferBytes > maxBufferBytes:
 		return cli.BadFlagf(bufferFlag, "%s is not between %s and %s", cli.Size(a.socketBufferBytes), cli.Size(minBufferBytes), cli.Size(maxBufferBytes))
 	case a.Timeout <= 0:
@@ -150,6 +161,7 @@ func run(ctx context.Context, s cli.Streams, a *options) error {
 	}
 	o.Logger, o.Spool = logger, a.spoolDir
 	o.NoDiscovery = a.noDiscovery
+	o.MaxPendingBytes = a.maxPendingBytes
 	c, err := cli.NewSender(a.Addrs, o)
 	if err != nil {
 		return errors.Join(fmt.Errorf("client: %w", err), closeSockets(sockets))
