@@ -40,7 +40,7 @@ var distributions = map[string]func(*rand.Rand) Number{
 // exactQuantile returns the exact q-quantile of sorted values, as NumPy defines it, and the two
 // values around it.
 func exactQuantile(sorted []Number, q float64) (exact *big.Float, below, above Number) {
-	at := float64(len(sorted)-1) * q
+	at := float64(float64(len(sorted)-1) * q) // the conversion prevents a fused multiplication below
 	k := int(at)
 	below, above = sorted[k], sorted[min(k+1, len(sorted)-1)]
 	exact = new(big.Float).SetPrec(exactFloatPrecision).SetFloat64(at - float64(k))
