@@ -44,7 +44,7 @@ const riceEscape = 15
 
 // writeRice appends the Rice code of v: v>>k in unary, a zero bit, and the lowest k bits of v.
 func (w *bitWriter) writeRice(v uint64, k uint) {
-	if q := uint(v >> k); q < riceEscape && k <= 32 {
+	if q := uint(min(v>>k, riceEscape)); q < riceEscape && k <= 32 {
 		w.putBits(1<<q-1|v&(1<<k-1)<<(q+1), q+1+k)
 		return
 	}
@@ -53,14 +53,14 @@ func (w *bitWriter) writeRice(v uint64, k uint) {
 
 // riceLength returns the length in bits of the Rice code of v.
 func riceLength(v uint64, k uint) uint {
-	if q := uint(v >> (k & 63)); q < riceEscape {
+	if q := uint(min(v>>(k&63), riceEscape)); q < riceEscape {
 		return q + 1 + k
 	}
 	return riceEscape + 6 + uint(bits.Len64(v))
 }
 
 func (w *bitWriter) writeRiceSlow(v uint64, k uint) {
-	if q := uint(v >> k); q < riceEscape {
+	if q := uint(min(v>>k, riceEscape)); q < riceEscape {
 		w.putBits(1<<q-1, q+1)
 	} else {
 		k = uint(bits.Len64(v))

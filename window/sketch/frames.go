@@ -50,7 +50,7 @@ func appendFrames(b []byte, bins []bin, firstIndex, indexSpan uint32) []byte {
 			least, most = min(least, n), max(most, n)
 		}
 		f := frameHeader{uint(bits.Len64(most - least)), least}
-		w.writeRice(zigzag(int64(f.bitWidth-before.bitWidth)), 0)
+		w.writeRice(zigzag(int64(f.bitWidth)-int64(before.bitWidth)), 0)
 		w.writeRice(zigzag(int64(f.minCount-before.minCount)), f.riceParameter())
 		before = f
 		if f.bitWidth > 7 {
