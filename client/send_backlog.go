@@ -50,13 +50,15 @@ func (s *sender) enforceMemoryLimit() {
 	for a := range s.sources {
 		a.moveDeltasToSendQueue()
 	}
-	s.mergeIntoWiderBuckets(bucketSeconds, math.MaxInt64, 0)
+
+	targets := make(map[mergeKey]*delta)
+	s.mergeIntoWiderBuckets(targets, bucketSeconds, math.MaxInt64, 0)
 	keep := int64(float64(limit) * shrinkTargetFraction)
 	for _, step := range coarsenSteps {
 		if s.queue.pendingBytes <= limit {
 			return
 		}
-		if w := s.mergeIntoWiderBuckets(step.width, s.openBucketStart-step.minAgeSeconds, keep); w.Values > 0 {
+		if w := s.mergeIntoWiderBuckets(targets, step.width, s.openBucketStart-step.minAgeSeconds, keep); w.Values > 0 {
 			s.stats.Coarsened += w.Values
 			s.queueCoarsenReport(w)
 		}
@@ -64,14 +66,32 @@ func (s *sender) enforceMemoryLimit() {
 	if s.queue.pendingBytes <= limit {
 		return
 	}
+
+	loss := RefusedError{Reason: ReasonMemory, Sketches: 1, Message: "memory limit for unsent sketches reached", Limit: fmt.Sprint(limit, " bytes")}
 	n := 0
 	for ; n < len(s.queue.readyDeltas) && s.queue.pendingBytes > keep; n++ {
 		d := s.queue.readyDeltas[n]
 		s.releaseDelta(d)
-		s.recordLoss(d.sourceState, RefusedError{Reason: ReasonMemory, Sketches: 1,
-			Message: "memory limit for unsent sketches reached", Limit: fmt.Sprint(limit, " bytes")}, d.toDropReport())
+		s.recordLoss(d.sourceState, loss, d.toDropReport())
 	}
-	s.queue.readyDeltas = append([]*delta(nil), s.queue.readyDeltas[n:]...)
+	s.queue.readyDeltas = slices.Delete(s.queue.readyDeltas, 0, n)
+}
+
+// mergeKey is equal for deltas that may be merged.
+type mergeKey struct {
+	sourceState *sourceState
+	metric      window.Metric
+	node        string
+	bucketStart int64
+
+	// While the spool is unwritable, it holds back its deltas. Merging one of them with a new delta
+	// would either delay the new values, or send values that a restart sends again.
+	isSendable bool
+}
+
+// mergeKeyOf returns the key of d among buckets of the given width. The caller holds sender.mu.
+func (s *sender) mergeKeyOf(d *delta, width window.Width) mergeKey {
+	return mergeKey{d.sourceState, d.metric, d.node, width.Floor(d.bucketStart), s.isSendable(d)}
 }
 
 // mergeIntoWiderBuckets saves memory by merging the queued deltas of each series into buckets of
@@ -79,48 +99,65 @@ func (s *sender) enforceMemoryLimit() {
 //
 // It begins with the oldest bucket, and skips buckets that start after maxStart. It stops once the
 // unacknowledged deltas fit into targetBytes. The caller holds sender.mu.
-func (s *sender) mergeIntoWiderBuckets(width window.Width, maxStart, targetBytes int64) (moved Coarsened) {
-	type key struct {
-		sourceState *sourceState
-		metric      window.Metric
-		node        string
-		wideStart   int64
-	}
-	old := slices.Clone(s.queue.readyDeltas)
-	slices.SortStableFunc(old, func(a, b *delta) int { return cmp.Compare(width.Floor(a.bucketStart), width.Floor(b.bucketStart)) })
-	first := make(map[key]*delta, len(old))
-	gone := make(map[*delta]bool)
-	for _, d := range old {
-		k := key{d.sourceState, d.metric, d.node, width.Floor(d.bucketStart)}
-		if s.queue.pendingBytes <= targetBytes || k.wideStart > maxStart {
+//
+// Memory is short when it runs, so it sorts and compacts the queue in place, and indexes only one
+// wide bucket at a time. It overwrites targets with that index, so that several calls can share a map.
+func (s *sender) mergeIntoWiderBuckets(targets map[mergeKey]*delta, width window.Width, maxStart, targetBytes int64) (moved Coarsened) {
+	queue := s.queue.readyDeltas
+	slices.SortStableFunc(queue, func(a, b *delta) int { return cmp.Compare(a.bucketStart, b.bucketStart) })
+
+	clear(targets)
+	kept := queue[:0]
+	bucketOffset := 0 // kept[bucketOffset:] are the deltas of the current wide bucket
+	wideStart := int64(math.MinInt64)
+	next := 0
+	for ; next < len(queue); next++ {
+		d := queue[next]
+		key := s.mergeKeyOf(d, width)
+		if s.queue.pendingBytes <= targetBytes || key.bucketStart > maxStart {
 			break
 		}
-		f := first[k]
-		if f == nil {
-			first[k] = d
-			continue
+
+		if key.bucketStart != wideStart {
+			// Unlike clear, this does not cost each bucket as much as the largest one.
+			for _, old := range kept[bucketOffset:] {
+				delete(targets, s.mergeKeyOf(old, width))
+			}
+			bucketOffset, wideStart = len(kept), key.bucketStart
 		}
-		alone := f.valueCount
-		if !s.mergeDeltaInto(f, d) {
-			// The merged sketch would be too large, so keep both deltas. Further deltas of this
-			// bucket are merged into d.
-			first[k] = d
-			continue
-		}
-		gone[d] = true
-		was := f.bucketStart
-		if was != d.bucketStart {
-			f.bucketStart, f.widenedBucketSeconds = k.wideStart, max(f.widenedBucketSeconds, int64(width))
-		}
-		if was != f.bucketStart {
-			moved.add(width, k.wideStart, alone)
-		}
-		if d.bucketStart != f.bucketStart {
-			moved.add(width, k.wideStart, d.valueCount)
+
+		// If the merged sketch would be too large, both deltas stay, and d becomes the target.
+		if target := targets[key]; target == nil || !s.widenAndMerge(target, d, width, &moved) {
+			targets[key] = d
+			kept = append(kept, d)
 		}
 	}
-	s.queue.readyDeltas = slices.DeleteFunc(s.queue.readyDeltas, func(d *delta) bool { return gone[d] })
+
+	s.queue.readyDeltas = slices.Delete(queue, len(kept), next)
 	return moved
+}
+
+// widenAndMerge is mergeDeltaInto for two deltas within one bucket of the given width. If their start
+// times differ, dst becomes that bucket, and the values that move are added to the report.
+func (s *sender) widenAndMerge(dst, src *delta, width window.Width, moved *Coarsened) bool {
+	ownValues := dst.valueCount
+	if !s.mergeDeltaInto(dst, src) {
+		return false
+	}
+	if dst.bucketStart == src.bucketStart {
+		return true
+	}
+
+	wideStart := width.Floor(dst.bucketStart)
+	if dst.bucketStart != wideStart {
+		moved.add(width, wideStart, ownValues)
+	}
+	if src.bucketStart != wideStart {
+		moved.add(width, wideStart, src.valueCount)
+	}
+	dst.bucketStart = wideStart
+	dst.widenedBucketSeconds = max(dst.widenedBucketSeconds, int64(width))
+	return true
 }
 
 // add extends the report with values that were moved to the bucket beginning at wideStart.
@@ -139,12 +176,12 @@ func (s *sender) mergeDeltaInto(dst, src *delta) bool {
 	if dst.valueCount+src.valueCount > sketch.MaxCount {
 		return false
 	}
-	var x, y sketch.Sketch
+	x, y := &s.queue.mergeScratch[0], &s.queue.mergeScratch[1]
 	if x.UnmarshalBinary(dst.encodedSketch) != nil || y.UnmarshalBinary(src.encodedSketch) != nil {
 		return false // cannot happen, since the client encoded both sketches itself
 	}
-	x.Merge(&y)
-	data, _ := x.AppendBinary(nil)
+	x.Merge(y)
+	data := encodeCompactly(x)
 	if len(data) > sketch.MaxEncodedSize {
 		return false // a layered sketch can outgrow the size that the spool and the cluster accept
 	}
@@ -154,6 +191,8 @@ func (s *sender) mergeDeltaInto(dst, src *delta) bool {
 	// use the later time, so that the newer values do not expire from the spool early
 	dst.createdUnix = max(dst.createdUnix, src.createdUnix)
 	dst.flushWaitGroup.pendingValueCount += src.valueCount
+	// Until the next commit, the file may hold the values of src, so dst must wait if that commit fails.
+	dst.mayBeInSpool = dst.mayBeInSpool || src.mayBeInSpool
 	s.spoolDelta(dst)
 	s.releaseDelta(src)
 	return true

@@ -6,16 +6,20 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
+	"math"
 	"math/rand/v2"
 	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
+	"unsafe"
 
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 func TestClient_OutageIsBoundedInMemory(t *testing.T) {
@@ -198,6 +202,150 @@ func TestClient_OutageMergesDeltasOfOneBucket(t *testing.T) {
 		mustClose(t, c)
 		if n := f.valueCount("m"); n != 2000 {
 			t.Errorf("%d values arrived, want 2000", n)
+		}
+	})
+}
+
+// queuedValues returns the number of values in each queued bucket of c, by its start.
+func queuedValues(c *Client) map[int64]uint64 {
+	c.sender.mu.Lock()
+	defer c.sender.mu.Unlock()
+
+	values := make(map[int64]uint64)
+	for d := range c.sender.unbatchedDeltas() {
+		values[d.bucketStart] += d.valueCount
+	}
+	return values
+}
+
+// enqueueValue queues a delta with one value.
+func enqueueValue(rec *Recorder, metric window.Metric, start int64) {
+	var s sketch.Sketch
+	s.AddInt(1)
+	list := newDeltaList(&rec.sourceState)
+	list.addSketch(metric, rec.node, start, &s)
+	rec.sender.enqueue(list)
+}
+
+func TestBacklog_MergesTheOldestBucketsWhateverTheirOrder(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c, _, w := newTestClient(t, Options{MaxPendingBytes: 6 * deltaOverheadBytes, Logger: slog.New(slog.DiscardHandler)})
+		w.setFaults(func(string, string) fault { return lostRequest })
+		rec := c.Recorder("n1", RecorderOptions{})
+		for _, start := range []int64{130, 20, 70, 140, 80, 10} { // one too many
+			enqueueValue(rec, "m", start)
+		}
+
+		want := map[int64]uint64{0: 2, 70: 1, 80: 1, 130: 1, 140: 1}
+		if got := queuedValues(c); !maps.Equal(got, want) || c.Stats().Coarsened != 2 {
+			t.Errorf("queued values by start: %v with %d coarsened, want %v with 2", got, c.Stats().Coarsened, want)
+		}
+	})
+}
+
+func TestBacklog_MergingIndexesOneBucketAtATime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, _, w := newTestClient(t, Options{Logger: slog.New(slog.DiscardHandler)})
+		w.setFaults(func(string, string) fault { return lostRequest })
+		rec := c.Recorder("n1", RecorderOptions{})
+		for minute := range int64(1000) {
+			enqueueValue(rec, "a", 60*minute)
+			enqueueValue(rec, "b", 60*minute)
+		}
+		synctest.Wait()
+
+		c.sender.mu.Lock()
+		defer c.sender.mu.Unlock()
+		rec.moveDeltasToSendQueue()
+		targets := make(map[mergeKey]*delta)
+		allocations := testing.AllocsPerRun(10, func() { c.sender.mergeIntoWiderBuckets(targets, 60, math.MaxInt64, 0) })
+		if allocations > 0 || len(targets) != 2 {
+			t.Errorf("a pass over 2 series made %v allocations and left %d keys, want 0 and 2", allocations, len(targets))
+		}
+	})
+}
+
+func TestDelta_TakesAboutItsAccountedMemory(t *testing.T) {
+	t.Parallel()
+	for values := 1; values < 100_000; values += values/4 + 1 {
+		var s sketch.Sketch
+		for _, v := range lognormal(values, 1) {
+			s.AddInt(v)
+		}
+		var list deltaList
+		list.addSketch("m", "n1", 0, &s)
+		d := list.deltas[0]
+
+		// The queue's array has spare room, and the allocator rounds a large sketch up to a size class.
+		got := int64(unsafe.Sizeof(*d)+2*unsafe.Sizeof(d)) + int64(cap(d.encodedSketch))
+		if want := d.memoryBytes() + int64(len(d.encodedSketch))/6; got > want {
+			t.Errorf("a delta of %d values takes %d bytes, want at most %d", values, got, want)
+		}
+	}
+}
+
+// sendableValues returns the number of queued values that an unwritable spool does not hold back.
+func sendableValues(c *Client) (n uint64) {
+	c.sender.mu.Lock()
+	defer c.sender.mu.Unlock()
+
+	for d := range c.sender.unbatchedDeltas() {
+		if c.sender.isSendable(d) {
+			n += d.valueCount
+		}
+	}
+	return n
+}
+
+func TestBacklog_NewValuesStayApartFromAnUnwritableSpool(t *testing.T) {
+	t.Parallel()
+	for _, newStart := range []int64{0, 10, 20} { // before, in and after the spooled bucket
+		synctest.Test(t, func(t *testing.T) {
+			l := newSpoolFixture(t)
+			l.w.setFaults(func(string, string) fault { return lostRequest })
+			c := l.start(t, Options{MaxPendingBytes: 4 * deltaOverheadBytes, Logger: slog.New(slog.DiscardHandler)})
+			defer clienthook.Of(c).Kill()
+			disk := replaceDisk(c, false)
+			rec := c.Recorder("n1", RecorderOptions{})
+			enqueueValue(rec, "m", 10)
+			synctest.Wait()
+
+			disk.set(c, true)
+			enqueueValue(rec, "m", 10) // its commit fails, but may have reached the file
+			synctest.Wait()
+
+			for range 10 {
+				enqueueValue(rec, "m", newStart)
+			}
+			if n, s := sendableValues(c), c.Stats(); n != 10 || s.Dropped != 0 {
+				t.Errorf("new values at %d: %d are sendable and %d dropped, want 10 and 0", newStart, n, s.Dropped)
+			}
+		})
+	}
+}
+
+// A new delta takes over spooled values while a commit is under way, and that commit then fails.
+func TestBacklog_MergedDeltaWaitsForTheSpoolLikeItsParts(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newSpoolFixture(t)
+		l.w.setFaults(func(string, string) fault { return lostRequest })
+		c := l.start(t, Options{MaxPendingBytes: 2 * deltaOverheadBytes, Logger: slog.New(slog.DiscardHandler)})
+		defer clienthook.Of(c).Kill()
+		rec := c.Recorder("n1", RecorderOptions{})
+		enqueueValue(rec, "m", 10)
+		synctest.Wait()
+
+		c.sender.spool.commitMu.Lock()
+		defer c.sender.spool.commitMu.Unlock()
+		enqueueValue(rec, "m", 0)
+		c.sender.mu.Lock()
+		c.sender.spool.commitErr = errFull
+		c.sender.mu.Unlock()
+
+		if n, queued := sendableValues(c), queuedValues(c); n != 0 || queued[0] != 2 {
+			t.Errorf("%d values of %v are sendable, want 0 of 2 merged ones", n, queued)
 		}
 	})
 }

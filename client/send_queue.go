@@ -1,7 +1,9 @@
 package client
 
 import (
+	"bytes"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -70,12 +72,23 @@ func (l *deltaList) addSketch(metric window.Metric, node string, start int64, s 
 	if l.precision != 0 {
 		s.Coarsen(l.precision)
 	}
-	// AppendBinary is documented never to fail.
-	data, _ := s.AppendBinary(nil)
 	l.deltas = append(l.deltas, &delta{
 		sourceState: l.sourceState, metric: metric, node: node, bucketStart: start,
-		valueCount: count, encodedSketch: data, precision: uint8(s.Precision()),
+		valueCount: count, encodedSketch: encodeCompactly(s), precision: uint8(s.Precision()),
 	})
+}
+
+// encodeBufferPool holds the buffers of encodeCompactly.
+var encodeBufferPool = sync.Pool{New: func() any { return new([]byte) }}
+
+// encodeCompactly returns the encoding of s without spare capacity. A slice that grew by appending can
+// be twice as large as the length that counts against the memory limit.
+func encodeCompactly(s *sketch.Sketch) []byte {
+	buf := encodeBufferPool.Get().(*[]byte)
+	defer encodeBufferPool.Put(buf)
+
+	*buf, _ = s.AppendBinary((*buf)[:0]) // documented never to fail
+	return bytes.Clone(*buf)
 }
 
 // sendQueue holds the data that is waiting to be sent, oldest first. It is guarded by sender.mu.
@@ -87,6 +100,7 @@ type sendQueue struct {
 	pendingBytes    int64 // memory of all unacknowledged deltas, whether waiting for a flush, queued or in flight
 	// lowered batch size limit, set when a batch is rejected as too large; 0 means maxBatchBytes
 	reducedMaxBatchBytes int64
+	mergeScratch         [2]sketch.Sketch // reused by mergeDeltaInto
 }
 
 // enqueue accepts new deltas for sending. They normally wait for the next flush of their recorder
@@ -155,22 +169,17 @@ func (s *sender) awaitMemoryCapacity() {
 // deltasAwaitingFlush[:n] with the same series and bucket, if there is one. The caller holds
 // sender.mu.
 func (src *sourceState) mergeDeltasAwaitingFlush(n int) {
-	type key struct {
-		metric window.Metric
-		node   string
-		start  int64
-	}
 	if n >= len(src.deltasAwaitingFlush) {
 		return // nothing to merge: no delta was added, or the deltas have already moved to the send queue
 	}
-	at := make(map[key]*delta, n)
+	at := make(map[mergeKey]*delta, n)
 	for _, d := range src.deltasAwaitingFlush[:n] {
-		at[key{d.metric, d.node, d.bucketStart}] = d
+		at[src.sender.mergeKeyOf(d, bucketSeconds)] = d
 	}
 	kept := src.deltasAwaitingFlush[:n]
 	for _, d := range src.deltasAwaitingFlush[n:] {
 		before := d.memoryBytes()
-		f := at[key{d.metric, d.node, d.bucketStart}]
+		f := at[src.sender.mergeKeyOf(d, bucketSeconds)]
 		if f == nil {
 			kept = append(kept, d)
 			continue
