@@ -89,7 +89,8 @@ func TestHTTPAPI_DocumentedCommandsWork(t *testing.T) {
 }
 
 // The page's Python and JavaScript clients count each value once, even though one of their members
-// drops every response.
+// drops every response. They return NaN for a new metric and for an empty result, but fail for an
+// invalid name.
 func TestHTTPAPI_TrackersCountOnce(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
@@ -104,6 +105,22 @@ func TestHTTPAPI_TrackersCountOnce(t *testing.T) {
 	srv := httptest.NewServer(lossy)
 	t.Cleanup(srv.Close)
 	proxy := strings.TrimPrefix(srv.URL, "http://")
+
+	// A metric is known but empty once its only node is in quarantine.
+	for _, call := range [][2]string{
+		{"AddValues", `{"metric":"hidden","node":"n","values":[1]}`},
+		{"Quarantine", `{"metric":"hidden","nodes":["n"],"reason":"test"}`},
+	} {
+		res, err := http.Post("http://"+members[1]+"/dmt.v1.Tracker/"+call[0], "application/json", strings.NewReader(call[1]))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := res.Body.Close(); err != nil || res.StatusCode != http.StatusOK {
+			t.Fatalf("%s: %s, %v", call[0], res.Status, err)
+		}
+	}
+
+	const want = "nan nan\nrejected\n3 of 5"
 	f := func(language, file, use string, run ...string) {
 		t.Run(language, func(t *testing.T) {
 			if _, err := exec.LookPath(run[0]); err != nil {
@@ -118,8 +135,8 @@ func TestHTTPAPI_TrackersCountOnce(t *testing.T) {
 				writeFile(t, path, strings.Join(b.lines, "\n")+"\n"+use)
 				before := lost.Load()
 				out, err := exec.CommandContext(t.Context(), run[0], append(run[1:], path)...).CombinedOutput()
-				if got := strings.TrimSpace(string(out)); err != nil || got != "3 of 5" {
-					t.Errorf("%s prints %s, %v, want 3 of 5", language, got, err)
+				if got := strings.ToLower(strings.TrimSpace(string(out))); err != nil || got != want {
+					t.Errorf("%s prints %q, %v, want %q", language, got, err, want)
 				}
 				if lost.Load() == before {
 					t.Error("no response was dropped")
@@ -129,12 +146,17 @@ func TestHTTPAPI_TrackersCountOnce(t *testing.T) {
 	}
 	f("python", "tracker.py", `
 t = MedianTracker("METRIC", "LOSSY", "MEMBER")
+print(t.estimate_median(), MedianTracker("hidden", "MEMBER").estimate_median())
+try: MedianTracker('a "reason":"unknown_metric"', "MEMBER").estimate_median()
+except RuntimeError: print("rejected")
 for v in (1, 2, 3, 4.5, 5): t.add_value("n", v)
 m = t.estimate_median()
 print(f"{m:.0f} of", t.call("Query")["results"][0]["count"])
 `, "python3")
 	f("js", "tracker.mjs", `
 const t = new MedianTracker("METRIC", "LOSSY", "MEMBER");
+console.log(await t.estimateMedian(), await new MedianTracker("hidden", "MEMBER").estimateMedian());
+await new MedianTracker('a "reason":"unknown_metric"', "MEMBER").estimateMedian().catch(() => console.log("rejected"));
 for (const v of [1, 2, 3, 4.5, 5]) await t.addValue("n", v);
 console.log(Math.round(await t.estimateMedian()), "of", (await t.call("Query", {})).results[0].count);
 `, "node")
