@@ -30,10 +30,10 @@ func newSendersCmd(s cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "senders [NAME]",
 		Short: "Show which points were counted, and why others were not",
-		Long: `Senders shows the outcome of every histogram point from OTLP and remote write, and the
-rejected writes of all protocols, by metric name and reason. Problems come first, and
-their remedies follow the table. Each member counts from its start. With NAME, it also
-lists the rejected requests that may have held that metric.
+		Long: `Senders shows the outcome of every histogram point from OTLP and remote write, the
+rejected writes of all protocols, and the losses on nodes, by metric name and reason.
+Problems come first, and their remedies follow the table. Each member counts from its
+start. With NAME, it also lists the rejected requests that may have held that metric.
 
 Outcomes:
   counted    the point's new values are stored
@@ -41,6 +41,7 @@ Outcomes:
   baseline   the point's values may be old, so only later increases are counted
   ignored    the point is not counted, and its sender received no error
   rejected   the point is not counted, and its sender received an error
+  dropped    a Go client or an agent has lost the values, and has reported that
 
 The effect is expected, suspect (counts may be wrong) or loss (values are missing).
 The lag is the age of the example point when it was processed. The reasons clock_behind

@@ -258,3 +258,12 @@ func sanitiseText(s string, limit int) string {
 	}
 	return s[:cut] + dots
 }
+
+// IndexInField returns the index after list in the field of an error, such as 17 for "entries" in
+// batches[0].entries[17].sketch.
+func IndexInField(field, list string) (int, bool) {
+	_, rest, hasList := strings.Cut(field, list+"[")
+	digits, _, hasEnd := strings.Cut(rest, "]")
+	i, err := strconv.Atoi(digits)
+	return i, hasList && hasEnd && err == nil && i >= 0
+}

@@ -14,6 +14,9 @@ import (
 // values into the wrong bucket.
 const MaxClockSkew = 5 * time.Second
 
+// MaxLossReports is the most elements of IngestRequest.losses that a member reads.
+const MaxLossReports = 2048
+
 // Reasons of the rows for values that a node with a wrong clock has sent.
 const (
 	ReasonClockAhead  = "clock_ahead"
@@ -23,6 +26,12 @@ const (
 // IsWrongClock reports whether a row describes a wrong clock. Each node has its own rows of that kind.
 func IsWrongClock(r *dmtv1.SenderOutcome) bool {
 	return r.GetReason() == ReasonClockAhead || r.GetReason() == ReasonClockBehind
+}
+
+// IsNodeLoss reports whether the rows with an outcome and reason describe a loss on a node. Each node has its own rows
+// of that kind.
+func IsNodeLoss(kind, reason string) bool {
+	return kind == outcome.Dropped.String() || reason == ReasonCorruptSketch
 }
 
 // IsProblem reports whether a row's points make query results wrong or doubtful.

@@ -19,11 +19,12 @@ const (
 	Baseline              // the point's values may be old, so only later increases are counted
 	Ignored               // the point is not counted, and its sender receives no error
 	Rejected              // the point is not counted, and its sender receives an error
+	Dropped               // a client has lost the values before they were ingested, and has reported that
 )
 
 // String returns the outcome in one word.
 func (k Kind) String() string {
-	return [...]string{"counted", "duplicate", "baseline", "ignored", "rejected"}[k]
+	return [...]string{"counted", "duplicate", "baseline", "ignored", "rejected", "dropped"}[k]
 }
 
 // Effect is the consequence of an outcome for query results.

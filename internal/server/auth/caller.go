@@ -70,6 +70,11 @@ func (c *Caller) CheckWrite(metric, node string) error {
 	return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonLimited, "", ""), "the token %q may not write metric %.300q of node %.300q", c.Name, metric, node)
 }
 
+// MayReport reports whether the caller may report a loss for a metric and node. An empty one names nothing.
+func (c *Caller) MayReport(metric, node string) bool {
+	return (metric == "" || c.CanSee(window.Metric(metric))) && (node == "" || c.allowedNodes.Match(node))
+}
+
 // CheckBatches returns an error if the metric or node of any entry in req is outside the caller's
 // scope.
 func (c *Caller) CheckBatches(req *dmtv1.IngestRequest) error {

@@ -39,15 +39,22 @@ func (in *Ingester) IngestBatches(ctx context.Context, req *dmtv1.IngestRequest)
 		return nil, err
 	}
 	skew := confirmClockSkew(req.GetClock(), in.Node.Now())
+	losses := req.GetLosses()
+	req.Losses = nil // the leader does not need them, and the size of a forwarded group does not allow for them
+
 	ctx = resend.NewContext(ctx, admission.ReceivedBody(ctx))
 	forwarded := api.IsForwarded(api.RequestHeader(ctx))
 	res, err := forward.Retry(ctx, in.Forwarder, forwarded, func(ctx context.Context) (*dmtv1.IngestResponse, error) {
 		return in.submitRequest(ctx, req, forwarded)
 	})
 	if err != nil {
-		return nil, in.Errors.Map(err)
+		err = in.Errors.Map(err)
+		recordFaultyEntry(ctx, req.GetBatches(), err)
+		return nil, err
 	}
+
 	batches, results := req.GetBatches(), res.GetResults()
+	recordNodeLosses(ctx, losses, len(results) == 0 || results[0].GetStatus() != dmtv1.BatchResult_APPLIED)
 	for i := range min(len(batches), len(results)) {
 		RecordRejectedEntries(ctx, batches[i].GetEntries(), results[i].GetRefused())
 	}

@@ -54,8 +54,10 @@ type requestRejections struct {
 	err            error
 	rejectedPoints intake.RejectionSummaries
 	sketches       outcome.Tally // rejected sketches
-	onlyPoint      outcome.Point // the content of a request that writes one series
+	onlyPoint      outcome.Point // the content of a request that writes one series, or the entry of faultyBatch
+	faultyBatch    BatchID
 	write          failedWrite
+	nodeLosses     []*outcome.Summary
 
 	// The arguments of RecordWrongClock.
 	clockAhead       time.Duration
@@ -164,6 +166,9 @@ func (p *Reporter) Wrap(next http.Handler) http.Handler {
 				bounded.Reason.Code = p.reasonAsMetricLabel(key.Code)
 				p.Table.add(key.Name, &bounded, nil)
 			}
+			for _, s := range rec.nodeLosses {
+				p.Table.addAndLog(s.Example.Metric.Name(), s)
+			}
 			for _, s := range rec.mistimedSketches {
 				p.Table.addWrongClock(rec.clockAhead, s)
 			}
@@ -181,9 +186,14 @@ func (p *Reporter) addFailedWrite(rec *requestRejections, rejected intake.Reject
 		s.Reason.Effect = outcome.Expected
 		write = failedWrite{}
 	} else if rec.onlyPoint.Metric != "" {
-		s.Points, s.Values, s.Example = 1, rec.onlyPoint.Values, rec.onlyPoint
-		p.Table.add(s.Example.Metric.Name(), s, nil)
+		if p.Table.markRejected(rec.faultyBatch) {
+			s.Points, s.Values, s.Example = 1, rec.onlyPoint.Values, rec.onlyPoint
+			p.Table.add(s.Example.Metric.Name(), s, nil)
+		}
 		return
+	} else if rejected.Reason == api.ReasonConflict || rejected.Reason == api.ReasonTooOldToDeduplicate {
+		// Most such batches are already counted, or are sent again under a new producer.
+		s.Reason.Effect = outcome.Suspect
 	}
 
 	s.Example.Node = rec.source.Protocol + " from " + rec.source.Client

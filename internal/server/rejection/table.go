@@ -51,14 +51,15 @@ type Table struct {
 	log   *slog.Logger
 	since time.Time
 
-	mu                sync.Mutex // guards the fields below
-	rowsByName        map[string][]*row
-	clockRows         map[clockKey]*row
-	routine, problems rowClass
-	logLimiter        throttle.Limiter[string]
+	mu                       sync.Mutex // guards the fields below
+	rowsByName               map[string][]*row
+	clockRows                map[clockKey]*row
+	rejectedBatches          map[BatchID]bool
+	routine, problems, nodes rowClass
+	logLimiter               throttle.Limiter[string]
 }
 
-// rowClass is the budget of either the routine rows or the problem rows.
+// rowClass is the budget of the routine rows, the problem rows, or the rows of losses on nodes.
 type rowClass struct {
 	freeRows  int
 	evictedAt time.Time
@@ -66,6 +67,7 @@ type rowClass struct {
 
 type row struct {
 	reason                   outcome.Reason
+	node                     string // set if the row is for the losses of one node
 	points, values, requests uint64
 	example                  outcome.Point
 	lastAt, loggedAt         time.Time
@@ -97,6 +99,7 @@ func NewTable(log *slog.Logger) *Table {
 	return &Table{
 		log: log, since: time.Now(), rowsByName: make(map[string][]*row), clockRows: make(map[clockKey]*row),
 		routine: rowClass{freeRows: maxRoutineRows}, problems: rowClass{freeRows: maxProblemRows},
+		nodes: rowClass{freeRows: maxNodeRows}, rejectedBatches: make(map[BatchID]bool),
 	}
 }
 
@@ -109,15 +112,19 @@ func RowName(name string) string { return intake.Shorten(name, maxTextBytes) }
 // Record adds the outcomes of a request, and logs its problems.
 func (t *Table) Record(tally *outcome.Tally) {
 	for key, s := range tally.Summaries() {
-		if r := t.add(key.Name, s, nil); s.Reason.Effect != outcome.Expected && t.allowLog(r) {
-			t.log.Warn("sender problem", "metric", RowName(key.Name), "outcome", key.Kind.String(), "reason", key.Code,
-				"effect", s.Reason.Effect.String(), "points", s.Points, "node", intake.Shorten(s.Example.Node, maxTextBytes),
-				"remedy", intake.Shorten(s.Reason.Remedy, maxRemedyBytes))
-		}
+		t.addAndLog(key.Name, s)
 	}
 
 	for _, retraction := range tally.Retractions() {
 		t.retract(retraction)
+	}
+}
+
+func (t *Table) addAndLog(name string, s *outcome.Summary) {
+	if r := t.add(name, s, nil); s.Reason.Effect != outcome.Expected && t.allowLog(r) {
+		t.log.Warn("sender problem", "metric", RowName(name), "outcome", s.Reason.Kind.String(), "reason", s.Reason.Code,
+			"effect", s.Reason.Effect.String(), "points", s.Points, "node", intake.Shorten(s.Example.Node, maxTextBytes),
+			"remedy", intake.Shorten(s.Reason.Remedy, maxRemedyBytes))
 	}
 }
 
@@ -177,13 +184,18 @@ func (t *Table) add(name string, s *outcome.Summary, write *failedWrite) *row {
 	name, example := RowName(name), s.Example
 	example.Metric, example.Node = truncate(example.Metric, maxTextBytes), truncate(example.Node, maxTextBytes)
 
+	var node string
+	if write == nil && isPerNode(s.Reason) {
+		node = example.Node
+	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := time.Now()
-	r := t.findOrCreateRow(name, s.Reason, writableNames)
+	r := t.findOrCreateRow(name, node, s.Reason, writableNames)
 	if class := t.classOf(s.Reason); r == nil && now.Sub(class.evictedAt) >= time.Minute { // eviction visits every row
 		t.evictIdleRows(class, now)
-		r = t.findOrCreateRow(name, s.Reason, writableNames)
+		r = t.findOrCreateRow(name, node, s.Reason, writableNames)
 	}
 	if r == nil {
 		r = t.overflowRow(s.Reason)
@@ -228,19 +240,25 @@ func (r *row) merge(other *row) {
 }
 
 func (t *Table) classOf(reason outcome.Reason) *rowClass {
-	if reason.Effect == outcome.Expected {
+	switch {
+	case reason.Effect == outcome.Expected:
 		return &t.routine
+	case isPerNode(reason):
+		return &t.nodes
 	}
 	return &t.problems
 }
 
 // findOrCreateRow returns nil if a new row would exceed the bounds.
-func (t *Table) findOrCreateRow(name string, reason outcome.Reason, writableNames []string) *row {
-	rows := t.rowsByName[name]
-	for _, r := range rows {
-		if r.hasReason(reason) && slices.Equal(r.write.writableNames, writableNames) {
+func (t *Table) findOrCreateRow(name, node string, reason outcome.Reason, writableNames []string) *row {
+	for _, r := range t.rowsByName[name] {
+		if r.node == node && r.hasReason(reason) && slices.Equal(r.write.writableNames, writableNames) {
 			return r
 		}
+	}
+
+	if node != "" {
+		t.makeRoomForNodeRow(name)
 	}
 	if name != "" {
 		class := t.classOf(reason)
@@ -253,7 +271,7 @@ func (t *Table) findOrCreateRow(name string, reason outcome.Reason, writableName
 		t.makeRoomForPatternRow()
 	}
 
-	r := &row{reason: reason, write: failedWrite{writableNames: writableNames}}
+	r := &row{reason: reason, node: node, write: failedWrite{writableNames: writableNames}}
 	t.rowsByName[strings.Clone(name)] = append(t.rowsByName[name], r)
 	return r
 }
@@ -261,10 +279,19 @@ func (t *Table) findOrCreateRow(name string, reason outcome.Reason, writableName
 // makeRoomForPatternRow enforces maxPatternRows. The row that has been idle for longest moves to the
 // row of the same reason without patterns, so its requests stay in the total.
 func (t *Table) makeRoomForPatternRow() {
+	hasPatterns := func(r *row) bool { return len(r.write.writableNames) > 0 }
+	if oldest := t.removeOldestRow("", maxPatternRows, hasPatterns); oldest != nil {
+		t.findOrCreateRow("", "", oldest.reason, nil).merge(oldest)
+	}
+}
+
+// removeOldestRow does nothing and returns nil unless a name has limit rows that match. It then removes and
+// returns the one that has been idle for longest.
+func (t *Table) removeOldestRow(name string, limit int, match func(*row) bool) *row {
 	var oldest *row
 	count := 0
-	for _, r := range t.rowsByName[""] {
-		if len(r.write.writableNames) == 0 {
+	for _, r := range t.rowsByName[name] {
+		if !match(r) {
 			continue
 		}
 		count++
@@ -272,18 +299,21 @@ func (t *Table) makeRoomForPatternRow() {
 			oldest = r
 		}
 	}
-	if count < maxPatternRows {
-		return
+	if count < limit {
+		return nil
 	}
 
-	t.rowsByName[""] = slices.DeleteFunc(t.rowsByName[""], func(r *row) bool { return r == oldest })
-	t.findOrCreateRow("", oldest.reason, nil).merge(oldest)
+	t.rowsByName[name] = slices.DeleteFunc(t.rowsByName[name], func(r *row) bool { return r == oldest })
+	if name != "" {
+		t.classOf(oldest.reason).freeRows++
+	}
+	return oldest
 }
 
 func (t *Table) overflowRow(reason outcome.Reason) *row {
 	reason.Code = "table_full"
 	reason.Remedy = "there are too many metric names to list, so this row adds up the rest; look for a sender that generates names"
-	return t.findOrCreateRow("", reason, nil)
+	return t.findOrCreateRow("", "", reason, nil)
 }
 
 // evictIdleRows moves the idle rows of one class to the overflow rows.
@@ -311,6 +341,10 @@ func (t *Table) Rows(name string, notableOnly bool) (list []*dmtv1.SenderOutcome
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	collect := func(name string, rows []*row) {
+		if notableOnly {
+			rows = addUpNodes(rows) // a query needs one warning, and the members exchange these rows all the time
+		}
+
 		hasValues := slices.ContainsFunc(rows, func(r *row) bool { return r.reason.Kind == outcome.Counted && r.values > 0 })
 		for _, r := range rows {
 			isProblem := r.reason.Effect != outcome.Expected && time.Since(r.lastAt) < Recent

@@ -164,7 +164,7 @@ func mergeVisibleRows(caller *auth.Caller, name string, rows []*dmtv1.SenderOutc
 			redact(r)
 		}
 		key := [5]string{r.GetName(), r.GetOutcome(), r.GetReason(), r.GetEffect()}
-		if api.IsWrongClock(r) {
+		if api.IsWrongClock(r) || api.IsNodeLoss(r.GetOutcome(), r.GetReason()) {
 			key[4] = r.GetNode()
 		}
 		if i, ok := indexByKey[key]; ok {
@@ -240,6 +240,8 @@ func (v *View) Warnings(ctx context.Context, name string) (warnings []string) {
 // describeConsequence returns the effect of a problem on the count of its metric name.
 func describeConsequence(r *dmtv1.SenderOutcome) string {
 	switch {
+	case r.GetOutcome() == outcome.Dropped.String() && r.GetEffect() != outcome.Loss.String():
+		return "may lack values"
 	// Old totals may have been counted before the conflict was noticed.
 	case r.GetReason() == stream.ReasonConflict.Code, r.GetReason() == intake.ReasonSharedStream:
 		return "lacks values, and its count may also be too high"

@@ -80,14 +80,17 @@ func (x BatchResult_Status) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use BatchResult_Status.Descriptor instead.
 func (BatchResult_Status) EnumDescriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{10, 0}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{11, 0}
 }
 
 type IngestRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Batches []*Batch               `protobuf:"bytes,1,rep,name=batches,proto3" json:"batches,omitempty"`
 	// Set only while the client's clock seems wrong. Retries may differ in it.
-	Clock         *ClockReport `protobuf:"bytes,2,opt,name=clock,proto3" json:"clock,omitempty"`
+	Clock *ClockReport `protobuf:"bytes,2,opt,name=clock,proto3" json:"clock,omitempty"`
+	// Set only after the client has lost values. A member reads the first 2,048, and counts them if the first batch is
+	// newly ingested. Releases up to 0.8.0 ignore them.
+	Losses        []*LossReport `protobuf:"bytes,3,rep,name=losses,proto3" json:"losses,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -136,6 +139,102 @@ func (x *IngestRequest) GetClock() *ClockReport {
 	return nil
 }
 
+func (x *IngestRequest) GetLosses() []*LossReport {
+	if x != nil {
+		return x.Losses
+	}
+	return nil
+}
+
+// A client's report of values that it has dropped or rejected itself. It affects only the table of senders.
+type LossReport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One of the metrics of a name. Both metric and node may be invalid, and are empty if unknown or if there are several.
+	Metric string `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
+	Node   string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	// For example "memory" or "not_finite".
+	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	// The number of lost sketches and rejected calls, and of their values.
+	Points uint32 `protobuf:"varint,4,opt,name=points,proto3" json:"points,omitempty"`
+	Values uint64 `protobuf:"varint,5,opt,name=values,proto3" json:"values,omitempty"`
+	// The values were sent without a response, so the cluster may have them.
+	MayBeCounted  bool `protobuf:"varint,6,opt,name=may_be_counted,json=mayBeCounted,proto3" json:"may_be_counted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LossReport) Reset() {
+	*x = LossReport{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LossReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LossReport) ProtoMessage() {}
+
+func (x *LossReport) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LossReport.ProtoReflect.Descriptor instead.
+func (*LossReport) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *LossReport) GetMetric() string {
+	if x != nil {
+		return x.Metric
+	}
+	return ""
+}
+
+func (x *LossReport) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *LossReport) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *LossReport) GetPoints() uint32 {
+	if x != nil {
+		return x.Points
+	}
+	return 0
+}
+
+func (x *LossReport) GetValues() uint64 {
+	if x != nil {
+		return x.Values
+	}
+	return 0
+}
+
+func (x *LossReport) GetMayBeCounted() bool {
+	if x != nil {
+		return x.MayBeCounted
+	}
+	return false
+}
+
 // A client's report that its clock differs from the log clock. It affects only the table of senders.
 type ClockReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -149,7 +248,7 @@ type ClockReport struct {
 
 func (x *ClockReport) Reset() {
 	*x = ClockReport{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[1]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -161,7 +260,7 @@ func (x *ClockReport) String() string {
 func (*ClockReport) ProtoMessage() {}
 
 func (x *ClockReport) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[1]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -174,7 +273,7 @@ func (x *ClockReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockReport.ProtoReflect.Descriptor instead.
 func (*ClockReport) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{1}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *ClockReport) GetAheadMs() int64 {
@@ -200,7 +299,7 @@ type PeerIngestRequest struct {
 
 func (x *PeerIngestRequest) Reset() {
 	*x = PeerIngestRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[2]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -212,7 +311,7 @@ func (x *PeerIngestRequest) String() string {
 func (*PeerIngestRequest) ProtoMessage() {}
 
 func (x *PeerIngestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[2]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -225,7 +324,7 @@ func (x *PeerIngestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerIngestRequest.ProtoReflect.Descriptor instead.
 func (*PeerIngestRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{2}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *PeerIngestRequest) GetRequests() []*IngestRequest {
@@ -245,7 +344,7 @@ type PeerIngestResponse struct {
 
 func (x *PeerIngestResponse) Reset() {
 	*x = PeerIngestResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[3]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -257,7 +356,7 @@ func (x *PeerIngestResponse) String() string {
 func (*PeerIngestResponse) ProtoMessage() {}
 
 func (x *PeerIngestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[3]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -270,7 +369,7 @@ func (x *PeerIngestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerIngestResponse.ProtoReflect.Descriptor instead.
 func (*PeerIngestResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{3}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *PeerIngestResponse) GetAnswers() []*PeerIngestAnswer {
@@ -296,7 +395,7 @@ type PeerIngestAnswer struct {
 
 func (x *PeerIngestAnswer) Reset() {
 	*x = PeerIngestAnswer{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[4]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -308,7 +407,7 @@ func (x *PeerIngestAnswer) String() string {
 func (*PeerIngestAnswer) ProtoMessage() {}
 
 func (x *PeerIngestAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[4]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -321,7 +420,7 @@ func (x *PeerIngestAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerIngestAnswer.ProtoReflect.Descriptor instead.
 func (*PeerIngestAnswer) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{4}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *PeerIngestAnswer) GetCode() uint32 {
@@ -387,7 +486,7 @@ type Batch struct {
 
 func (x *Batch) Reset() {
 	*x = Batch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[5]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -399,7 +498,7 @@ func (x *Batch) String() string {
 func (*Batch) ProtoMessage() {}
 
 func (x *Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[5]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -412,7 +511,7 @@ func (x *Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Batch.ProtoReflect.Descriptor instead.
 func (*Batch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{5}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Batch) GetProducer() []byte {
@@ -483,7 +582,7 @@ type Acknowledged struct {
 
 func (x *Acknowledged) Reset() {
 	*x = Acknowledged{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[6]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -495,7 +594,7 @@ func (x *Acknowledged) String() string {
 func (*Acknowledged) ProtoMessage() {}
 
 func (x *Acknowledged) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[6]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -508,7 +607,7 @@ func (x *Acknowledged) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acknowledged.ProtoReflect.Descriptor instead.
 func (*Acknowledged) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{6}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Acknowledged) GetProducer() []byte {
@@ -540,7 +639,7 @@ type Salvaged struct {
 
 func (x *Salvaged) Reset() {
 	*x = Salvaged{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[7]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -552,7 +651,7 @@ func (x *Salvaged) String() string {
 func (*Salvaged) ProtoMessage() {}
 
 func (x *Salvaged) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[7]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -565,7 +664,7 @@ func (x *Salvaged) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Salvaged.ProtoReflect.Descriptor instead.
 func (*Salvaged) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{7}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Salvaged) GetHash() uint64 {
@@ -601,7 +700,7 @@ type Entry struct {
 
 func (x *Entry) Reset() {
 	*x = Entry{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[8]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -613,7 +712,7 @@ func (x *Entry) String() string {
 func (*Entry) ProtoMessage() {}
 
 func (x *Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[8]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -626,7 +725,7 @@ func (x *Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Entry.ProtoReflect.Descriptor instead.
 func (*Entry) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{8}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Entry) GetMetric() string {
@@ -684,7 +783,7 @@ type IngestResponse struct {
 
 func (x *IngestResponse) Reset() {
 	*x = IngestResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[9]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -696,7 +795,7 @@ func (x *IngestResponse) String() string {
 func (*IngestResponse) ProtoMessage() {}
 
 func (x *IngestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[9]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -709,7 +808,7 @@ func (x *IngestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IngestResponse.ProtoReflect.Descriptor instead.
 func (*IngestResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{9}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *IngestResponse) GetResults() []*BatchResult {
@@ -771,7 +870,7 @@ type BatchResult struct {
 
 func (x *BatchResult) Reset() {
 	*x = BatchResult{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[10]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -783,7 +882,7 @@ func (x *BatchResult) String() string {
 func (*BatchResult) ProtoMessage() {}
 
 func (x *BatchResult) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[10]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -796,7 +895,7 @@ func (x *BatchResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchResult.ProtoReflect.Descriptor instead.
 func (*BatchResult) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{10}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *BatchResult) GetStatus() BatchResult_Status {
@@ -847,7 +946,7 @@ type Refusal struct {
 
 func (x *Refusal) Reset() {
 	*x = Refusal{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[11]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -859,7 +958,7 @@ func (x *Refusal) String() string {
 func (*Refusal) ProtoMessage() {}
 
 func (x *Refusal) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[11]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -872,7 +971,7 @@ func (x *Refusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refusal.ProtoReflect.Descriptor instead.
 func (*Refusal) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{11}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Refusal) GetEntry() uint32 {
@@ -908,7 +1007,7 @@ type SettledRequest struct {
 
 func (x *SettledRequest) Reset() {
 	*x = SettledRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[12]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -920,7 +1019,7 @@ func (x *SettledRequest) String() string {
 func (*SettledRequest) ProtoMessage() {}
 
 func (x *SettledRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[12]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -933,7 +1032,7 @@ func (x *SettledRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettledRequest.ProtoReflect.Descriptor instead.
 func (*SettledRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{12}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SettledRequest) GetProducers() [][]byte {
@@ -963,7 +1062,7 @@ type ProducerFilter struct {
 
 func (x *ProducerFilter) Reset() {
 	*x = ProducerFilter{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[13]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -975,7 +1074,7 @@ func (x *ProducerFilter) String() string {
 func (*ProducerFilter) ProtoMessage() {}
 
 func (x *ProducerFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[13]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -988,7 +1087,7 @@ func (x *ProducerFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProducerFilter.ProtoReflect.Descriptor instead.
 func (*ProducerFilter) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{13}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ProducerFilter) GetBits() []byte {
@@ -1020,7 +1119,7 @@ type ProducerMatches struct {
 
 func (x *ProducerMatches) Reset() {
 	*x = ProducerMatches{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[14]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1032,7 +1131,7 @@ func (x *ProducerMatches) String() string {
 func (*ProducerMatches) ProtoMessage() {}
 
 func (x *ProducerMatches) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[14]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1045,7 +1144,7 @@ func (x *ProducerMatches) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProducerMatches.ProtoReflect.Descriptor instead.
 func (*ProducerMatches) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{14}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ProducerMatches) GetFingerprints() []uint32 {
@@ -1086,7 +1185,7 @@ type SettledResponse struct {
 
 func (x *SettledResponse) Reset() {
 	*x = SettledResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[15]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1098,7 +1197,7 @@ func (x *SettledResponse) String() string {
 func (*SettledResponse) ProtoMessage() {}
 
 func (x *SettledResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[15]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1111,7 +1210,7 @@ func (x *SettledResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettledResponse.ProtoReflect.Descriptor instead.
 func (*SettledResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{15}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SettledResponse) GetProducers() []*SettledProducer {
@@ -1167,7 +1266,7 @@ type SettledProducer struct {
 
 func (x *SettledProducer) Reset() {
 	*x = SettledProducer{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[16]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1179,7 +1278,7 @@ func (x *SettledProducer) String() string {
 func (*SettledProducer) ProtoMessage() {}
 
 func (x *SettledProducer) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[16]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1192,7 +1291,7 @@ func (x *SettledProducer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettledProducer.ProtoReflect.Descriptor instead.
 func (*SettledProducer) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{16}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SettledProducer) GetProducer() []byte {
@@ -1235,7 +1334,7 @@ type HandInStreamsRequest struct {
 
 func (x *HandInStreamsRequest) Reset() {
 	*x = HandInStreamsRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[17]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1247,7 +1346,7 @@ func (x *HandInStreamsRequest) String() string {
 func (*HandInStreamsRequest) ProtoMessage() {}
 
 func (x *HandInStreamsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[17]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1260,7 +1359,7 @@ func (x *HandInStreamsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandInStreamsRequest.ProtoReflect.Descriptor instead.
 func (*HandInStreamsRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{17}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *HandInStreamsRequest) GetStreams() []*SalvagedStream {
@@ -1295,7 +1394,7 @@ type SalvagedStream struct {
 
 func (x *SalvagedStream) Reset() {
 	*x = SalvagedStream{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[18]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1307,7 +1406,7 @@ func (x *SalvagedStream) String() string {
 func (*SalvagedStream) ProtoMessage() {}
 
 func (x *SalvagedStream) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[18]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1320,7 +1419,7 @@ func (x *SalvagedStream) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SalvagedStream.ProtoReflect.Descriptor instead.
 func (*SalvagedStream) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{18}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SalvagedStream) GetStream() []byte {
@@ -1365,7 +1464,7 @@ type HandInStreamsResponse struct {
 
 func (x *HandInStreamsResponse) Reset() {
 	*x = HandInStreamsResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[19]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1377,7 +1476,7 @@ func (x *HandInStreamsResponse) String() string {
 func (*HandInStreamsResponse) ProtoMessage() {}
 
 func (x *HandInStreamsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[19]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1390,7 +1489,7 @@ func (x *HandInStreamsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandInStreamsResponse.ProtoReflect.Descriptor instead.
 func (*HandInStreamsResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{19}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *HandInStreamsResponse) GetStreams() []*StreamMemory {
@@ -1427,7 +1526,7 @@ type StreamMemory struct {
 
 func (x *StreamMemory) Reset() {
 	*x = StreamMemory{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[20]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1439,7 +1538,7 @@ func (x *StreamMemory) String() string {
 func (*StreamMemory) ProtoMessage() {}
 
 func (x *StreamMemory) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[20]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1452,7 +1551,7 @@ func (x *StreamMemory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamMemory.ProtoReflect.Descriptor instead.
 func (*StreamMemory) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{20}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *StreamMemory) GetCounted() bool {
@@ -1502,7 +1601,7 @@ type AddValuesRequest struct {
 
 func (x *AddValuesRequest) Reset() {
 	*x = AddValuesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[21]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1514,7 +1613,7 @@ func (x *AddValuesRequest) String() string {
 func (*AddValuesRequest) ProtoMessage() {}
 
 func (x *AddValuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[21]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1527,7 +1626,7 @@ func (x *AddValuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddValuesRequest.ProtoReflect.Descriptor instead.
 func (*AddValuesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{21}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AddValuesRequest) GetMetric() string {
@@ -1606,7 +1705,7 @@ type AddValuesResponse struct {
 
 func (x *AddValuesResponse) Reset() {
 	*x = AddValuesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1618,7 +1717,7 @@ func (x *AddValuesResponse) String() string {
 func (*AddValuesResponse) ProtoMessage() {}
 
 func (x *AddValuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1631,7 +1730,7 @@ func (x *AddValuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddValuesResponse.ProtoReflect.Descriptor instead.
 func (*AddValuesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{22}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *AddValuesResponse) GetCount() uint64 {
@@ -1675,7 +1774,7 @@ type PlanImportRequest struct {
 
 func (x *PlanImportRequest) Reset() {
 	*x = PlanImportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1687,7 +1786,7 @@ func (x *PlanImportRequest) String() string {
 func (*PlanImportRequest) ProtoMessage() {}
 
 func (x *PlanImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1700,7 +1799,7 @@ func (x *PlanImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanImportRequest.ProtoReflect.Descriptor instead.
 func (*PlanImportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{23}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PlanImportRequest) GetName() string {
@@ -1771,7 +1870,7 @@ type SourceSeries struct {
 
 func (x *SourceSeries) Reset() {
 	*x = SourceSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1783,7 +1882,7 @@ func (x *SourceSeries) String() string {
 func (*SourceSeries) ProtoMessage() {}
 
 func (x *SourceSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1796,7 +1895,7 @@ func (x *SourceSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SourceSeries.ProtoReflect.Descriptor instead.
 func (*SourceSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{24}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SourceSeries) GetMetric() string {
@@ -1842,7 +1941,7 @@ type StoredRun struct {
 
 func (x *StoredRun) Reset() {
 	*x = StoredRun{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1854,7 +1953,7 @@ func (x *StoredRun) String() string {
 func (*StoredRun) ProtoMessage() {}
 
 func (x *StoredRun) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1867,7 +1966,7 @@ func (x *StoredRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredRun.ProtoReflect.Descriptor instead.
 func (*StoredRun) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{25}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *StoredRun) GetSeries() uint32 {
@@ -1937,7 +2036,7 @@ type ImportSpan struct {
 
 func (x *ImportSpan) Reset() {
 	*x = ImportSpan{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1949,7 +2048,7 @@ func (x *ImportSpan) String() string {
 func (*ImportSpan) ProtoMessage() {}
 
 func (x *ImportSpan) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1962,7 +2061,7 @@ func (x *ImportSpan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportSpan.ProtoReflect.Descriptor instead.
 func (*ImportSpan) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{26}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ImportSpan) GetFrom() int64 {
@@ -1989,7 +2088,7 @@ type ImportLayout struct {
 
 func (x *ImportLayout) Reset() {
 	*x = ImportLayout{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2001,7 +2100,7 @@ func (x *ImportLayout) String() string {
 func (*ImportLayout) ProtoMessage() {}
 
 func (x *ImportLayout) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2014,7 +2113,7 @@ func (x *ImportLayout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportLayout.ProtoReflect.Descriptor instead.
 func (*ImportLayout) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{27}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ImportLayout) GetSpan() *ImportSpan {
@@ -2044,7 +2143,7 @@ type ImportSeries struct {
 
 func (x *ImportSeries) Reset() {
 	*x = ImportSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2056,7 +2155,7 @@ func (x *ImportSeries) String() string {
 func (*ImportSeries) ProtoMessage() {}
 
 func (x *ImportSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2069,7 +2168,7 @@ func (x *ImportSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportSeries.ProtoReflect.Descriptor instead.
 func (*ImportSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{28}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ImportSeries) GetHash() uint64 {
@@ -2125,7 +2224,7 @@ type PlanImportResponse struct {
 
 func (x *PlanImportResponse) Reset() {
 	*x = PlanImportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2137,7 +2236,7 @@ func (x *PlanImportResponse) String() string {
 func (*PlanImportResponse) ProtoMessage() {}
 
 func (x *PlanImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2150,7 +2249,7 @@ func (x *PlanImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanImportResponse.ProtoReflect.Descriptor instead.
 func (*PlanImportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{29}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PlanImportResponse) GetNodeLabel() string {
@@ -2279,7 +2378,7 @@ type ImportRequest struct {
 
 func (x *ImportRequest) Reset() {
 	*x = ImportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2291,7 +2390,7 @@ func (x *ImportRequest) String() string {
 func (*ImportRequest) ProtoMessage() {}
 
 func (x *ImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2304,7 +2403,7 @@ func (x *ImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportRequest.ProtoReflect.Descriptor instead.
 func (*ImportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{30}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ImportRequest) GetFrom() int64 {
@@ -2375,7 +2474,7 @@ type ImportResponse struct {
 
 func (x *ImportResponse) Reset() {
 	*x = ImportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2387,7 +2486,7 @@ func (x *ImportResponse) String() string {
 func (*ImportResponse) ProtoMessage() {}
 
 func (x *ImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2400,7 +2499,7 @@ func (x *ImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportResponse.ProtoReflect.Descriptor instead.
 func (*ImportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{31}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ImportResponse) GetBusy() string {
@@ -2458,7 +2557,7 @@ type ImportOutcome struct {
 
 func (x *ImportOutcome) Reset() {
 	*x = ImportOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2470,7 +2569,7 @@ func (x *ImportOutcome) String() string {
 func (*ImportOutcome) ProtoMessage() {}
 
 func (x *ImportOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2483,7 +2582,7 @@ func (x *ImportOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportOutcome.ProtoReflect.Descriptor instead.
 func (*ImportOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{32}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ImportOutcome) GetOutcome() string {
@@ -2522,7 +2621,7 @@ type ImportLoadRequest struct {
 
 func (x *ImportLoadRequest) Reset() {
 	*x = ImportLoadRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2534,7 +2633,7 @@ func (x *ImportLoadRequest) String() string {
 func (*ImportLoadRequest) ProtoMessage() {}
 
 func (x *ImportLoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2547,7 +2646,7 @@ func (x *ImportLoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportLoadRequest.ProtoReflect.Descriptor instead.
 func (*ImportLoadRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{33}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{34}
 }
 
 type ImportLoadResponse struct {
@@ -2563,7 +2662,7 @@ type ImportLoadResponse struct {
 
 func (x *ImportLoadResponse) Reset() {
 	*x = ImportLoadResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2575,7 +2674,7 @@ func (x *ImportLoadResponse) String() string {
 func (*ImportLoadResponse) ProtoMessage() {}
 
 func (x *ImportLoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2588,7 +2687,7 @@ func (x *ImportLoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportLoadResponse.ProtoReflect.Descriptor instead.
 func (*ImportLoadResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{34}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ImportLoadResponse) GetAppliedIndex() uint64 {
@@ -2719,7 +2818,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2731,7 +2830,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2744,7 +2843,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{35}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *QueryRequest) GetMetric() string {
@@ -3019,7 +3118,7 @@ type ResultSeries struct {
 
 func (x *ResultSeries) Reset() {
 	*x = ResultSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3031,7 +3130,7 @@ func (x *ResultSeries) String() string {
 func (*ResultSeries) ProtoMessage() {}
 
 func (x *ResultSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3044,7 +3143,7 @@ func (x *ResultSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResultSeries.ProtoReflect.Descriptor instead.
 func (*ResultSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ResultSeries) GetValues() []string {
@@ -3117,7 +3216,7 @@ type QueryResponse struct {
 
 func (x *QueryResponse) Reset() {
 	*x = QueryResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3129,7 +3228,7 @@ func (x *QueryResponse) String() string {
 func (*QueryResponse) ProtoMessage() {}
 
 func (x *QueryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3142,7 +3241,7 @@ func (x *QueryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryResponse.ProtoReflect.Descriptor instead.
 func (*QueryResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *QueryResponse) GetMetric() string {
@@ -3326,7 +3425,7 @@ type Calendar struct {
 
 func (x *Calendar) Reset() {
 	*x = Calendar{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3338,7 +3437,7 @@ func (x *Calendar) String() string {
 func (*Calendar) ProtoMessage() {}
 
 func (x *Calendar) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3351,7 +3450,7 @@ func (x *Calendar) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Calendar.ProtoReflect.Descriptor instead.
 func (*Calendar) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Calendar) GetPeriod() string {
@@ -3405,7 +3504,7 @@ type NodeMatches struct {
 
 func (x *NodeMatches) Reset() {
 	*x = NodeMatches{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3417,7 +3516,7 @@ func (x *NodeMatches) String() string {
 func (*NodeMatches) ProtoMessage() {}
 
 func (x *NodeMatches) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3430,7 +3529,7 @@ func (x *NodeMatches) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeMatches.ProtoReflect.Descriptor instead.
 func (*NodeMatches) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *NodeMatches) GetList() []*NodeMatch {
@@ -3461,7 +3560,7 @@ type NodeMatch struct {
 
 func (x *NodeMatch) Reset() {
 	*x = NodeMatch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3473,7 +3572,7 @@ func (x *NodeMatch) String() string {
 func (*NodeMatch) ProtoMessage() {}
 
 func (x *NodeMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3486,7 +3585,7 @@ func (x *NodeMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeMatch.ProtoReflect.Descriptor instead.
 func (*NodeMatch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *NodeMatch) GetText() string {
@@ -3544,7 +3643,7 @@ type MatchNodesRequest struct {
 
 func (x *MatchNodesRequest) Reset() {
 	*x = MatchNodesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3556,7 +3655,7 @@ func (x *MatchNodesRequest) String() string {
 func (*MatchNodesRequest) ProtoMessage() {}
 
 func (x *MatchNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3569,7 +3668,7 @@ func (x *MatchNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MatchNodesRequest.ProtoReflect.Descriptor instead.
 func (*MatchNodesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *MatchNodesRequest) GetMetric() string {
@@ -3603,7 +3702,7 @@ type MatchNodesResponse struct {
 
 func (x *MatchNodesResponse) Reset() {
 	*x = MatchNodesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3615,7 +3714,7 @@ func (x *MatchNodesResponse) String() string {
 func (*MatchNodesResponse) ProtoMessage() {}
 
 func (x *MatchNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3628,7 +3727,7 @@ func (x *MatchNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MatchNodesResponse.ProtoReflect.Descriptor instead.
 func (*MatchNodesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *MatchNodesResponse) GetMatches() *NodeMatches {
@@ -3653,7 +3752,7 @@ type QueryStreamResponse struct {
 
 func (x *QueryStreamResponse) Reset() {
 	*x = QueryStreamResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3665,7 +3764,7 @@ func (x *QueryStreamResponse) String() string {
 func (*QueryStreamResponse) ProtoMessage() {}
 
 func (x *QueryStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3678,7 +3777,7 @@ func (x *QueryStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryStreamResponse.ProtoReflect.Descriptor instead.
 func (*QueryStreamResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *QueryStreamResponse) GetHead() *QueryResponse {
@@ -3712,7 +3811,7 @@ type QueryStreamEnd struct {
 
 func (x *QueryStreamEnd) Reset() {
 	*x = QueryStreamEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3724,7 +3823,7 @@ func (x *QueryStreamEnd) String() string {
 func (*QueryStreamEnd) ProtoMessage() {}
 
 func (x *QueryStreamEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3737,7 +3836,7 @@ func (x *QueryStreamEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryStreamEnd.ProtoReflect.Descriptor instead.
 func (*QueryStreamEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *QueryStreamEnd) GetResults() uint64 {
@@ -3781,7 +3880,7 @@ type Completeness struct {
 
 func (x *Completeness) Reset() {
 	*x = Completeness{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3793,7 +3892,7 @@ func (x *Completeness) String() string {
 func (*Completeness) ProtoMessage() {}
 
 func (x *Completeness) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3806,7 +3905,7 @@ func (x *Completeness) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Completeness.ProtoReflect.Descriptor instead.
 func (*Completeness) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Completeness) GetExpectedFrom() *timestamppb.Timestamp {
@@ -3913,7 +4012,7 @@ type ReplacedNodes struct {
 
 func (x *ReplacedNodes) Reset() {
 	*x = ReplacedNodes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3925,7 +4024,7 @@ func (x *ReplacedNodes) String() string {
 func (*ReplacedNodes) ProtoMessage() {}
 
 func (x *ReplacedNodes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3938,7 +4037,7 @@ func (x *ReplacedNodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacedNodes.ProtoReflect.Descriptor instead.
 func (*ReplacedNodes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ReplacedNodes) GetCount() int32 {
@@ -3966,7 +4065,7 @@ type MissingNode struct {
 
 func (x *MissingNode) Reset() {
 	*x = MissingNode{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3978,7 +4077,7 @@ func (x *MissingNode) String() string {
 func (*MissingNode) ProtoMessage() {}
 
 func (x *MissingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3991,7 +4090,7 @@ func (x *MissingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingNode.ProtoReflect.Descriptor instead.
 func (*MissingNode) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *MissingNode) GetNode() string {
@@ -4049,7 +4148,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4061,7 +4160,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4074,7 +4173,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Result) GetNode() string {
@@ -4214,7 +4313,7 @@ type Extremes struct {
 
 func (x *Extremes) Reset() {
 	*x = Extremes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4226,7 +4325,7 @@ func (x *Extremes) String() string {
 func (*Extremes) ProtoMessage() {}
 
 func (x *Extremes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4239,7 +4338,7 @@ func (x *Extremes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Extremes.ProtoReflect.Descriptor instead.
 func (*Extremes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Extremes) GetMin() *QuantileEstimate {
@@ -4267,7 +4366,7 @@ type Resolutions struct {
 
 func (x *Resolutions) Reset() {
 	*x = Resolutions{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4279,7 +4378,7 @@ func (x *Resolutions) String() string {
 func (*Resolutions) ProtoMessage() {}
 
 func (x *Resolutions) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4292,7 +4391,7 @@ func (x *Resolutions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolutions.ProtoReflect.Descriptor instead.
 func (*Resolutions) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Resolutions) GetParts() []*Resolution {
@@ -4317,7 +4416,7 @@ type Resolution struct {
 
 func (x *Resolution) Reset() {
 	*x = Resolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4329,7 +4428,7 @@ func (x *Resolution) String() string {
 func (*Resolution) ProtoMessage() {}
 
 func (x *Resolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4342,7 +4441,7 @@ func (x *Resolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolution.ProtoReflect.Descriptor instead.
 func (*Resolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Resolution) GetExplicit() bool {
@@ -4391,7 +4490,7 @@ type Votes struct {
 
 func (x *Votes) Reset() {
 	*x = Votes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4403,7 +4502,7 @@ func (x *Votes) String() string {
 func (*Votes) ProtoMessage() {}
 
 func (x *Votes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4416,7 +4515,7 @@ func (x *Votes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Votes.ProtoReflect.Descriptor instead.
 func (*Votes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Votes) GetNode() string {
@@ -4467,7 +4566,7 @@ type Shape struct {
 
 func (x *Shape) Reset() {
 	*x = Shape{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4479,7 +4578,7 @@ func (x *Shape) String() string {
 func (*Shape) ProtoMessage() {}
 
 func (x *Shape) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4492,7 +4591,7 @@ func (x *Shape) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shape.ProtoReflect.Descriptor instead.
 func (*Shape) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Shape) GetCounts() []*RangeCount {
@@ -4536,7 +4635,7 @@ type RangeCount struct {
 
 func (x *RangeCount) Reset() {
 	*x = RangeCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4548,7 +4647,7 @@ func (x *RangeCount) String() string {
 func (*RangeCount) ProtoMessage() {}
 
 func (x *RangeCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4561,7 +4660,7 @@ func (x *RangeCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeCount.ProtoReflect.Descriptor instead.
 func (*RangeCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RangeCount) GetRange() string {
@@ -4643,7 +4742,7 @@ type StatEstimate struct {
 
 func (x *StatEstimate) Reset() {
 	*x = StatEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4655,7 +4754,7 @@ func (x *StatEstimate) String() string {
 func (*StatEstimate) ProtoMessage() {}
 
 func (x *StatEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4668,7 +4767,7 @@ func (x *StatEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatEstimate.ProtoReflect.Descriptor instead.
 func (*StatEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *StatEstimate) GetStat() string {
@@ -4747,7 +4846,7 @@ type Histogram struct {
 
 func (x *Histogram) Reset() {
 	*x = Histogram{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4759,7 +4858,7 @@ func (x *Histogram) String() string {
 func (*Histogram) ProtoMessage() {}
 
 func (x *Histogram) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4772,7 +4871,7 @@ func (x *Histogram) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Histogram.ProtoReflect.Descriptor instead.
 func (*Histogram) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Histogram) GetEdges() []*structpb.Value {
@@ -4815,7 +4914,7 @@ type BinCount struct {
 
 func (x *BinCount) Reset() {
 	*x = BinCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4827,7 +4926,7 @@ func (x *BinCount) String() string {
 func (*BinCount) ProtoMessage() {}
 
 func (x *BinCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4840,7 +4939,7 @@ func (x *BinCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BinCount.ProtoReflect.Descriptor instead.
 func (*BinCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *BinCount) GetCount() uint64 {
@@ -4889,7 +4988,7 @@ type QuantileEstimate struct {
 
 func (x *QuantileEstimate) Reset() {
 	*x = QuantileEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4901,7 +5000,7 @@ func (x *QuantileEstimate) String() string {
 func (*QuantileEstimate) ProtoMessage() {}
 
 func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4914,7 +5013,7 @@ func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileEstimate.ProtoReflect.Descriptor instead.
 func (*QuantileEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *QuantileEstimate) GetQ() float64 {
@@ -4995,7 +5094,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5007,7 +5106,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5020,7 +5119,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *WatchRequest) GetQuery() *QueryRequest {
@@ -5057,7 +5156,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5069,7 +5168,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5082,7 +5181,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *WatchResponse) GetAnswer() *QueryResponse {
@@ -5124,7 +5223,7 @@ type MetricsRequest struct {
 
 func (x *MetricsRequest) Reset() {
 	*x = MetricsRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5136,7 +5235,7 @@ func (x *MetricsRequest) String() string {
 func (*MetricsRequest) ProtoMessage() {}
 
 func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5149,7 +5248,7 @@ func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsRequest.ProtoReflect.Descriptor instead.
 func (*MetricsRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *MetricsRequest) GetRead() string {
@@ -5227,7 +5326,7 @@ type MetricsResponse struct {
 
 func (x *MetricsResponse) Reset() {
 	*x = MetricsResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5239,7 +5338,7 @@ func (x *MetricsResponse) String() string {
 func (*MetricsResponse) ProtoMessage() {}
 
 func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5252,7 +5351,7 @@ func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsResponse.ProtoReflect.Descriptor instead.
 func (*MetricsResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *MetricsResponse) GetMetrics() []*MetricInfo {
@@ -5307,7 +5406,7 @@ type LabelNames struct {
 
 func (x *LabelNames) Reset() {
 	*x = LabelNames{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5319,7 +5418,7 @@ func (x *LabelNames) String() string {
 func (*LabelNames) ProtoMessage() {}
 
 func (x *LabelNames) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5332,7 +5431,7 @@ func (x *LabelNames) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LabelNames.ProtoReflect.Descriptor instead.
 func (*LabelNames) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *LabelNames) GetNames() []string {
@@ -5356,7 +5455,7 @@ type LabelSetMatch struct {
 
 func (x *LabelSetMatch) Reset() {
 	*x = LabelSetMatch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5368,7 +5467,7 @@ func (x *LabelSetMatch) String() string {
 func (*LabelSetMatch) ProtoMessage() {}
 
 func (x *LabelSetMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5381,7 +5480,7 @@ func (x *LabelSetMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LabelSetMatch.ProtoReflect.Descriptor instead.
 func (*LabelSetMatch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *LabelSetMatch) GetVisible() *LabelSetCount {
@@ -5417,7 +5516,7 @@ type LabelSetCount struct {
 
 func (x *LabelSetCount) Reset() {
 	*x = LabelSetCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5429,7 +5528,7 @@ func (x *LabelSetCount) String() string {
 func (*LabelSetCount) ProtoMessage() {}
 
 func (x *LabelSetCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5442,7 +5541,7 @@ func (x *LabelSetCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LabelSetCount.ProtoReflect.Descriptor instead.
 func (*LabelSetCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *LabelSetCount) GetMatched() uint32 {
@@ -5483,7 +5582,7 @@ type MetricInfo struct {
 
 func (x *MetricInfo) Reset() {
 	*x = MetricInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5495,7 +5594,7 @@ func (x *MetricInfo) String() string {
 func (*MetricInfo) ProtoMessage() {}
 
 func (x *MetricInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5508,7 +5607,7 @@ func (x *MetricInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricInfo.ProtoReflect.Descriptor instead.
 func (*MetricInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *MetricInfo) GetMetric() string {
@@ -5575,7 +5674,7 @@ type NodesRequest struct {
 
 func (x *NodesRequest) Reset() {
 	*x = NodesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5587,7 +5686,7 @@ func (x *NodesRequest) String() string {
 func (*NodesRequest) ProtoMessage() {}
 
 func (x *NodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5600,7 +5699,7 @@ func (x *NodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesRequest.ProtoReflect.Descriptor instead.
 func (*NodesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *NodesRequest) GetMetric() string {
@@ -5645,7 +5744,7 @@ type NodesResponse struct {
 
 func (x *NodesResponse) Reset() {
 	*x = NodesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5657,7 +5756,7 @@ func (x *NodesResponse) String() string {
 func (*NodesResponse) ProtoMessage() {}
 
 func (x *NodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5670,7 +5769,7 @@ func (x *NodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesResponse.ProtoReflect.Descriptor instead.
 func (*NodesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *NodesResponse) GetNodes() []*NodeInfo {
@@ -5715,7 +5814,7 @@ type NodeInfo struct {
 
 func (x *NodeInfo) Reset() {
 	*x = NodeInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5727,7 +5826,7 @@ func (x *NodeInfo) String() string {
 func (*NodeInfo) ProtoMessage() {}
 
 func (x *NodeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5740,7 +5839,7 @@ func (x *NodeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeInfo.ProtoReflect.Descriptor instead.
 func (*NodeInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *NodeInfo) GetNode() string {
@@ -5806,7 +5905,7 @@ type SketchesRequest struct {
 
 func (x *SketchesRequest) Reset() {
 	*x = SketchesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5818,7 +5917,7 @@ func (x *SketchesRequest) String() string {
 func (*SketchesRequest) ProtoMessage() {}
 
 func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5831,7 +5930,7 @@ func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesRequest.ProtoReflect.Descriptor instead.
 func (*SketchesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *SketchesRequest) GetMetric() string {
@@ -5950,7 +6049,7 @@ type SketchesResponse struct {
 
 func (x *SketchesResponse) Reset() {
 	*x = SketchesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5962,7 +6061,7 @@ func (x *SketchesResponse) String() string {
 func (*SketchesResponse) ProtoMessage() {}
 
 func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5975,7 +6074,7 @@ func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesResponse.ProtoReflect.Descriptor instead.
 func (*SketchesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *SketchesResponse) GetSketches() []*BucketSketch {
@@ -6035,7 +6134,7 @@ type BucketSketch struct {
 
 func (x *BucketSketch) Reset() {
 	*x = BucketSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6047,7 +6146,7 @@ func (x *BucketSketch) String() string {
 func (*BucketSketch) ProtoMessage() {}
 
 func (x *BucketSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6060,7 +6159,7 @@ func (x *BucketSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketSketch.ProtoReflect.Descriptor instead.
 func (*BucketSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *BucketSketch) GetMetric() string {
@@ -6125,7 +6224,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6137,7 +6236,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6150,7 +6249,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DeleteRequest) GetMetric() string {
@@ -6238,7 +6337,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6250,7 +6349,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6263,7 +6362,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *DeleteResponse) GetFrom() *timestamppb.Timestamp {
@@ -6348,7 +6447,7 @@ type LostResolution struct {
 
 func (x *LostResolution) Reset() {
 	*x = LostResolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6360,7 +6459,7 @@ func (x *LostResolution) String() string {
 func (*LostResolution) ProtoMessage() {}
 
 func (x *LostResolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6373,7 +6472,7 @@ func (x *LostResolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostResolution.ProtoReflect.Descriptor instead.
 func (*LostResolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *LostResolution) GetFrom() *timestamppb.Timestamp {
@@ -6421,7 +6520,7 @@ type QuarantineRequest struct {
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6433,7 +6532,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6446,7 +6545,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *QuarantineRequest) GetMetric() string {
@@ -6540,7 +6639,7 @@ type QuarantineResponse struct {
 
 func (x *QuarantineResponse) Reset() {
 	*x = QuarantineResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6552,7 +6651,7 @@ func (x *QuarantineResponse) String() string {
 func (*QuarantineResponse) ProtoMessage() {}
 
 func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6565,7 +6664,7 @@ func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineResponse.ProtoReflect.Descriptor instead.
 func (*QuarantineResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *QuarantineResponse) GetFrom() *timestamppb.Timestamp {
@@ -6651,7 +6750,7 @@ type QuarantinesRequest struct {
 
 func (x *QuarantinesRequest) Reset() {
 	*x = QuarantinesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6663,7 +6762,7 @@ func (x *QuarantinesRequest) String() string {
 func (*QuarantinesRequest) ProtoMessage() {}
 
 func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6676,7 +6775,7 @@ func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesRequest.ProtoReflect.Descriptor instead.
 func (*QuarantinesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *QuarantinesRequest) GetRead() string {
@@ -6713,7 +6812,7 @@ type QuarantinesResponse struct {
 
 func (x *QuarantinesResponse) Reset() {
 	*x = QuarantinesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6725,7 +6824,7 @@ func (x *QuarantinesResponse) String() string {
 func (*QuarantinesResponse) ProtoMessage() {}
 
 func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6738,7 +6837,7 @@ func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesResponse.ProtoReflect.Descriptor instead.
 func (*QuarantinesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *QuarantinesResponse) GetQuarantines() []*QuarantineInfo {
@@ -6787,7 +6886,7 @@ type QuarantineInfo struct {
 
 func (x *QuarantineInfo) Reset() {
 	*x = QuarantineInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6799,7 +6898,7 @@ func (x *QuarantineInfo) String() string {
 func (*QuarantineInfo) ProtoMessage() {}
 
 func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6812,7 +6911,7 @@ func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineInfo.ProtoReflect.Descriptor instead.
 func (*QuarantineInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *QuarantineInfo) GetMetric() string {
@@ -6924,7 +7023,7 @@ type OutliersRequest struct {
 
 func (x *OutliersRequest) Reset() {
 	*x = OutliersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6936,7 +7035,7 @@ func (x *OutliersRequest) String() string {
 func (*OutliersRequest) ProtoMessage() {}
 
 func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6949,7 +7048,7 @@ func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersRequest.ProtoReflect.Descriptor instead.
 func (*OutliersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *OutliersRequest) GetMetric() string {
@@ -7108,7 +7207,7 @@ type OutliersResponse struct {
 
 func (x *OutliersResponse) Reset() {
 	*x = OutliersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7120,7 +7219,7 @@ func (x *OutliersResponse) String() string {
 func (*OutliersResponse) ProtoMessage() {}
 
 func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7133,7 +7232,7 @@ func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersResponse.ProtoReflect.Descriptor instead.
 func (*OutliersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *OutliersResponse) GetMetric() string {
@@ -7318,7 +7417,7 @@ type Outlier struct {
 
 func (x *Outlier) Reset() {
 	*x = Outlier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7330,7 +7429,7 @@ func (x *Outlier) String() string {
 func (*Outlier) ProtoMessage() {}
 
 func (x *Outlier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7343,7 +7442,7 @@ func (x *Outlier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outlier.ProtoReflect.Descriptor instead.
 func (*Outlier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *Outlier) GetNode() string {
@@ -7412,7 +7511,7 @@ type Interval struct {
 
 func (x *Interval) Reset() {
 	*x = Interval{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7424,7 +7523,7 @@ func (x *Interval) String() string {
 func (*Interval) ProtoMessage() {}
 
 func (x *Interval) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7437,7 +7536,7 @@ func (x *Interval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interval.ProtoReflect.Descriptor instead.
 func (*Interval) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *Interval) GetValue() *structpb.Value {
@@ -7509,7 +7608,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7521,7 +7620,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7534,7 +7633,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ExplainRequest) GetMetric() string {
@@ -7719,7 +7818,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7731,7 +7830,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7744,7 +7843,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ExplainResponse) GetVerdict() string {
@@ -7903,7 +8002,7 @@ type ComparedWindow struct {
 
 func (x *ComparedWindow) Reset() {
 	*x = ComparedWindow{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7915,7 +8014,7 @@ func (x *ComparedWindow) String() string {
 func (*ComparedWindow) ProtoMessage() {}
 
 func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7928,7 +8027,7 @@ func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ComparedWindow.ProtoReflect.Descriptor instead.
 func (*ComparedWindow) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ComparedWindow) GetMetric() string {
@@ -8003,7 +8102,7 @@ type Cause struct {
 
 func (x *Cause) Reset() {
 	*x = Cause{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8015,7 +8114,7 @@ func (x *Cause) String() string {
 func (*Cause) ProtoMessage() {}
 
 func (x *Cause) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8028,7 +8127,7 @@ func (x *Cause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cause.ProtoReflect.Descriptor instead.
 func (*Cause) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *Cause) GetLabels() map[string]string {
@@ -8107,7 +8206,7 @@ type Mover struct {
 
 func (x *Mover) Reset() {
 	*x = Mover{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8119,7 +8218,7 @@ func (x *Mover) String() string {
 func (*Mover) ProtoMessage() {}
 
 func (x *Mover) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8132,7 +8231,7 @@ func (x *Mover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mover.ProtoReflect.Descriptor instead.
 func (*Mover) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *Mover) GetLabels() map[string]string {
@@ -8202,7 +8301,7 @@ type QuantileChange struct {
 
 func (x *QuantileChange) Reset() {
 	*x = QuantileChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8214,7 +8313,7 @@ func (x *QuantileChange) String() string {
 func (*QuantileChange) ProtoMessage() {}
 
 func (x *QuantileChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8227,7 +8326,7 @@ func (x *QuantileChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileChange.ProtoReflect.Descriptor instead.
 func (*QuantileChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *QuantileChange) GetQ() float64 {
@@ -8255,7 +8354,7 @@ type Comparison struct {
 
 func (x *Comparison) Reset() {
 	*x = Comparison{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8267,7 +8366,7 @@ func (x *Comparison) String() string {
 func (*Comparison) ProtoMessage() {}
 
 func (x *Comparison) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8280,7 +8379,7 @@ func (x *Comparison) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Comparison.ProtoReflect.Descriptor instead.
 func (*Comparison) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *Comparison) GetBase() *Portion {
@@ -8310,7 +8409,7 @@ type Portion struct {
 
 func (x *Portion) Reset() {
 	*x = Portion{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8322,7 +8421,7 @@ func (x *Portion) String() string {
 func (*Portion) ProtoMessage() {}
 
 func (x *Portion) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8335,7 +8434,7 @@ func (x *Portion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Portion.ProtoReflect.Descriptor instead.
 func (*Portion) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *Portion) GetCount() uint64 {
@@ -8370,7 +8469,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8382,7 +8481,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8395,7 +8494,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *StatusRequest) GetClusters() string {
@@ -8476,7 +8575,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8488,7 +8587,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8501,7 +8600,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -8738,7 +8837,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8750,7 +8849,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8763,7 +8862,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *GatewayStatus) GetClusters() []*ClusterStatus {
@@ -8793,7 +8892,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8805,7 +8904,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8818,7 +8917,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ClusterStatus) GetName() string {
@@ -8871,7 +8970,7 @@ type SharedSeriesRequest struct {
 
 func (x *SharedSeriesRequest) Reset() {
 	*x = SharedSeriesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8883,7 +8982,7 @@ func (x *SharedSeriesRequest) String() string {
 func (*SharedSeriesRequest) ProtoMessage() {}
 
 func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8896,7 +8995,7 @@ func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesRequest.ProtoReflect.Descriptor instead.
 func (*SharedSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
 }
 
 type SharedSeriesResponse struct {
@@ -8913,7 +9012,7 @@ type SharedSeriesResponse struct {
 
 func (x *SharedSeriesResponse) Reset() {
 	*x = SharedSeriesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8925,7 +9024,7 @@ func (x *SharedSeriesResponse) String() string {
 func (*SharedSeriesResponse) ProtoMessage() {}
 
 func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8938,7 +9037,7 @@ func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesResponse.ProtoReflect.Descriptor instead.
 func (*SharedSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *SharedSeriesResponse) GetSeries() []*SharedSeries {
@@ -8974,7 +9073,7 @@ type SharedSeries struct {
 
 func (x *SharedSeries) Reset() {
 	*x = SharedSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8986,7 +9085,7 @@ func (x *SharedSeries) String() string {
 func (*SharedSeries) ProtoMessage() {}
 
 func (x *SharedSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8999,7 +9098,7 @@ func (x *SharedSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeries.ProtoReflect.Descriptor instead.
 func (*SharedSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *SharedSeries) GetMetric() string {
@@ -9036,7 +9135,7 @@ type LogHold struct {
 
 func (x *LogHold) Reset() {
 	*x = LogHold{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9048,7 +9147,7 @@ func (x *LogHold) String() string {
 func (*LogHold) ProtoMessage() {}
 
 func (x *LogHold) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9061,7 +9160,7 @@ func (x *LogHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogHold.ProtoReflect.Descriptor instead.
 func (*LogHold) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *LogHold) GetMember() string {
@@ -9096,7 +9195,7 @@ type AlarmDetail struct {
 
 func (x *AlarmDetail) Reset() {
 	*x = AlarmDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9108,7 +9207,7 @@ func (x *AlarmDetail) String() string {
 func (*AlarmDetail) ProtoMessage() {}
 
 func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9121,7 +9220,7 @@ func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlarmDetail.ProtoReflect.Descriptor instead.
 func (*AlarmDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *AlarmDetail) GetAlarm() string {
@@ -9150,7 +9249,7 @@ type HeldBack struct {
 
 func (x *HeldBack) Reset() {
 	*x = HeldBack{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9162,7 +9261,7 @@ func (x *HeldBack) String() string {
 func (*HeldBack) ProtoMessage() {}
 
 func (x *HeldBack) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9175,7 +9274,7 @@ func (x *HeldBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldBack.ProtoReflect.Descriptor instead.
 func (*HeldBack) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *HeldBack) GetEntry() string {
@@ -9205,7 +9304,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9217,7 +9316,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9230,7 +9329,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *Limit) GetName() string {
@@ -9266,7 +9365,7 @@ type Tier struct {
 
 func (x *Tier) Reset() {
 	*x = Tier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9278,7 +9377,7 @@ func (x *Tier) String() string {
 func (*Tier) ProtoMessage() {}
 
 func (x *Tier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9291,7 +9390,7 @@ func (x *Tier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tier.ProtoReflect.Descriptor instead.
 func (*Tier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *Tier) GetWidth() string {
@@ -9336,7 +9435,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9348,7 +9447,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9361,7 +9460,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *Member) GetId() string {
@@ -9456,7 +9555,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9468,7 +9567,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9481,7 +9580,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *JoinRequest) GetId() string {
@@ -9553,7 +9652,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9565,7 +9664,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9578,7 +9677,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -9618,7 +9717,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9630,7 +9729,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9643,7 +9742,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *RemoveRequest) GetId() string {
@@ -9661,7 +9760,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9673,7 +9772,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9686,7 +9785,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
 }
 
 type TransferRequest struct {
@@ -9699,7 +9798,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9711,7 +9810,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9724,7 +9823,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *TransferRequest) GetId() string {
@@ -9743,7 +9842,7 @@ type TransferResponse struct {
 
 func (x *TransferResponse) Reset() {
 	*x = TransferResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9755,7 +9854,7 @@ func (x *TransferResponse) String() string {
 func (*TransferResponse) ProtoMessage() {}
 
 func (x *TransferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9768,7 +9867,7 @@ func (x *TransferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferResponse.ProtoReflect.Descriptor instead.
 func (*TransferResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *TransferResponse) GetLeaderId() string {
@@ -9786,7 +9885,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9798,7 +9897,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9811,7 +9910,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
 }
 
 type TokensResponse struct {
@@ -9824,7 +9923,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9836,7 +9935,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9849,7 +9948,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *TokensResponse) GetTokens() []*Token {
@@ -9882,7 +9981,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9894,7 +9993,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9907,7 +10006,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *Token) GetName() string {
@@ -9975,7 +10074,7 @@ type SetTokenRequest struct {
 
 func (x *SetTokenRequest) Reset() {
 	*x = SetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9987,7 +10086,7 @@ func (x *SetTokenRequest) String() string {
 func (*SetTokenRequest) ProtoMessage() {}
 
 func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10000,7 +10099,7 @@ func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTokenRequest.ProtoReflect.Descriptor instead.
 func (*SetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *SetTokenRequest) GetToken() *Token {
@@ -10042,7 +10141,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10054,7 +10153,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10067,7 +10166,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *RevokeTokenRequest) GetName() string {
@@ -10092,7 +10191,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10104,7 +10203,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10117,7 +10216,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
 }
 
 type PeerExportRequest struct {
@@ -10140,7 +10239,7 @@ type PeerExportRequest struct {
 
 func (x *PeerExportRequest) Reset() {
 	*x = PeerExportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10152,7 +10251,7 @@ func (x *PeerExportRequest) String() string {
 func (*PeerExportRequest) ProtoMessage() {}
 
 func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10165,7 +10264,7 @@ func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportRequest.ProtoReflect.Descriptor instead.
 func (*PeerExportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *PeerExportRequest) GetBody() []byte {
@@ -10223,7 +10322,7 @@ type PeerExportResponse struct {
 
 func (x *PeerExportResponse) Reset() {
 	*x = PeerExportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10235,7 +10334,7 @@ func (x *PeerExportResponse) String() string {
 func (*PeerExportResponse) ProtoMessage() {}
 
 func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10248,7 +10347,7 @@ func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportResponse.ProtoReflect.Descriptor instead.
 func (*PeerExportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *PeerExportResponse) GetBody() []byte {
@@ -10279,7 +10378,7 @@ type PeerRefusal struct {
 
 func (x *PeerRefusal) Reset() {
 	*x = PeerRefusal{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10291,7 +10390,7 @@ func (x *PeerRefusal) String() string {
 func (*PeerRefusal) ProtoMessage() {}
 
 func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10304,7 +10403,7 @@ func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerRefusal.ProtoReflect.Descriptor instead.
 func (*PeerRefusal) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *PeerRefusal) GetReason() string {
@@ -10345,7 +10444,7 @@ type PeerResetTokenRequest struct {
 
 func (x *PeerResetTokenRequest) Reset() {
 	*x = PeerResetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10357,7 +10456,7 @@ func (x *PeerResetTokenRequest) String() string {
 func (*PeerResetTokenRequest) ProtoMessage() {}
 
 func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10370,7 +10469,7 @@ func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenRequest.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *PeerResetTokenRequest) GetName() string {
@@ -10395,7 +10494,7 @@ type PeerResetTokenResponse struct {
 
 func (x *PeerResetTokenResponse) Reset() {
 	*x = PeerResetTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10407,7 +10506,7 @@ func (x *PeerResetTokenResponse) String() string {
 func (*PeerResetTokenResponse) ProtoMessage() {}
 
 func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10420,7 +10519,7 @@ func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenResponse.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
 }
 
 type RetentionRequest struct {
@@ -10434,7 +10533,7 @@ type RetentionRequest struct {
 
 func (x *RetentionRequest) Reset() {
 	*x = RetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10446,7 +10545,7 @@ func (x *RetentionRequest) String() string {
 func (*RetentionRequest) ProtoMessage() {}
 
 func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10459,7 +10558,7 @@ func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *RetentionRequest) GetRetention() string {
@@ -10479,7 +10578,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10491,7 +10590,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10504,7 +10603,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *SetRetentionRequest) GetRetention() string {
@@ -10524,7 +10623,7 @@ type RetentionResponse struct {
 
 func (x *RetentionResponse) Reset() {
 	*x = RetentionResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10536,7 +10635,7 @@ func (x *RetentionResponse) String() string {
 func (*RetentionResponse) ProtoMessage() {}
 
 func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10549,7 +10648,7 @@ func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionResponse.ProtoReflect.Descriptor instead.
 func (*RetentionResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *RetentionResponse) GetTiers() []*KeptTier {
@@ -10573,7 +10672,7 @@ type RetentionRule struct {
 
 func (x *RetentionRule) Reset() {
 	*x = RetentionRule{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10585,7 +10684,7 @@ func (x *RetentionRule) String() string {
 func (*RetentionRule) ProtoMessage() {}
 
 func (x *RetentionRule) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10598,7 +10697,7 @@ func (x *RetentionRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRule.ProtoReflect.Descriptor instead.
 func (*RetentionRule) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *RetentionRule) GetPattern() string {
@@ -10625,7 +10724,7 @@ type RetentionRulesRequest struct {
 
 func (x *RetentionRulesRequest) Reset() {
 	*x = RetentionRulesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10637,7 +10736,7 @@ func (x *RetentionRulesRequest) String() string {
 func (*RetentionRulesRequest) ProtoMessage() {}
 
 func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10650,7 +10749,7 @@ func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRulesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *RetentionRulesRequest) GetPreview() *RetentionRule {
@@ -10669,7 +10768,7 @@ type SetRetentionRuleRequest struct {
 
 func (x *SetRetentionRuleRequest) Reset() {
 	*x = SetRetentionRuleRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10681,7 +10780,7 @@ func (x *SetRetentionRuleRequest) String() string {
 func (*SetRetentionRuleRequest) ProtoMessage() {}
 
 func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10694,7 +10793,7 @@ func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRuleRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRuleRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *SetRetentionRuleRequest) GetRule() *RetentionRule {
@@ -10718,7 +10817,7 @@ type RetentionRulesResponse struct {
 
 func (x *RetentionRulesResponse) Reset() {
 	*x = RetentionRulesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10730,7 +10829,7 @@ func (x *RetentionRulesResponse) String() string {
 func (*RetentionRulesResponse) ProtoMessage() {}
 
 func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10743,7 +10842,7 @@ func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesResponse.ProtoReflect.Descriptor instead.
 func (*RetentionRulesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *RetentionRulesResponse) GetRules() []*RetentionRule {
@@ -10784,7 +10883,7 @@ type NameRetention struct {
 
 func (x *NameRetention) Reset() {
 	*x = NameRetention{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10796,7 +10895,7 @@ func (x *NameRetention) String() string {
 func (*NameRetention) ProtoMessage() {}
 
 func (x *NameRetention) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10809,7 +10908,7 @@ func (x *NameRetention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameRetention.ProtoReflect.Descriptor instead.
 func (*NameRetention) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *NameRetention) GetName() string {
@@ -10868,7 +10967,7 @@ type KeptTier struct {
 
 func (x *KeptTier) Reset() {
 	*x = KeptTier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10880,7 +10979,7 @@ func (x *KeptTier) String() string {
 func (*KeptTier) ProtoMessage() {}
 
 func (x *KeptTier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10893,7 +10992,7 @@ func (x *KeptTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptTier.ProtoReflect.Descriptor instead.
 func (*KeptTier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *KeptTier) GetWidth() string {
@@ -10967,7 +11066,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10979,7 +11078,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10992,7 +11091,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
 }
 
 type ClockResponse struct {
@@ -11014,7 +11113,7 @@ type ClockResponse struct {
 
 func (x *ClockResponse) Reset() {
 	*x = ClockResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11026,7 +11125,7 @@ func (x *ClockResponse) String() string {
 func (*ClockResponse) ProtoMessage() {}
 
 func (x *ClockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11039,7 +11138,7 @@ func (x *ClockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockResponse.ProtoReflect.Descriptor instead.
 func (*ClockResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *ClockResponse) GetClock() *timestamppb.Timestamp {
@@ -11085,7 +11184,7 @@ type AcceptClockRequest struct {
 
 func (x *AcceptClockRequest) Reset() {
 	*x = AcceptClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11097,7 +11196,7 @@ func (x *AcceptClockRequest) String() string {
 func (*AcceptClockRequest) ProtoMessage() {}
 
 func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11110,7 +11209,7 @@ func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
 }
 
 type SetClockRequest struct {
@@ -11123,7 +11222,7 @@ type SetClockRequest struct {
 
 func (x *SetClockRequest) Reset() {
 	*x = SetClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11135,7 +11234,7 @@ func (x *SetClockRequest) String() string {
 func (*SetClockRequest) ProtoMessage() {}
 
 func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11148,7 +11247,7 @@ func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClockRequest.ProtoReflect.Descriptor instead.
 func (*SetClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *SetClockRequest) GetTime() string {
@@ -11166,7 +11265,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11178,7 +11277,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11191,7 +11290,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
 }
 
 type VerifyResponse struct {
@@ -11206,7 +11305,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11218,7 +11317,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11231,7 +11330,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *VerifyResponse) GetId() string {
@@ -11257,7 +11356,7 @@ type VerificationRequest struct {
 
 func (x *VerificationRequest) Reset() {
 	*x = VerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11269,7 +11368,7 @@ func (x *VerificationRequest) String() string {
 func (*VerificationRequest) ProtoMessage() {}
 
 func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11282,7 +11381,7 @@ func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationRequest.ProtoReflect.Descriptor instead.
 func (*VerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *VerificationRequest) GetId() string {
@@ -11307,7 +11406,7 @@ type VerificationResponse struct {
 
 func (x *VerificationResponse) Reset() {
 	*x = VerificationResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11319,7 +11418,7 @@ func (x *VerificationResponse) String() string {
 func (*VerificationResponse) ProtoMessage() {}
 
 func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11332,7 +11431,7 @@ func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationResponse.ProtoReflect.Descriptor instead.
 func (*VerificationResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *VerificationResponse) GetId() string {
@@ -11395,7 +11494,7 @@ type MemberVerification struct {
 
 func (x *MemberVerification) Reset() {
 	*x = MemberVerification{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11407,7 +11506,7 @@ func (x *MemberVerification) String() string {
 func (*MemberVerification) ProtoMessage() {}
 
 func (x *MemberVerification) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11420,7 +11519,7 @@ func (x *MemberVerification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberVerification.ProtoReflect.Descriptor instead.
 func (*MemberVerification) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *MemberVerification) GetId() string {
@@ -11533,7 +11632,7 @@ type DamagedRecord struct {
 
 func (x *DamagedRecord) Reset() {
 	*x = DamagedRecord{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11545,7 +11644,7 @@ func (x *DamagedRecord) String() string {
 func (*DamagedRecord) ProtoMessage() {}
 
 func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11558,7 +11657,7 @@ func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRecord.ProtoReflect.Descriptor instead.
 func (*DamagedRecord) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *DamagedRecord) GetTable() string {
@@ -11593,7 +11692,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11605,7 +11704,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11618,7 +11717,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *CompactRequest) GetRun() uint64 {
@@ -11651,7 +11750,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11663,7 +11762,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11676,7 +11775,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *CompactResponse) GetId() string {
@@ -11745,7 +11844,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11757,7 +11856,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11770,7 +11869,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *BackupRequest) GetRead() string {
@@ -11793,7 +11892,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11805,7 +11904,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11818,7 +11917,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *BackupResponse) GetHead() *BackupHead {
@@ -11859,7 +11958,7 @@ type BackupHead struct {
 
 func (x *BackupHead) Reset() {
 	*x = BackupHead{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11871,7 +11970,7 @@ func (x *BackupHead) String() string {
 func (*BackupHead) ProtoMessage() {}
 
 func (x *BackupHead) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11884,7 +11983,7 @@ func (x *BackupHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHead.ProtoReflect.Descriptor instead.
 func (*BackupHead) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *BackupHead) GetId() string {
@@ -11932,7 +12031,7 @@ type BackupEnd struct {
 
 func (x *BackupEnd) Reset() {
 	*x = BackupEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11944,7 +12043,7 @@ func (x *BackupEnd) String() string {
 func (*BackupEnd) ProtoMessage() {}
 
 func (x *BackupEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11957,7 +12056,7 @@ func (x *BackupEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupEnd.ProtoReflect.Descriptor instead.
 func (*BackupEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *BackupEnd) GetSha256() []byte {
@@ -11979,7 +12078,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11991,7 +12090,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12004,7 +12103,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *UsageRequest) GetPattern() string {
@@ -12037,7 +12136,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12049,7 +12148,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12062,7 +12161,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *UsageResponse) GetId() string {
@@ -12116,7 +12215,7 @@ type NameUsage struct {
 
 func (x *NameUsage) Reset() {
 	*x = NameUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12128,7 +12227,7 @@ func (x *NameUsage) String() string {
 func (*NameUsage) ProtoMessage() {}
 
 func (x *NameUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12141,7 +12240,7 @@ func (x *NameUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameUsage.ProtoReflect.Descriptor instead.
 func (*NameUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *NameUsage) GetName() string {
@@ -12233,7 +12332,7 @@ type MemberUsage struct {
 
 func (x *MemberUsage) Reset() {
 	*x = MemberUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12245,7 +12344,7 @@ func (x *MemberUsage) String() string {
 func (*MemberUsage) ProtoMessage() {}
 
 func (x *MemberUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12258,7 +12357,7 @@ func (x *MemberUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberUsage.ProtoReflect.Descriptor instead.
 func (*MemberUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *MemberUsage) GetFileBytes() int64 {
@@ -12346,7 +12445,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12358,7 +12457,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12371,7 +12470,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -12477,7 +12576,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12489,7 +12588,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12502,7 +12601,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -12625,7 +12724,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12637,7 +12736,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12650,7 +12749,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -12698,7 +12797,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12710,7 +12809,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12723,7 +12822,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -12769,7 +12868,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12781,7 +12880,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12794,7 +12893,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -12926,7 +13025,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12938,7 +13037,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12951,7 +13050,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -13082,7 +13181,7 @@ type LaterEpoch struct {
 
 func (x *LaterEpoch) Reset() {
 	*x = LaterEpoch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13094,7 +13193,7 @@ func (x *LaterEpoch) String() string {
 func (*LaterEpoch) ProtoMessage() {}
 
 func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13107,7 +13206,7 @@ func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LaterEpoch.ProtoReflect.Descriptor instead.
 func (*LaterEpoch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *LaterEpoch) GetHistory() string {
@@ -13172,7 +13271,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13184,7 +13283,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13197,7 +13296,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -13236,7 +13335,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13248,7 +13347,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13261,7 +13360,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -13324,7 +13423,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13336,7 +13435,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13349,7 +13448,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -13466,7 +13565,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13478,7 +13577,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13491,7 +13590,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -13515,7 +13614,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13527,7 +13626,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13540,7 +13639,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -13603,7 +13702,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13615,7 +13714,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13628,7 +13727,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -13717,7 +13816,7 @@ type Hint struct {
 
 func (x *Hint) Reset() {
 	*x = Hint{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13729,7 +13828,7 @@ func (x *Hint) String() string {
 func (*Hint) ProtoMessage() {}
 
 func (x *Hint) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13742,7 +13841,7 @@ func (x *Hint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hint.ProtoReflect.Descriptor instead.
 func (*Hint) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *Hint) GetGiven() string {
@@ -13862,7 +13961,7 @@ type HintCondition struct {
 
 func (x *HintCondition) Reset() {
 	*x = HintCondition{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13874,7 +13973,7 @@ func (x *HintCondition) String() string {
 func (*HintCondition) ProtoMessage() {}
 
 func (x *HintCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13887,7 +13986,7 @@ func (x *HintCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintCondition.ProtoReflect.Descriptor instead.
 func (*HintCondition) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *HintCondition) GetLabel() string {
@@ -13923,7 +14022,7 @@ type SendersRequest struct {
 
 func (x *SendersRequest) Reset() {
 	*x = SendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13935,7 +14034,7 @@ func (x *SendersRequest) String() string {
 func (*SendersRequest) ProtoMessage() {}
 
 func (x *SendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13948,7 +14047,7 @@ func (x *SendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersRequest.ProtoReflect.Descriptor instead.
 func (*SendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *SendersRequest) GetName() string {
@@ -13979,7 +14078,7 @@ type SendersResponse struct {
 
 func (x *SendersResponse) Reset() {
 	*x = SendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13991,7 +14090,7 @@ func (x *SendersResponse) String() string {
 func (*SendersResponse) ProtoMessage() {}
 
 func (x *SendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14004,7 +14103,7 @@ func (x *SendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersResponse.ProtoReflect.Descriptor instead.
 func (*SendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
@@ -14033,7 +14132,7 @@ type SenderOutcome struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// May be invalid as a metric name. Empty for rejected requests, and for the reason "table_full".
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// "counted", "duplicate", "baseline", "ignored" or "rejected".
+	// "counted", "duplicate", "baseline", "ignored", "rejected" or "dropped".
 	Outcome string `protobuf:"bytes,2,opt,name=outcome,proto3" json:"outcome,omitempty"`
 	Reason  string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	// "expected", "suspect" (counts may be wrong) or "loss" (values are missing).
@@ -14063,7 +14162,7 @@ type SenderOutcome struct {
 
 func (x *SenderOutcome) Reset() {
 	*x = SenderOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14075,7 +14174,7 @@ func (x *SenderOutcome) String() string {
 func (*SenderOutcome) ProtoMessage() {}
 
 func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14088,7 +14187,7 @@ func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SenderOutcome.ProtoReflect.Descriptor instead.
 func (*SenderOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{169}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *SenderOutcome) GetName() string {
@@ -14203,7 +14302,7 @@ type SendersMember struct {
 
 func (x *SendersMember) Reset() {
 	*x = SendersMember{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14215,7 +14314,7 @@ func (x *SendersMember) String() string {
 func (*SendersMember) ProtoMessage() {}
 
 func (x *SendersMember) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14228,7 +14327,7 @@ func (x *SendersMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersMember.ProtoReflect.Descriptor instead.
 func (*SendersMember) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{170}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *SendersMember) GetId() string {
@@ -14265,7 +14364,7 @@ type PeerSendersRequest struct {
 
 func (x *PeerSendersRequest) Reset() {
 	*x = PeerSendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14277,7 +14376,7 @@ func (x *PeerSendersRequest) String() string {
 func (*PeerSendersRequest) ProtoMessage() {}
 
 func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14290,7 +14389,7 @@ func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersRequest.ProtoReflect.Descriptor instead.
 func (*PeerSendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{171}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *PeerSendersRequest) GetClusterId() string {
@@ -14324,7 +14423,7 @@ type PeerSendersResponse struct {
 
 func (x *PeerSendersResponse) Reset() {
 	*x = PeerSendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14336,7 +14435,7 @@ func (x *PeerSendersResponse) String() string {
 func (*PeerSendersResponse) ProtoMessage() {}
 
 func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14349,7 +14448,7 @@ func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersResponse.ProtoReflect.Descriptor instead.
 func (*PeerSendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{172}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *PeerSendersResponse) GetOutcomes() []*SenderOutcome {
@@ -14399,7 +14498,7 @@ type ChangesRequest struct {
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14411,7 +14510,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14424,7 +14523,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{173}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *ChangesRequest) GetNames() []string {
@@ -14554,7 +14653,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14566,7 +14665,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14579,7 +14678,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{174}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *ChangesResponse) GetChanges() []*MetricChange {
@@ -14716,7 +14815,7 @@ type Disruption struct {
 
 func (x *Disruption) Reset() {
 	*x = Disruption{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14728,7 +14827,7 @@ func (x *Disruption) String() string {
 func (*Disruption) ProtoMessage() {}
 
 func (x *Disruption) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14741,7 +14840,7 @@ func (x *Disruption) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disruption.ProtoReflect.Descriptor instead.
 func (*Disruption) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{175}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *Disruption) GetName() string {
@@ -14835,7 +14934,7 @@ type Requests struct {
 
 func (x *Requests) Reset() {
 	*x = Requests{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14847,7 +14946,7 @@ func (x *Requests) String() string {
 func (*Requests) ProtoMessage() {}
 
 func (x *Requests) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14860,7 +14959,7 @@ func (x *Requests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requests.ProtoReflect.Descriptor instead.
 func (*Requests) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{176}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *Requests) GetFrom() *timestamppb.Timestamp {
@@ -14925,7 +15024,7 @@ type MetricChange struct {
 
 func (x *MetricChange) Reset() {
 	*x = MetricChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14937,7 +15036,7 @@ func (x *MetricChange) String() string {
 func (*MetricChange) ProtoMessage() {}
 
 func (x *MetricChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14950,7 +15049,7 @@ func (x *MetricChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricChange.ProtoReflect.Descriptor instead.
 func (*MetricChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{177}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *MetricChange) GetName() string {
@@ -15065,7 +15164,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15077,7 +15176,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15090,7 +15189,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{178}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *Period) GetFrom() *timestamppb.Timestamp {
@@ -15132,10 +15231,19 @@ var File_dmt_v1_tracker_proto protoreflect.FileDescriptor
 
 const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\n" +
-	"\x14dmt/v1/tracker.proto\x12\x06dmt.v1\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"c\n" +
+	"\x14dmt/v1/tracker.proto\x12\x06dmt.v1\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8f\x01\n" +
 	"\rIngestRequest\x12'\n" +
 	"\abatches\x18\x01 \x03(\v2\r.dmt.v1.BatchR\abatches\x12)\n" +
-	"\x05clock\x18\x02 \x01(\v2\x13.dmt.v1.ClockReportR\x05clock\"A\n" +
+	"\x05clock\x18\x02 \x01(\v2\x13.dmt.v1.ClockReportR\x05clock\x12*\n" +
+	"\x06losses\x18\x03 \x03(\v2\x12.dmt.v1.LossReportR\x06losses\"\xa6\x01\n" +
+	"\n" +
+	"LossReport\x12\x16\n" +
+	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x16\n" +
+	"\x06points\x18\x04 \x01(\rR\x06points\x12\x16\n" +
+	"\x06values\x18\x05 \x01(\x04R\x06values\x12$\n" +
+	"\x0emay_be_counted\x18\x06 \x01(\bR\fmayBeCounted\"A\n" +
 	"\vClockReport\x12\x19\n" +
 	"\bahead_ms\x18\x01 \x01(\x12R\aaheadMs\x12\x17\n" +
 	"\asent_ms\x18\x02 \x01(\x12R\x06sentMs\"F\n" +
@@ -16610,579 +16718,581 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 187)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 188)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
-	(*ClockReport)(nil),             // 2: dmt.v1.ClockReport
-	(*PeerIngestRequest)(nil),       // 3: dmt.v1.PeerIngestRequest
-	(*PeerIngestResponse)(nil),      // 4: dmt.v1.PeerIngestResponse
-	(*PeerIngestAnswer)(nil),        // 5: dmt.v1.PeerIngestAnswer
-	(*Batch)(nil),                   // 6: dmt.v1.Batch
-	(*Acknowledged)(nil),            // 7: dmt.v1.Acknowledged
-	(*Salvaged)(nil),                // 8: dmt.v1.Salvaged
-	(*Entry)(nil),                   // 9: dmt.v1.Entry
-	(*IngestResponse)(nil),          // 10: dmt.v1.IngestResponse
-	(*BatchResult)(nil),             // 11: dmt.v1.BatchResult
-	(*Refusal)(nil),                 // 12: dmt.v1.Refusal
-	(*SettledRequest)(nil),          // 13: dmt.v1.SettledRequest
-	(*ProducerFilter)(nil),          // 14: dmt.v1.ProducerFilter
-	(*ProducerMatches)(nil),         // 15: dmt.v1.ProducerMatches
-	(*SettledResponse)(nil),         // 16: dmt.v1.SettledResponse
-	(*SettledProducer)(nil),         // 17: dmt.v1.SettledProducer
-	(*HandInStreamsRequest)(nil),    // 18: dmt.v1.HandInStreamsRequest
-	(*SalvagedStream)(nil),          // 19: dmt.v1.SalvagedStream
-	(*HandInStreamsResponse)(nil),   // 20: dmt.v1.HandInStreamsResponse
-	(*StreamMemory)(nil),            // 21: dmt.v1.StreamMemory
-	(*AddValuesRequest)(nil),        // 22: dmt.v1.AddValuesRequest
-	(*AddValuesResponse)(nil),       // 23: dmt.v1.AddValuesResponse
-	(*PlanImportRequest)(nil),       // 24: dmt.v1.PlanImportRequest
-	(*SourceSeries)(nil),            // 25: dmt.v1.SourceSeries
-	(*StoredRun)(nil),               // 26: dmt.v1.StoredRun
-	(*ImportSpan)(nil),              // 27: dmt.v1.ImportSpan
-	(*ImportLayout)(nil),            // 28: dmt.v1.ImportLayout
-	(*ImportSeries)(nil),            // 29: dmt.v1.ImportSeries
-	(*PlanImportResponse)(nil),      // 30: dmt.v1.PlanImportResponse
-	(*ImportRequest)(nil),           // 31: dmt.v1.ImportRequest
-	(*ImportResponse)(nil),          // 32: dmt.v1.ImportResponse
-	(*ImportOutcome)(nil),           // 33: dmt.v1.ImportOutcome
-	(*ImportLoadRequest)(nil),       // 34: dmt.v1.ImportLoadRequest
-	(*ImportLoadResponse)(nil),      // 35: dmt.v1.ImportLoadResponse
-	(*QueryRequest)(nil),            // 36: dmt.v1.QueryRequest
-	(*ResultSeries)(nil),            // 37: dmt.v1.ResultSeries
-	(*QueryResponse)(nil),           // 38: dmt.v1.QueryResponse
-	(*Calendar)(nil),                // 39: dmt.v1.Calendar
-	(*NodeMatches)(nil),             // 40: dmt.v1.NodeMatches
-	(*NodeMatch)(nil),               // 41: dmt.v1.NodeMatch
-	(*MatchNodesRequest)(nil),       // 42: dmt.v1.MatchNodesRequest
-	(*MatchNodesResponse)(nil),      // 43: dmt.v1.MatchNodesResponse
-	(*QueryStreamResponse)(nil),     // 44: dmt.v1.QueryStreamResponse
-	(*QueryStreamEnd)(nil),          // 45: dmt.v1.QueryStreamEnd
-	(*Completeness)(nil),            // 46: dmt.v1.Completeness
-	(*ReplacedNodes)(nil),           // 47: dmt.v1.ReplacedNodes
-	(*MissingNode)(nil),             // 48: dmt.v1.MissingNode
-	(*Result)(nil),                  // 49: dmt.v1.Result
-	(*Extremes)(nil),                // 50: dmt.v1.Extremes
-	(*Resolutions)(nil),             // 51: dmt.v1.Resolutions
-	(*Resolution)(nil),              // 52: dmt.v1.Resolution
-	(*Votes)(nil),                   // 53: dmt.v1.Votes
-	(*Shape)(nil),                   // 54: dmt.v1.Shape
-	(*RangeCount)(nil),              // 55: dmt.v1.RangeCount
-	(*StatEstimate)(nil),            // 56: dmt.v1.StatEstimate
-	(*Histogram)(nil),               // 57: dmt.v1.Histogram
-	(*BinCount)(nil),                // 58: dmt.v1.BinCount
-	(*QuantileEstimate)(nil),        // 59: dmt.v1.QuantileEstimate
-	(*WatchRequest)(nil),            // 60: dmt.v1.WatchRequest
-	(*WatchResponse)(nil),           // 61: dmt.v1.WatchResponse
-	(*MetricsRequest)(nil),          // 62: dmt.v1.MetricsRequest
-	(*MetricsResponse)(nil),         // 63: dmt.v1.MetricsResponse
-	(*LabelNames)(nil),              // 64: dmt.v1.LabelNames
-	(*LabelSetMatch)(nil),           // 65: dmt.v1.LabelSetMatch
-	(*LabelSetCount)(nil),           // 66: dmt.v1.LabelSetCount
-	(*MetricInfo)(nil),              // 67: dmt.v1.MetricInfo
-	(*NodesRequest)(nil),            // 68: dmt.v1.NodesRequest
-	(*NodesResponse)(nil),           // 69: dmt.v1.NodesResponse
-	(*NodeInfo)(nil),                // 70: dmt.v1.NodeInfo
-	(*SketchesRequest)(nil),         // 71: dmt.v1.SketchesRequest
-	(*SketchesResponse)(nil),        // 72: dmt.v1.SketchesResponse
-	(*BucketSketch)(nil),            // 73: dmt.v1.BucketSketch
-	(*DeleteRequest)(nil),           // 74: dmt.v1.DeleteRequest
-	(*DeleteResponse)(nil),          // 75: dmt.v1.DeleteResponse
-	(*LostResolution)(nil),          // 76: dmt.v1.LostResolution
-	(*QuarantineRequest)(nil),       // 77: dmt.v1.QuarantineRequest
-	(*QuarantineResponse)(nil),      // 78: dmt.v1.QuarantineResponse
-	(*QuarantinesRequest)(nil),      // 79: dmt.v1.QuarantinesRequest
-	(*QuarantinesResponse)(nil),     // 80: dmt.v1.QuarantinesResponse
-	(*QuarantineInfo)(nil),          // 81: dmt.v1.QuarantineInfo
-	(*OutliersRequest)(nil),         // 82: dmt.v1.OutliersRequest
-	(*OutliersResponse)(nil),        // 83: dmt.v1.OutliersResponse
-	(*Outlier)(nil),                 // 84: dmt.v1.Outlier
-	(*Interval)(nil),                // 85: dmt.v1.Interval
-	(*ExplainRequest)(nil),          // 86: dmt.v1.ExplainRequest
-	(*ExplainResponse)(nil),         // 87: dmt.v1.ExplainResponse
-	(*ComparedWindow)(nil),          // 88: dmt.v1.ComparedWindow
-	(*Cause)(nil),                   // 89: dmt.v1.Cause
-	(*Mover)(nil),                   // 90: dmt.v1.Mover
-	(*QuantileChange)(nil),          // 91: dmt.v1.QuantileChange
-	(*Comparison)(nil),              // 92: dmt.v1.Comparison
-	(*Portion)(nil),                 // 93: dmt.v1.Portion
-	(*StatusRequest)(nil),           // 94: dmt.v1.StatusRequest
-	(*StatusResponse)(nil),          // 95: dmt.v1.StatusResponse
-	(*GatewayStatus)(nil),           // 96: dmt.v1.GatewayStatus
-	(*ClusterStatus)(nil),           // 97: dmt.v1.ClusterStatus
-	(*SharedSeriesRequest)(nil),     // 98: dmt.v1.SharedSeriesRequest
-	(*SharedSeriesResponse)(nil),    // 99: dmt.v1.SharedSeriesResponse
-	(*SharedSeries)(nil),            // 100: dmt.v1.SharedSeries
-	(*LogHold)(nil),                 // 101: dmt.v1.LogHold
-	(*AlarmDetail)(nil),             // 102: dmt.v1.AlarmDetail
-	(*HeldBack)(nil),                // 103: dmt.v1.HeldBack
-	(*Limit)(nil),                   // 104: dmt.v1.Limit
-	(*Tier)(nil),                    // 105: dmt.v1.Tier
-	(*Member)(nil),                  // 106: dmt.v1.Member
-	(*JoinRequest)(nil),             // 107: dmt.v1.JoinRequest
-	(*JoinResponse)(nil),            // 108: dmt.v1.JoinResponse
-	(*RemoveRequest)(nil),           // 109: dmt.v1.RemoveRequest
-	(*RemoveResponse)(nil),          // 110: dmt.v1.RemoveResponse
-	(*TransferRequest)(nil),         // 111: dmt.v1.TransferRequest
-	(*TransferResponse)(nil),        // 112: dmt.v1.TransferResponse
-	(*TokensRequest)(nil),           // 113: dmt.v1.TokensRequest
-	(*TokensResponse)(nil),          // 114: dmt.v1.TokensResponse
-	(*Token)(nil),                   // 115: dmt.v1.Token
-	(*SetTokenRequest)(nil),         // 116: dmt.v1.SetTokenRequest
-	(*RevokeTokenRequest)(nil),      // 117: dmt.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),     // 118: dmt.v1.RevokeTokenResponse
-	(*PeerExportRequest)(nil),       // 119: dmt.v1.PeerExportRequest
-	(*PeerExportResponse)(nil),      // 120: dmt.v1.PeerExportResponse
-	(*PeerRefusal)(nil),             // 121: dmt.v1.PeerRefusal
-	(*PeerResetTokenRequest)(nil),   // 122: dmt.v1.PeerResetTokenRequest
-	(*PeerResetTokenResponse)(nil),  // 123: dmt.v1.PeerResetTokenResponse
-	(*RetentionRequest)(nil),        // 124: dmt.v1.RetentionRequest
-	(*SetRetentionRequest)(nil),     // 125: dmt.v1.SetRetentionRequest
-	(*RetentionResponse)(nil),       // 126: dmt.v1.RetentionResponse
-	(*RetentionRule)(nil),           // 127: dmt.v1.RetentionRule
-	(*RetentionRulesRequest)(nil),   // 128: dmt.v1.RetentionRulesRequest
-	(*SetRetentionRuleRequest)(nil), // 129: dmt.v1.SetRetentionRuleRequest
-	(*RetentionRulesResponse)(nil),  // 130: dmt.v1.RetentionRulesResponse
-	(*NameRetention)(nil),           // 131: dmt.v1.NameRetention
-	(*KeptTier)(nil),                // 132: dmt.v1.KeptTier
-	(*ClockRequest)(nil),            // 133: dmt.v1.ClockRequest
-	(*ClockResponse)(nil),           // 134: dmt.v1.ClockResponse
-	(*AcceptClockRequest)(nil),      // 135: dmt.v1.AcceptClockRequest
-	(*SetClockRequest)(nil),         // 136: dmt.v1.SetClockRequest
-	(*VerifyRequest)(nil),           // 137: dmt.v1.VerifyRequest
-	(*VerifyResponse)(nil),          // 138: dmt.v1.VerifyResponse
-	(*VerificationRequest)(nil),     // 139: dmt.v1.VerificationRequest
-	(*VerificationResponse)(nil),    // 140: dmt.v1.VerificationResponse
-	(*MemberVerification)(nil),      // 141: dmt.v1.MemberVerification
-	(*DamagedRecord)(nil),           // 142: dmt.v1.DamagedRecord
-	(*CompactRequest)(nil),          // 143: dmt.v1.CompactRequest
-	(*CompactResponse)(nil),         // 144: dmt.v1.CompactResponse
-	(*BackupRequest)(nil),           // 145: dmt.v1.BackupRequest
-	(*BackupResponse)(nil),          // 146: dmt.v1.BackupResponse
-	(*BackupHead)(nil),              // 147: dmt.v1.BackupHead
-	(*BackupEnd)(nil),               // 148: dmt.v1.BackupEnd
-	(*UsageRequest)(nil),            // 149: dmt.v1.UsageRequest
-	(*UsageResponse)(nil),           // 150: dmt.v1.UsageResponse
-	(*NameUsage)(nil),               // 151: dmt.v1.NameUsage
-	(*MemberUsage)(nil),             // 152: dmt.v1.MemberUsage
-	(*StoredFile)(nil),              // 153: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 154: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 155: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 156: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 157: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 158: dmt.v1.HelloResponse
-	(*LaterEpoch)(nil),              // 159: dmt.v1.LaterEpoch
-	(*EntryMark)(nil),               // 160: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 161: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 162: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 163: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 164: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 165: dmt.v1.ErrorDetail
-	(*Hint)(nil),                    // 166: dmt.v1.Hint
-	(*HintCondition)(nil),           // 167: dmt.v1.HintCondition
-	(*SendersRequest)(nil),          // 168: dmt.v1.SendersRequest
-	(*SendersResponse)(nil),         // 169: dmt.v1.SendersResponse
-	(*SenderOutcome)(nil),           // 170: dmt.v1.SenderOutcome
-	(*SendersMember)(nil),           // 171: dmt.v1.SendersMember
-	(*PeerSendersRequest)(nil),      // 172: dmt.v1.PeerSendersRequest
-	(*PeerSendersResponse)(nil),     // 173: dmt.v1.PeerSendersResponse
-	(*ChangesRequest)(nil),          // 174: dmt.v1.ChangesRequest
-	(*ChangesResponse)(nil),         // 175: dmt.v1.ChangesResponse
-	(*Disruption)(nil),              // 176: dmt.v1.Disruption
-	(*Requests)(nil),                // 177: dmt.v1.Requests
-	(*MetricChange)(nil),            // 178: dmt.v1.MetricChange
-	(*Period)(nil),                  // 179: dmt.v1.Period
-	nil,                             // 180: dmt.v1.PlanImportResponse.KeptFromByWidthEntry
-	nil,                             // 181: dmt.v1.Cause.LabelsEntry
-	nil,                             // 182: dmt.v1.Cause.AliasesEntry
-	nil,                             // 183: dmt.v1.Mover.LabelsEntry
-	nil,                             // 184: dmt.v1.Mover.AliasesEntry
-	nil,                             // 185: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 186: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	nil,                             // 187: dmt.v1.Disruption.FailedLabelsEntry
-	(*timestamppb.Timestamp)(nil),   // 188: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 189: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 190: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 191: google.protobuf.Struct
+	(*LossReport)(nil),              // 2: dmt.v1.LossReport
+	(*ClockReport)(nil),             // 3: dmt.v1.ClockReport
+	(*PeerIngestRequest)(nil),       // 4: dmt.v1.PeerIngestRequest
+	(*PeerIngestResponse)(nil),      // 5: dmt.v1.PeerIngestResponse
+	(*PeerIngestAnswer)(nil),        // 6: dmt.v1.PeerIngestAnswer
+	(*Batch)(nil),                   // 7: dmt.v1.Batch
+	(*Acknowledged)(nil),            // 8: dmt.v1.Acknowledged
+	(*Salvaged)(nil),                // 9: dmt.v1.Salvaged
+	(*Entry)(nil),                   // 10: dmt.v1.Entry
+	(*IngestResponse)(nil),          // 11: dmt.v1.IngestResponse
+	(*BatchResult)(nil),             // 12: dmt.v1.BatchResult
+	(*Refusal)(nil),                 // 13: dmt.v1.Refusal
+	(*SettledRequest)(nil),          // 14: dmt.v1.SettledRequest
+	(*ProducerFilter)(nil),          // 15: dmt.v1.ProducerFilter
+	(*ProducerMatches)(nil),         // 16: dmt.v1.ProducerMatches
+	(*SettledResponse)(nil),         // 17: dmt.v1.SettledResponse
+	(*SettledProducer)(nil),         // 18: dmt.v1.SettledProducer
+	(*HandInStreamsRequest)(nil),    // 19: dmt.v1.HandInStreamsRequest
+	(*SalvagedStream)(nil),          // 20: dmt.v1.SalvagedStream
+	(*HandInStreamsResponse)(nil),   // 21: dmt.v1.HandInStreamsResponse
+	(*StreamMemory)(nil),            // 22: dmt.v1.StreamMemory
+	(*AddValuesRequest)(nil),        // 23: dmt.v1.AddValuesRequest
+	(*AddValuesResponse)(nil),       // 24: dmt.v1.AddValuesResponse
+	(*PlanImportRequest)(nil),       // 25: dmt.v1.PlanImportRequest
+	(*SourceSeries)(nil),            // 26: dmt.v1.SourceSeries
+	(*StoredRun)(nil),               // 27: dmt.v1.StoredRun
+	(*ImportSpan)(nil),              // 28: dmt.v1.ImportSpan
+	(*ImportLayout)(nil),            // 29: dmt.v1.ImportLayout
+	(*ImportSeries)(nil),            // 30: dmt.v1.ImportSeries
+	(*PlanImportResponse)(nil),      // 31: dmt.v1.PlanImportResponse
+	(*ImportRequest)(nil),           // 32: dmt.v1.ImportRequest
+	(*ImportResponse)(nil),          // 33: dmt.v1.ImportResponse
+	(*ImportOutcome)(nil),           // 34: dmt.v1.ImportOutcome
+	(*ImportLoadRequest)(nil),       // 35: dmt.v1.ImportLoadRequest
+	(*ImportLoadResponse)(nil),      // 36: dmt.v1.ImportLoadResponse
+	(*QueryRequest)(nil),            // 37: dmt.v1.QueryRequest
+	(*ResultSeries)(nil),            // 38: dmt.v1.ResultSeries
+	(*QueryResponse)(nil),           // 39: dmt.v1.QueryResponse
+	(*Calendar)(nil),                // 40: dmt.v1.Calendar
+	(*NodeMatches)(nil),             // 41: dmt.v1.NodeMatches
+	(*NodeMatch)(nil),               // 42: dmt.v1.NodeMatch
+	(*MatchNodesRequest)(nil),       // 43: dmt.v1.MatchNodesRequest
+	(*MatchNodesResponse)(nil),      // 44: dmt.v1.MatchNodesResponse
+	(*QueryStreamResponse)(nil),     // 45: dmt.v1.QueryStreamResponse
+	(*QueryStreamEnd)(nil),          // 46: dmt.v1.QueryStreamEnd
+	(*Completeness)(nil),            // 47: dmt.v1.Completeness
+	(*ReplacedNodes)(nil),           // 48: dmt.v1.ReplacedNodes
+	(*MissingNode)(nil),             // 49: dmt.v1.MissingNode
+	(*Result)(nil),                  // 50: dmt.v1.Result
+	(*Extremes)(nil),                // 51: dmt.v1.Extremes
+	(*Resolutions)(nil),             // 52: dmt.v1.Resolutions
+	(*Resolution)(nil),              // 53: dmt.v1.Resolution
+	(*Votes)(nil),                   // 54: dmt.v1.Votes
+	(*Shape)(nil),                   // 55: dmt.v1.Shape
+	(*RangeCount)(nil),              // 56: dmt.v1.RangeCount
+	(*StatEstimate)(nil),            // 57: dmt.v1.StatEstimate
+	(*Histogram)(nil),               // 58: dmt.v1.Histogram
+	(*BinCount)(nil),                // 59: dmt.v1.BinCount
+	(*QuantileEstimate)(nil),        // 60: dmt.v1.QuantileEstimate
+	(*WatchRequest)(nil),            // 61: dmt.v1.WatchRequest
+	(*WatchResponse)(nil),           // 62: dmt.v1.WatchResponse
+	(*MetricsRequest)(nil),          // 63: dmt.v1.MetricsRequest
+	(*MetricsResponse)(nil),         // 64: dmt.v1.MetricsResponse
+	(*LabelNames)(nil),              // 65: dmt.v1.LabelNames
+	(*LabelSetMatch)(nil),           // 66: dmt.v1.LabelSetMatch
+	(*LabelSetCount)(nil),           // 67: dmt.v1.LabelSetCount
+	(*MetricInfo)(nil),              // 68: dmt.v1.MetricInfo
+	(*NodesRequest)(nil),            // 69: dmt.v1.NodesRequest
+	(*NodesResponse)(nil),           // 70: dmt.v1.NodesResponse
+	(*NodeInfo)(nil),                // 71: dmt.v1.NodeInfo
+	(*SketchesRequest)(nil),         // 72: dmt.v1.SketchesRequest
+	(*SketchesResponse)(nil),        // 73: dmt.v1.SketchesResponse
+	(*BucketSketch)(nil),            // 74: dmt.v1.BucketSketch
+	(*DeleteRequest)(nil),           // 75: dmt.v1.DeleteRequest
+	(*DeleteResponse)(nil),          // 76: dmt.v1.DeleteResponse
+	(*LostResolution)(nil),          // 77: dmt.v1.LostResolution
+	(*QuarantineRequest)(nil),       // 78: dmt.v1.QuarantineRequest
+	(*QuarantineResponse)(nil),      // 79: dmt.v1.QuarantineResponse
+	(*QuarantinesRequest)(nil),      // 80: dmt.v1.QuarantinesRequest
+	(*QuarantinesResponse)(nil),     // 81: dmt.v1.QuarantinesResponse
+	(*QuarantineInfo)(nil),          // 82: dmt.v1.QuarantineInfo
+	(*OutliersRequest)(nil),         // 83: dmt.v1.OutliersRequest
+	(*OutliersResponse)(nil),        // 84: dmt.v1.OutliersResponse
+	(*Outlier)(nil),                 // 85: dmt.v1.Outlier
+	(*Interval)(nil),                // 86: dmt.v1.Interval
+	(*ExplainRequest)(nil),          // 87: dmt.v1.ExplainRequest
+	(*ExplainResponse)(nil),         // 88: dmt.v1.ExplainResponse
+	(*ComparedWindow)(nil),          // 89: dmt.v1.ComparedWindow
+	(*Cause)(nil),                   // 90: dmt.v1.Cause
+	(*Mover)(nil),                   // 91: dmt.v1.Mover
+	(*QuantileChange)(nil),          // 92: dmt.v1.QuantileChange
+	(*Comparison)(nil),              // 93: dmt.v1.Comparison
+	(*Portion)(nil),                 // 94: dmt.v1.Portion
+	(*StatusRequest)(nil),           // 95: dmt.v1.StatusRequest
+	(*StatusResponse)(nil),          // 96: dmt.v1.StatusResponse
+	(*GatewayStatus)(nil),           // 97: dmt.v1.GatewayStatus
+	(*ClusterStatus)(nil),           // 98: dmt.v1.ClusterStatus
+	(*SharedSeriesRequest)(nil),     // 99: dmt.v1.SharedSeriesRequest
+	(*SharedSeriesResponse)(nil),    // 100: dmt.v1.SharedSeriesResponse
+	(*SharedSeries)(nil),            // 101: dmt.v1.SharedSeries
+	(*LogHold)(nil),                 // 102: dmt.v1.LogHold
+	(*AlarmDetail)(nil),             // 103: dmt.v1.AlarmDetail
+	(*HeldBack)(nil),                // 104: dmt.v1.HeldBack
+	(*Limit)(nil),                   // 105: dmt.v1.Limit
+	(*Tier)(nil),                    // 106: dmt.v1.Tier
+	(*Member)(nil),                  // 107: dmt.v1.Member
+	(*JoinRequest)(nil),             // 108: dmt.v1.JoinRequest
+	(*JoinResponse)(nil),            // 109: dmt.v1.JoinResponse
+	(*RemoveRequest)(nil),           // 110: dmt.v1.RemoveRequest
+	(*RemoveResponse)(nil),          // 111: dmt.v1.RemoveResponse
+	(*TransferRequest)(nil),         // 112: dmt.v1.TransferRequest
+	(*TransferResponse)(nil),        // 113: dmt.v1.TransferResponse
+	(*TokensRequest)(nil),           // 114: dmt.v1.TokensRequest
+	(*TokensResponse)(nil),          // 115: dmt.v1.TokensResponse
+	(*Token)(nil),                   // 116: dmt.v1.Token
+	(*SetTokenRequest)(nil),         // 117: dmt.v1.SetTokenRequest
+	(*RevokeTokenRequest)(nil),      // 118: dmt.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),     // 119: dmt.v1.RevokeTokenResponse
+	(*PeerExportRequest)(nil),       // 120: dmt.v1.PeerExportRequest
+	(*PeerExportResponse)(nil),      // 121: dmt.v1.PeerExportResponse
+	(*PeerRefusal)(nil),             // 122: dmt.v1.PeerRefusal
+	(*PeerResetTokenRequest)(nil),   // 123: dmt.v1.PeerResetTokenRequest
+	(*PeerResetTokenResponse)(nil),  // 124: dmt.v1.PeerResetTokenResponse
+	(*RetentionRequest)(nil),        // 125: dmt.v1.RetentionRequest
+	(*SetRetentionRequest)(nil),     // 126: dmt.v1.SetRetentionRequest
+	(*RetentionResponse)(nil),       // 127: dmt.v1.RetentionResponse
+	(*RetentionRule)(nil),           // 128: dmt.v1.RetentionRule
+	(*RetentionRulesRequest)(nil),   // 129: dmt.v1.RetentionRulesRequest
+	(*SetRetentionRuleRequest)(nil), // 130: dmt.v1.SetRetentionRuleRequest
+	(*RetentionRulesResponse)(nil),  // 131: dmt.v1.RetentionRulesResponse
+	(*NameRetention)(nil),           // 132: dmt.v1.NameRetention
+	(*KeptTier)(nil),                // 133: dmt.v1.KeptTier
+	(*ClockRequest)(nil),            // 134: dmt.v1.ClockRequest
+	(*ClockResponse)(nil),           // 135: dmt.v1.ClockResponse
+	(*AcceptClockRequest)(nil),      // 136: dmt.v1.AcceptClockRequest
+	(*SetClockRequest)(nil),         // 137: dmt.v1.SetClockRequest
+	(*VerifyRequest)(nil),           // 138: dmt.v1.VerifyRequest
+	(*VerifyResponse)(nil),          // 139: dmt.v1.VerifyResponse
+	(*VerificationRequest)(nil),     // 140: dmt.v1.VerificationRequest
+	(*VerificationResponse)(nil),    // 141: dmt.v1.VerificationResponse
+	(*MemberVerification)(nil),      // 142: dmt.v1.MemberVerification
+	(*DamagedRecord)(nil),           // 143: dmt.v1.DamagedRecord
+	(*CompactRequest)(nil),          // 144: dmt.v1.CompactRequest
+	(*CompactResponse)(nil),         // 145: dmt.v1.CompactResponse
+	(*BackupRequest)(nil),           // 146: dmt.v1.BackupRequest
+	(*BackupResponse)(nil),          // 147: dmt.v1.BackupResponse
+	(*BackupHead)(nil),              // 148: dmt.v1.BackupHead
+	(*BackupEnd)(nil),               // 149: dmt.v1.BackupEnd
+	(*UsageRequest)(nil),            // 150: dmt.v1.UsageRequest
+	(*UsageResponse)(nil),           // 151: dmt.v1.UsageResponse
+	(*NameUsage)(nil),               // 152: dmt.v1.NameUsage
+	(*MemberUsage)(nil),             // 153: dmt.v1.MemberUsage
+	(*StoredFile)(nil),              // 154: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 155: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 156: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 157: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 158: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 159: dmt.v1.HelloResponse
+	(*LaterEpoch)(nil),              // 160: dmt.v1.LaterEpoch
+	(*EntryMark)(nil),               // 161: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 162: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 163: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 164: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 165: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 166: dmt.v1.ErrorDetail
+	(*Hint)(nil),                    // 167: dmt.v1.Hint
+	(*HintCondition)(nil),           // 168: dmt.v1.HintCondition
+	(*SendersRequest)(nil),          // 169: dmt.v1.SendersRequest
+	(*SendersResponse)(nil),         // 170: dmt.v1.SendersResponse
+	(*SenderOutcome)(nil),           // 171: dmt.v1.SenderOutcome
+	(*SendersMember)(nil),           // 172: dmt.v1.SendersMember
+	(*PeerSendersRequest)(nil),      // 173: dmt.v1.PeerSendersRequest
+	(*PeerSendersResponse)(nil),     // 174: dmt.v1.PeerSendersResponse
+	(*ChangesRequest)(nil),          // 175: dmt.v1.ChangesRequest
+	(*ChangesResponse)(nil),         // 176: dmt.v1.ChangesResponse
+	(*Disruption)(nil),              // 177: dmt.v1.Disruption
+	(*Requests)(nil),                // 178: dmt.v1.Requests
+	(*MetricChange)(nil),            // 179: dmt.v1.MetricChange
+	(*Period)(nil),                  // 180: dmt.v1.Period
+	nil,                             // 181: dmt.v1.PlanImportResponse.KeptFromByWidthEntry
+	nil,                             // 182: dmt.v1.Cause.LabelsEntry
+	nil,                             // 183: dmt.v1.Cause.AliasesEntry
+	nil,                             // 184: dmt.v1.Mover.LabelsEntry
+	nil,                             // 185: dmt.v1.Mover.AliasesEntry
+	nil,                             // 186: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 187: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	nil,                             // 188: dmt.v1.Disruption.FailedLabelsEntry
+	(*timestamppb.Timestamp)(nil),   // 189: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 190: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 191: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 192: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
-	6,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
-	2,   // 1: dmt.v1.IngestRequest.clock:type_name -> dmt.v1.ClockReport
-	1,   // 2: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
-	5,   // 3: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	165, // 4: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
-	10,  // 5: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
-	9,   // 6: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
-	8,   // 7: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
-	7,   // 8: dmt.v1.Batch.before:type_name -> dmt.v1.Acknowledged
-	11,  // 9: dmt.v1.IngestResponse.results:type_name -> dmt.v1.BatchResult
-	0,   // 10: dmt.v1.BatchResult.status:type_name -> dmt.v1.BatchResult.Status
-	12,  // 11: dmt.v1.BatchResult.refused:type_name -> dmt.v1.Refusal
-	14,  // 12: dmt.v1.SettledRequest.filter:type_name -> dmt.v1.ProducerFilter
-	17,  // 13: dmt.v1.SettledResponse.producers:type_name -> dmt.v1.SettledProducer
-	15,  // 14: dmt.v1.SettledResponse.matches:type_name -> dmt.v1.ProducerMatches
-	19,  // 15: dmt.v1.HandInStreamsRequest.streams:type_name -> dmt.v1.SalvagedStream
-	9,   // 16: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
-	21,  // 17: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
-	12,  // 18: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
-	2,   // 19: dmt.v1.AddValuesRequest.clock:type_name -> dmt.v1.ClockReport
-	25,  // 20: dmt.v1.PlanImportRequest.series:type_name -> dmt.v1.SourceSeries
-	27,  // 21: dmt.v1.StoredRun.first_rows:type_name -> dmt.v1.ImportSpan
-	27,  // 22: dmt.v1.ImportLayout.span:type_name -> dmt.v1.ImportSpan
-	27,  // 23: dmt.v1.ImportSeries.taken:type_name -> dmt.v1.ImportSpan
-	28,  // 24: dmt.v1.ImportSeries.layouts:type_name -> dmt.v1.ImportLayout
-	33,  // 25: dmt.v1.PlanImportResponse.skipped:type_name -> dmt.v1.ImportOutcome
-	26,  // 26: dmt.v1.PlanImportResponse.runs:type_name -> dmt.v1.StoredRun
-	180, // 27: dmt.v1.PlanImportResponse.kept_from_by_width:type_name -> dmt.v1.PlanImportResponse.KeptFromByWidthEntry
-	29,  // 28: dmt.v1.ImportRequest.series:type_name -> dmt.v1.ImportSeries
-	33,  // 29: dmt.v1.ImportResponse.outcomes:type_name -> dmt.v1.ImportOutcome
-	27,  // 30: dmt.v1.ImportResponse.span:type_name -> dmt.v1.ImportSpan
-	37,  // 31: dmt.v1.QueryRequest.only_series:type_name -> dmt.v1.ResultSeries
-	188, // 32: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	188, // 33: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	188, // 34: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	188, // 35: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
-	49,  // 36: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
-	46,  // 37: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
-	39,  // 38: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
-	188, // 39: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	189, // 40: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
-	40,  // 41: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	189, // 42: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	189, // 43: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	188, // 44: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
-	166, // 45: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
-	41,  // 46: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
-	40,  // 47: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
-	38,  // 48: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
-	49,  // 49: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
-	45,  // 50: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	188, // 51: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	188, // 52: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
-	48,  // 53: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	190, // 54: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	190, // 55: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	190, // 56: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	47,  // 57: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
-	48,  // 58: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
-	188, // 59: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	188, // 60: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	188, // 61: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	190, // 62: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	190, // 63: dmt.v1.Result.max:type_name -> google.protobuf.Value
-	59,  // 64: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	191, // 65: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
-	54,  // 66: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
-	53,  // 67: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
-	50,  // 68: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
-	51,  // 69: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	189, // 70: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
-	59,  // 71: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
-	59,  // 72: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
-	52,  // 73: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
-	59,  // 74: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
-	55,  // 75: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
-	56,  // 76: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
-	57,  // 77: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	190, // 78: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	190, // 79: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	190, // 80: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	190, // 81: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	190, // 82: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
-	58,  // 83: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
-	58,  // 84: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	190, // 85: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	190, // 86: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	190, // 87: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	190, // 88: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
-	36,  // 89: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
-	38,  // 90: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
-	67,  // 91: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	189, // 92: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	166, // 93: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
-	65,  // 94: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
-	64,  // 95: dmt.v1.MetricsResponse.label_names:type_name -> dmt.v1.LabelNames
-	66,  // 96: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
-	66,  // 97: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
-	188, // 98: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	188, // 99: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
-	70,  // 100: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	189, // 101: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
-	189, // 102: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	188, // 103: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	188, // 104: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
-	73,  // 105: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
-	40,  // 106: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	189, // 107: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	166, // 108: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
-	188, // 109: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
-	188, // 110: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	188, // 111: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	76,  // 112: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	40,  // 113: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	188, // 114: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	188, // 115: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	188, // 116: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	188, // 117: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	76,  // 118: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	40,  // 119: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
-	81,  // 120: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	189, // 121: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	188, // 122: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	188, // 123: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	188, // 124: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	188, // 125: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	188, // 126: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	188, // 127: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	188, // 128: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	188, // 129: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	59,  // 130: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	85,  // 131: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	85,  // 132: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	84,  // 133: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	51,  // 134: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	40,  // 135: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	189, // 136: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	189, // 137: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	189, // 138: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	188, // 139: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
-	189, // 140: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
-	166, // 141: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
-	59,  // 142: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	59,  // 143: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	85,  // 144: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	190, // 145: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	190, // 146: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	190, // 147: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	190, // 148: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	89,  // 149: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
-	88,  // 150: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
-	88,  // 151: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
-	92,  // 152: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
-	92,  // 153: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	189, // 154: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	189, // 155: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
-	189, // 156: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	90,  // 157: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
-	91,  // 158: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	189, // 159: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
-	166, // 160: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
-	188, // 161: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	188, // 162: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	188, // 163: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	188, // 164: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
-	40,  // 165: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	188, // 166: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
-	181, // 167: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	182, // 168: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
-	92,  // 169: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
-	92,  // 170: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	183, // 171: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	184, // 172: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
-	92,  // 173: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
-	92,  // 174: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
-	93,  // 175: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
-	93,  // 176: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
-	59,  // 177: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	188, // 178: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	105, // 179: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	106, // 180: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	103, // 181: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	104, // 182: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	102, // 183: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	188, // 184: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	101, // 185: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	96,  // 186: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	97,  // 187: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	95,  // 188: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	100, // 189: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	188, // 190: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	185, // 191: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	106, // 192: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	115, // 193: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	188, // 194: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	188, // 195: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	188, // 196: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	115, // 197: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	121, // 198: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	132, // 199: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	127, // 200: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	127, // 201: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	127, // 202: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	131, // 203: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	188, // 204: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	188, // 205: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	188, // 206: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	188, // 207: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	188, // 208: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	188, // 209: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	188, // 210: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	188, // 211: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	106, // 212: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	141, // 213: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	142, // 214: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	147, // 215: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	148, // 216: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	188, // 217: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	151, // 218: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	152, // 219: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	188, // 220: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	105, // 221: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	67,  // 222: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	188, // 223: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	188, // 224: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	190, // 225: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	190, // 226: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	155, // 227: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	50,  // 228: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	51,  // 229: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	190, // 230: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	190, // 231: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	160, // 232: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	159, // 233: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	160, // 234: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	159, // 235: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	186, // 236: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	160, // 237: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	102, // 238: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	160, // 239: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	166, // 240: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
-	167, // 241: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
-	170, // 242: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	171, // 243: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	189, // 244: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	188, // 245: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	188, // 246: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	170, // 247: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	188, // 248: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	178, // 249: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	188, // 250: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	188, // 251: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	189, // 252: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	189, // 253: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	189, // 254: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
-	176, // 255: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
-	189, // 256: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
-	188, // 257: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
-	177, // 258: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
-	177, // 259: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
-	187, // 260: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
-	188, // 261: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
-	188, // 262: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
-	188, // 263: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	179, // 264: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	179, // 265: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	89,  // 266: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	90,  // 267: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	188, // 268: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	188, // 269: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	59,  // 270: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	59,  // 271: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 272: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	22,  // 273: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	36,  // 274: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	36,  // 275: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	60,  // 276: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	62,  // 277: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	68,  // 278: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	68,  // 279: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	71,  // 280: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	74,  // 281: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	77,  // 282: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	42,  // 283: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	79,  // 284: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	168, // 285: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	13,  // 286: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	18,  // 287: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	24,  // 288: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
-	31,  // 289: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
-	82,  // 290: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	86,  // 291: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	174, // 292: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	94,  // 293: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	107, // 294: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	109, // 295: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	111, // 296: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	124, // 297: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	125, // 298: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	128, // 299: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	129, // 300: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	133, // 301: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	135, // 302: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	136, // 303: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	113, // 304: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	116, // 305: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	117, // 306: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	137, // 307: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	139, // 308: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	98,  // 309: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	149, // 310: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	143, // 311: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	145, // 312: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	157, // 313: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	161, // 314: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	163, // 315: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	3,   // 316: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	156, // 317: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	119, // 318: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	122, // 319: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	172, // 320: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	34,  // 321: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
-	10,  // 322: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	23,  // 323: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	38,  // 324: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	44,  // 325: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	61,  // 326: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	63,  // 327: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	69,  // 328: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	69,  // 329: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	72,  // 330: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	75,  // 331: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	78,  // 332: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	43,  // 333: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	80,  // 334: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	169, // 335: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	16,  // 336: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	20,  // 337: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	30,  // 338: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
-	32,  // 339: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
-	83,  // 340: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	87,  // 341: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	175, // 342: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	95,  // 343: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	108, // 344: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	110, // 345: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	112, // 346: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	126, // 347: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	126, // 348: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	130, // 349: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	130, // 350: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	134, // 351: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	134, // 352: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	134, // 353: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	114, // 354: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	115, // 355: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	118, // 356: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	138, // 357: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	140, // 358: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	99,  // 359: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	150, // 360: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	144, // 361: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	146, // 362: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	158, // 363: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	162, // 364: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	164, // 365: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	4,   // 366: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	141, // 367: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	120, // 368: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	123, // 369: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	173, // 370: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	35,  // 371: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
-	322, // [322:372] is the sub-list for method output_type
-	272, // [272:322] is the sub-list for method input_type
-	272, // [272:272] is the sub-list for extension type_name
-	272, // [272:272] is the sub-list for extension extendee
-	0,   // [0:272] is the sub-list for field type_name
+	7,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
+	3,   // 1: dmt.v1.IngestRequest.clock:type_name -> dmt.v1.ClockReport
+	2,   // 2: dmt.v1.IngestRequest.losses:type_name -> dmt.v1.LossReport
+	1,   // 3: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
+	6,   // 4: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
+	166, // 5: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	11,  // 6: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
+	10,  // 7: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
+	9,   // 8: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
+	8,   // 9: dmt.v1.Batch.before:type_name -> dmt.v1.Acknowledged
+	12,  // 10: dmt.v1.IngestResponse.results:type_name -> dmt.v1.BatchResult
+	0,   // 11: dmt.v1.BatchResult.status:type_name -> dmt.v1.BatchResult.Status
+	13,  // 12: dmt.v1.BatchResult.refused:type_name -> dmt.v1.Refusal
+	15,  // 13: dmt.v1.SettledRequest.filter:type_name -> dmt.v1.ProducerFilter
+	18,  // 14: dmt.v1.SettledResponse.producers:type_name -> dmt.v1.SettledProducer
+	16,  // 15: dmt.v1.SettledResponse.matches:type_name -> dmt.v1.ProducerMatches
+	20,  // 16: dmt.v1.HandInStreamsRequest.streams:type_name -> dmt.v1.SalvagedStream
+	10,  // 17: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
+	22,  // 18: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
+	13,  // 19: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
+	3,   // 20: dmt.v1.AddValuesRequest.clock:type_name -> dmt.v1.ClockReport
+	26,  // 21: dmt.v1.PlanImportRequest.series:type_name -> dmt.v1.SourceSeries
+	28,  // 22: dmt.v1.StoredRun.first_rows:type_name -> dmt.v1.ImportSpan
+	28,  // 23: dmt.v1.ImportLayout.span:type_name -> dmt.v1.ImportSpan
+	28,  // 24: dmt.v1.ImportSeries.taken:type_name -> dmt.v1.ImportSpan
+	29,  // 25: dmt.v1.ImportSeries.layouts:type_name -> dmt.v1.ImportLayout
+	34,  // 26: dmt.v1.PlanImportResponse.skipped:type_name -> dmt.v1.ImportOutcome
+	27,  // 27: dmt.v1.PlanImportResponse.runs:type_name -> dmt.v1.StoredRun
+	181, // 28: dmt.v1.PlanImportResponse.kept_from_by_width:type_name -> dmt.v1.PlanImportResponse.KeptFromByWidthEntry
+	30,  // 29: dmt.v1.ImportRequest.series:type_name -> dmt.v1.ImportSeries
+	34,  // 30: dmt.v1.ImportResponse.outcomes:type_name -> dmt.v1.ImportOutcome
+	28,  // 31: dmt.v1.ImportResponse.span:type_name -> dmt.v1.ImportSpan
+	38,  // 32: dmt.v1.QueryRequest.only_series:type_name -> dmt.v1.ResultSeries
+	189, // 33: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	189, // 34: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	189, // 35: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	189, // 36: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	50,  // 37: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
+	47,  // 38: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
+	40,  // 39: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
+	189, // 40: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	190, // 41: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	41,  // 42: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	190, // 43: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	190, // 44: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	189, // 45: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
+	167, // 46: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
+	42,  // 47: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
+	41,  // 48: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
+	39,  // 49: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
+	50,  // 50: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
+	46,  // 51: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
+	189, // 52: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	189, // 53: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	49,  // 54: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
+	191, // 55: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	191, // 56: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	191, // 57: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	48,  // 58: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
+	49,  // 59: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
+	189, // 60: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	189, // 61: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	189, // 62: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	191, // 63: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	191, // 64: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	60,  // 65: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
+	192, // 66: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	55,  // 67: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
+	54,  // 68: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
+	51,  // 69: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
+	52,  // 70: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
+	190, // 71: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
+	60,  // 72: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
+	60,  // 73: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
+	53,  // 74: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
+	60,  // 75: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
+	56,  // 76: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
+	57,  // 77: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
+	58,  // 78: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
+	191, // 79: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	191, // 80: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	191, // 81: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	191, // 82: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	191, // 83: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	59,  // 84: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
+	59,  // 85: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
+	191, // 86: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	191, // 87: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	191, // 88: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	191, // 89: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	37,  // 90: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
+	39,  // 91: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
+	68,  // 92: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
+	190, // 93: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	167, // 94: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
+	66,  // 95: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
+	65,  // 96: dmt.v1.MetricsResponse.label_names:type_name -> dmt.v1.LabelNames
+	67,  // 97: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
+	67,  // 98: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
+	189, // 99: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	189, // 100: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	71,  // 101: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
+	190, // 102: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
+	190, // 103: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	189, // 104: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	189, // 105: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	74,  // 106: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
+	41,  // 107: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	190, // 108: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	167, // 109: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
+	189, // 110: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
+	189, // 111: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	189, // 112: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	77,  // 113: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	41,  // 114: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
+	189, // 115: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	189, // 116: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	189, // 117: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	189, // 118: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	77,  // 119: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	41,  // 120: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
+	82,  // 121: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	190, // 122: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	189, // 123: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	189, // 124: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	189, // 125: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	189, // 126: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	189, // 127: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	189, // 128: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	189, // 129: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	189, // 130: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	60,  // 131: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	86,  // 132: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	86,  // 133: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	85,  // 134: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	52,  // 135: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	41,  // 136: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	190, // 137: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	190, // 138: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	190, // 139: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	189, // 140: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	190, // 141: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	167, // 142: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
+	60,  // 143: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	60,  // 144: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	86,  // 145: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	191, // 146: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	191, // 147: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	191, // 148: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	191, // 149: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	90,  // 150: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
+	89,  // 151: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
+	89,  // 152: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
+	93,  // 153: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	93,  // 154: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	190, // 155: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	190, // 156: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
+	190, // 157: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	91,  // 158: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
+	92,  // 159: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
+	190, // 160: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	167, // 161: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
+	189, // 162: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	189, // 163: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	189, // 164: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	189, // 165: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	41,  // 166: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	189, // 167: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	182, // 168: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	183, // 169: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	93,  // 170: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	93,  // 171: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	184, // 172: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	185, // 173: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	93,  // 174: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
+	93,  // 175: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
+	94,  // 176: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	94,  // 177: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	60,  // 178: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	189, // 179: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	106, // 180: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	107, // 181: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	104, // 182: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	105, // 183: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	103, // 184: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	189, // 185: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	102, // 186: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	97,  // 187: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	98,  // 188: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	96,  // 189: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	101, // 190: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	189, // 191: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	186, // 192: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	107, // 193: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	116, // 194: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	189, // 195: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	189, // 196: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	189, // 197: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	116, // 198: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	122, // 199: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	133, // 200: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	128, // 201: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	128, // 202: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	128, // 203: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	132, // 204: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	189, // 205: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	189, // 206: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	189, // 207: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	189, // 208: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	189, // 209: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	189, // 210: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	189, // 211: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	189, // 212: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	107, // 213: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	142, // 214: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	143, // 215: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	148, // 216: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	149, // 217: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	189, // 218: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	152, // 219: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	153, // 220: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	189, // 221: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	106, // 222: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	68,  // 223: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	189, // 224: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	189, // 225: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	191, // 226: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	191, // 227: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	156, // 228: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	51,  // 229: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	52,  // 230: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	191, // 231: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	191, // 232: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	161, // 233: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	160, // 234: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	161, // 235: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	160, // 236: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	187, // 237: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	161, // 238: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	103, // 239: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	161, // 240: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	167, // 241: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
+	168, // 242: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
+	171, // 243: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	172, // 244: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	190, // 245: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	189, // 246: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	189, // 247: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	171, // 248: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	189, // 249: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	179, // 250: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	189, // 251: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	189, // 252: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	190, // 253: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	190, // 254: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	190, // 255: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
+	177, // 256: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
+	190, // 257: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
+	189, // 258: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
+	178, // 259: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
+	178, // 260: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
+	188, // 261: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
+	189, // 262: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
+	189, // 263: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
+	189, // 264: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	180, // 265: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	180, // 266: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	90,  // 267: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	91,  // 268: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	189, // 269: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	189, // 270: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	60,  // 271: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	60,  // 272: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 273: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	23,  // 274: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	37,  // 275: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	37,  // 276: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	61,  // 277: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	63,  // 278: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	69,  // 279: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	69,  // 280: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	72,  // 281: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	75,  // 282: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	78,  // 283: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	43,  // 284: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	80,  // 285: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	169, // 286: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	14,  // 287: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	19,  // 288: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	25,  // 289: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
+	32,  // 290: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
+	83,  // 291: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	87,  // 292: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	175, // 293: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	95,  // 294: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	108, // 295: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	110, // 296: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	112, // 297: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	125, // 298: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	126, // 299: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	129, // 300: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	130, // 301: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	134, // 302: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	136, // 303: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	137, // 304: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	114, // 305: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	117, // 306: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	118, // 307: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	138, // 308: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	140, // 309: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	99,  // 310: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	150, // 311: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	144, // 312: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	146, // 313: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	158, // 314: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	162, // 315: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	164, // 316: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	4,   // 317: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	157, // 318: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	120, // 319: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	123, // 320: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	173, // 321: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	35,  // 322: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
+	11,  // 323: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	24,  // 324: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	39,  // 325: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	45,  // 326: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	62,  // 327: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	64,  // 328: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	70,  // 329: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	70,  // 330: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	73,  // 331: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	76,  // 332: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	79,  // 333: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	44,  // 334: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	81,  // 335: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	170, // 336: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	17,  // 337: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	21,  // 338: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	31,  // 339: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
+	33,  // 340: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
+	84,  // 341: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	88,  // 342: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	176, // 343: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	96,  // 344: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	109, // 345: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	111, // 346: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	113, // 347: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	127, // 348: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	127, // 349: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	131, // 350: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	131, // 351: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	135, // 352: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	135, // 353: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	135, // 354: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	115, // 355: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	116, // 356: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	119, // 357: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	139, // 358: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	141, // 359: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	100, // 360: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	151, // 361: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	145, // 362: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	147, // 363: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	159, // 364: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	163, // 365: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	165, // 366: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	5,   // 367: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	142, // 368: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	121, // 369: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	124, // 370: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	174, // 371: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	36,  // 372: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
+	323, // [323:373] is the sub-list for method output_type
+	273, // [273:323] is the sub-list for method input_type
+	273, // [273:273] is the sub-list for extension type_name
+	273, // [273:273] is the sub-list for extension extendee
+	0,   // [0:273] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -17190,60 +17300,60 @@ func file_dmt_v1_tracker_proto_init() {
 	if File_dmt_v1_tracker_proto != nil {
 		return
 	}
-	file_dmt_v1_tracker_proto_msgTypes[9].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[31].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[35].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[37].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[10].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[32].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[36].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[38].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[40].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[39].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[41].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[45].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[48].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[51].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[55].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[42].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[46].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[49].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[52].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[56].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[58].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[61].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[57].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[59].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[62].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[66].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[63].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[67].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[70].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[73].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[68].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[71].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[74].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[76].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[78].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[80].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[75].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[77].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[79].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[81].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[84].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[82].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[85].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[86].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[88].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[87].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[89].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[93].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[90].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[94].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[140].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[143].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[150].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[95].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[141].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[144].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[151].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[153].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[152].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[154].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[160].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[155].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[161].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[164].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[162].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[165].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[167].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[169].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[173].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[166].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[168].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[170].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[174].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[176].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[175].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[177].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[178].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   187,
+			NumMessages:   188,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

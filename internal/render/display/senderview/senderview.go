@@ -105,7 +105,7 @@ func newRow(r *dmtv1.SenderOutcome, formatTime func(unix int64) string) Row {
 	if r.GetContinuing() {
 		row.Effect = "continuing loss"
 	}
-	if r.GetPoints() == 0 {
+	if r.GetPoints() == 0 && r.GetRequests() > 0 {
 		row.Points, row.Values = fmt.Sprintf("%d req.", r.GetRequests()), "-"
 	}
 	if r.LagMs != nil {

@@ -1,0 +1,99 @@
+package rejection
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
+)
+
+const (
+	// maxNodeRows bounds the rows of losses on nodes, which displace no other rows.
+	maxNodeRows = 4096
+
+	// maxNodesPerName bounds those of one name. More would slow each report and query of that name.
+	maxNodesPerName = 100
+
+	// maxRejectedBatches is how many batches are remembered so that their retries are not counted.
+	maxRejectedBatches = 4096
+)
+
+// BatchID identifies a batch across its retries. The zero value is no batch.
+type BatchID struct {
+	Producer [api.ProducerBytes]byte
+	Seq      uint64
+}
+
+// RecordNodeLoss records values that the sender of a request has lost before they reached the cluster.
+func RecordNodeLoss(ctx context.Context, loss *outcome.Summary) {
+	r := requestRejectionsFromContext(ctx)
+	r.nodeLosses = append(r.nodeLosses, loss)
+}
+
+// SetFaultyEntry describes the entry for which a batch is rejected. The Table then lists that entry instead of the
+// request, because the client sends the other entries again.
+func SetFaultyEntry(ctx context.Context, batch BatchID, entry outcome.Point) {
+	r := requestRejectionsFromContext(ctx)
+	r.faultyBatch, r.onlyPoint = batch, entry
+}
+
+// markRejected reports whether this is the first rejection of a batch.
+func (t *Table) markRejected(batch BatchID) bool {
+	if batch == (BatchID{}) {
+		return true
+	}
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.rejectedBatches[batch] {
+		return false
+	}
+	if len(t.rejectedBatches) == maxRejectedBatches {
+		clear(t.rejectedBatches) // a retry follows within seconds
+	}
+	t.rejectedBatches[batch] = true
+	return true
+}
+
+func isPerNode(r outcome.Reason) bool { return api.IsNodeLoss(r.Kind.String(), r.Code) }
+
+// makeRoomForNodeRow enforces maxNodesPerName. The row that has been idle for longest moves to the row of the same
+// reason without a node, so its values stay in the total.
+func (t *Table) makeRoomForNodeRow(name string) {
+	oldest := t.removeOldestRow(name, maxNodesPerName, func(r *row) bool { return r.node != "" })
+	if oldest == nil {
+		return
+	}
+
+	oldest.example.Node = ""
+	t.findOrCreateRow(name, "", oldest.reason, nil).merge(oldest)
+}
+
+// addUpNodes returns rows with one row for each reason instead of one for each node. It does not modify its input.
+func addUpNodes(rows []*row) []*row {
+	if !slices.ContainsFunc(rows, func(r *row) bool { return r.node != "" }) {
+		return rows
+	}
+
+	var sums []*row
+	for _, r := range rows {
+		if !isPerNode(r.reason) {
+			sums = append(sums, r)
+			continue
+		}
+
+		i := slices.IndexFunc(sums, func(sum *row) bool { return sum.hasReason(r.reason) })
+		if i < 0 {
+			i = len(sums)
+			sums = append(sums, &row{reason: r.reason})
+		}
+		sums[i].merge(r)
+		sums[i].example.Node = ""
+		if time.Since(r.lastAt) < MaxLossGap {
+			sums[i].lossStreak = max(sums[i].lossStreak, r.lossStreak)
+		}
+	}
+	return sums
+}

@@ -1,0 +1,75 @@
+package rejection
+
+import (
+	"fmt"
+	"log/slog"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+func addNodeLoss(table *Table, name, node string) {
+	reason := outcome.Reason{Kind: outcome.Dropped, Effect: outcome.Loss, Code: "memory"}
+	table.addAndLog(name, &outcome.Summary{Reason: reason, Points: 1, Values: 1, Example: outcome.Point{Metric: window.Metric(name), Node: node}})
+}
+
+func TestTable_BoundsLossesOnNodes(t *testing.T) {
+	f := func(name func(int) string, nodes, wantRows int) {
+		t.Helper()
+		table := NewTable(slog.New(slog.DiscardHandler))
+		for i := range 2 * maxNodeRows {
+			addNodeLoss(table, name(i), fmt.Sprint(i%nodes))
+		}
+
+		var values uint64
+		rows := table.Rows("", false)
+		for _, r := range rows {
+			values += r.GetValues()
+		}
+		if len(rows) != wantRows || values != 2*maxNodeRows {
+			t.Errorf("%d rows with %d values, want %d with %d", len(rows), values, wantRows, 2*maxNodeRows)
+		}
+		if table.problems.freeRows != maxProblemRows {
+			t.Errorf("other problems have %d rows left, want %d", table.problems.freeRows, maxProblemRows)
+		}
+	}
+	f(func(int) string { return "m" }, 5000, maxNodesPerName+1)
+	f(func(int) string { return "" }, 5000, maxNodesPerName+1)
+	f(func(i int) string { return fmt.Sprint("m", i) }, 1, maxNodeRows+1)
+}
+
+func TestTable_LossContinuesOnlyOnOneNode(t *testing.T) {
+	f := func(nodes int, want bool) {
+		synctest.Test(t, func(t *testing.T) {
+			table := NewTable(slog.New(slog.DiscardHandler))
+			for i := range 6 {
+				addNodeLoss(table, "m", fmt.Sprint(i%nodes))
+				time.Sleep(minLossGap)
+			}
+			if rows := table.Rows("m", true); len(rows) != 1 || rows[0].GetValues() != 6 || rows[0].GetContinuing() != want {
+				t.Errorf("%d nodes: notable rows = %v, want one with 6 values, continuing: %v", nodes, rows, want)
+			}
+
+			// A new loss of another node does not revive an old streak.
+			time.Sleep(MaxLossGap)
+			addNodeLoss(table, "m", "new")
+			if rows := table.Rows("m", true); rows[0].GetContinuing() {
+				t.Errorf("%d nodes: after a pause, notable rows = %v, want no continuing loss", nodes, rows)
+			}
+		})
+	}
+	f(2, true)
+	f(6, false)
+}
+
+func TestTable_BoundsRejectedBatches(t *testing.T) {
+	table := NewTable(slog.New(slog.DiscardHandler))
+	for i := range uint64(3 * maxRejectedBatches) {
+		if id := (BatchID{Seq: i + 1}); !table.markRejected(id) || table.markRejected(id) || len(table.rejectedBatches) > maxRejectedBatches {
+			t.Fatalf("batch %d was not counted once, or %d are too many to remember", i+1, len(table.rejectedBatches))
+		}
+	}
+}
