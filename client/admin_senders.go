@@ -7,7 +7,8 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
-// Senders holds the outcomes of histogram points from OTLP and remote write, and all rejected writes.
+// Senders holds the outcomes of histogram points from OTLP and remote write, all rejected writes, and the losses that
+// clients have reported.
 type Senders struct {
 	Outcomes []SenderOutcome `json:"outcomes"` // problems first
 	Members  []SendersMember `json:"members"`  // sorted by ID
@@ -16,7 +17,7 @@ type Senders struct {
 // SenderOutcome summarises the points of one metric name that had the same outcome for the same reason.
 type SenderOutcome struct {
 	Name       string `json:"name"`    // may be invalid; empty for rejected requests and for the reason table_full
-	Outcome    string `json:"outcome"` // counted, duplicate, baseline, ignored or rejected
+	Outcome    string `json:"outcome"` // counted, duplicate, baseline, ignored, rejected or dropped
 	Reason     string `json:"reason"`
 	Effect     string `json:"effect"`     // expected, suspect or loss
 	Continuing bool   `json:"continuing"` // the loss keeps occurring

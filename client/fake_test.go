@@ -45,9 +45,12 @@ type fakeCluster struct {
 	clockLag     time.Duration // how far the log clock is behind the real time
 	applied      int           // number of applied batches
 	emptyBatches int
-	violations   []string // protocol violations by the client
-	deleted      []string // node arguments of all Delete requests
-	lostBatches  bool     // the cluster has lost batches, so sequence gaps are not violations
+	losses       []*dmtv1.LossReport // those that came with a new batch
+	violations   []string            // protocol violations by the client
+	deleted      []string            // node arguments of all Delete requests
+	lostBatches  bool                // the cluster has lost batches, so sequence gaps are not violations
+
+	maxRequestBytes int // 0 means no limit
 
 	// admit, if set, can reject a whole batch before it is applied.
 	admit func(*dmtv1.Batch) error
@@ -88,12 +91,18 @@ func (f *fakeCluster) Ingest(_ context.Context, r *dmtv1.IngestRequest) (*dmtv1.
 	defer f.mu.Unlock()
 	res := &dmtv1.IngestResponse{ClockMs: time.Now().Add(-f.clockLag).UnixMilli(), Precision: uint32(f.precision), ClusterId: f.id}
 	res.SendSpreadMs = f.sendSpreadMs
+	if f.maxRequestBytes > 0 && proto.Size(r) > f.maxRequestBytes {
+		return nil, api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonTooLarge}, "too large")
+	}
 	for _, b := range r.GetBatches() {
 		one, err := f.ingest(b)
 		if err != nil {
 			return nil, err
 		}
 		res.Results = append(res.Results, one)
+	}
+	if res.Results[0].GetStatus() == dmtv1.BatchResult_APPLIED {
+		f.losses = append(f.losses, r.GetLosses()...)
 	}
 	return res, nil
 }

@@ -39,6 +39,14 @@ func (c internalClient) Import(ctx context.Context, r *dmtv1.ImportRequest) (*dm
 	return res, reportOldMember(err)
 }
 
+func (c internalClient) ReportLoss(recorder any, metric, reason string, values uint64) {
+	r := recorder.(*Recorder)
+
+	c.sender.mu.Lock()
+	defer c.sender.mu.Unlock()
+	c.sender.reportLoss(&r.sourceState, reason, Dropped{Metric: metric, Node: r.node, Values: values}, false)
+}
+
 func (c internalClient) Kill() error {
 	c.sender.mu.Lock()
 	c.sender.closed = true

@@ -20,7 +20,7 @@ import (
 //  3. Queued deltas are grouped into batches with sequence numbers (send_batch.go, send_producer.go).
 //  4. The spool, if there is one, commits each batch before it is sent (send_spool.go).
 //  5. A goroutine per batch sends it until the cluster acknowledges or rejects it (send_ack.go).
-//  6. Losses go to the logger and the callbacks (send_report.go).
+//  6. Losses go to the logger and the callbacks (send_report.go), and to the cluster (send_losses.go).
 //
 // Every delta ends in exactly one way: it is acknowledged, lost, or merged into another delta.
 // Until then the delta is pending. The Client type documents the lock order.
@@ -53,6 +53,7 @@ type sender struct {
 	mu              sync.Mutex // guards the fields below
 	sources         map[*sourceState]struct{}
 	losses          lossIndex
+	lossReport      lossReport
 	openBucketStart int64 // start of the current bucket, in Unix seconds
 	// random factor in [0, 1) for the delay of periodic flushes; drawn anew for each bucket
 	flushJitter           float64
@@ -76,6 +77,7 @@ type sender struct {
 	reporterRunning       bool // a goroutine is running deliverReports
 	reportingStopped      bool // Close has made the last calls of OnDrop and OnCoarsen
 	warnedAfterClose      bool // the warning about values added after Close was logged
+	steps                 stepDetector
 	stats                 Stats
 }
 
@@ -91,6 +93,7 @@ func newSender(conn *clusterConn, o Options) *sender {
 		sources:      make(map[*sourceState]struct{}),
 		losses:       lossIndex{bySource: make(map[weak.Pointer[sourceState]]*lostValueTotals)},
 		producer:     newProducer(),
+		steps:        stepDetector{origin: time.Now()},
 		batchDone:    make(chan struct{}),
 	}
 	s.burst.init()
@@ -142,6 +145,9 @@ func (s *sender) shutdown(ctx context.Context, sources []*sourceState) error {
 		a.source.rejectNewValues()
 	}
 	unsent := s.sendAndWait(ctx, sources)
+	if unsent == nil {
+		s.awaitLossReport(ctx)
+	}
 	lost := s.takeAllUnreportedLosses(sources)
 	for _, a := range sources {
 		if r, ok := a.source.(*Recorder); ok {

@@ -3,8 +3,6 @@ package client
 import (
 	"errors"
 	"fmt"
-	"strconv"
-	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -27,7 +25,9 @@ func (s *sender) handleAcceptedBatch(b *batch, res *dmtv1.BatchResult) {
 	defer s.mu.Unlock()
 	b.producer.markBatchFinished(b.seq)
 	s.unspoolBatch(b)
-	s.stats.Batches++
+	if len(b.deltas) > 0 {
+		s.stats.Batches++
+	}
 	// The response to a duplicate batch has the number of rejected entries, but does not identify
 	// them.
 	unidentified := int(min(res.GetRefusedCount(), uint64(len(b.deltas)))) - len(refusals)
@@ -42,7 +42,7 @@ func (s *sender) handleAcceptedBatch(b *batch, res *dmtv1.BatchResult) {
 			r = &dmtv1.Refusal{Reason: ReasonRefused, Message: "rejected for an unknown reason: the first response was lost"}
 		}
 		if r != nil {
-			s.recordLoss(d.sourceState, RefusedError{Reason: r.GetReason(), Field: "entry", Message: r.GetMessage(), Sketches: 1}, d.toDropReport())
+			s.recordLossLocally(d.sourceState, RefusedError{Reason: r.GetReason(), Field: "entry", Message: r.GetMessage(), Sketches: 1}, d.toDropReport())
 			continue
 		}
 		s.stats.Sketches++
@@ -76,16 +76,13 @@ func (s *sender) recordUnidentifiedRejections(b *batch, n int) {
 func (s *sender) handleRejectedBatch(b *batch, cause error) {
 	decision := classifyError(cause)
 	switch decision.reason {
-	case api.ReasonWindow, api.ReasonTooOldToDeduplicate, api.ReasonClusterID:
-		// The cluster no longer recognises this producer.
+	case api.ReasonWindow, api.ReasonTooOldToDeduplicate, api.ReasonClusterID, api.ReasonConflict:
+		// The cluster no longer recognises this producer, or a copy of this process uses it too.
 		if decision.reason == api.ReasonWindow && b.maybeIngested {
 			s.resendUnderDerivedID(b, cause)
 			return
 		}
 		s.requeueUnderNewProducer(b, decision, cause)
-		return
-	case api.ReasonConflict:
-		s.dropOrRequeueDeltas(b, b.deltas, decision, cause)
 		return
 	}
 	s.mu.Lock()
@@ -110,7 +107,11 @@ func (s *sender) handleRejectedBatch(b *batch, cause error) {
 // recovered from the spool. In that case all deltas are requeued, so that the cluster reports the
 // reason again.
 func (s *sender) sendEmptyBatch(b *batch, decision retryDecision, cause error) {
-	_, err := s.sendWithRetries(b, b.emptyProto())
+	_, err := s.sendWithRetries(b, b.emptyProto(), nil)
+	if err == nil {
+		b.maybeIngested = false // its sequence number was still free
+	}
+
 	switch {
 	case err == nil && cause == nil:
 		s.dropOrRequeueDeltas(b, nil, decision, nil)
@@ -162,7 +163,7 @@ func (s *sender) resendUnderDerivedID(b *batch, cause error) {
 	name := window.SecondName(b.producer.id, b.seq)
 	message := b.toProto()
 	message.Producer, message.Seq, message.Acked = name[:], 1, 0
-	res, err := s.sendWithRetries(b, message)
+	res, err := s.sendWithRetries(b, message, b.losses)
 	switch {
 	case err == nil:
 		s.handleAcceptedBatch(b, res)
@@ -185,9 +186,9 @@ func (s *sender) resendUnderDerivedID(b *batch, cause error) {
 func (s *sender) requeueValidDeltas(b *batch, decision retryDecision, cause error) {
 	rejected := b.deltas
 	if len(b.deltas) > 0 && b.deltas[0].sendCount < maxSendsPerDelta {
-		if i, ok := parseEntryIndex(decision.invalidField); ok && i < len(b.deltas) {
+		if i, ok := api.IndexInField(decision.invalidField, "entries"); ok && i < len(b.deltas) {
 			rejected = b.deltas[i : i+1]
-		} else if decision.isTooLarge(cause) && len(b.deltas) > 1 {
+		} else if decision.isTooLarge(cause) && (len(b.deltas) > 1 || len(b.losses) > 0) {
 			rejected = nil
 			s.mu.Lock()
 			s.queue.reducedMaxBatchBytes = max(maxBatchBytes/maxBatchShrinkFactor, b.wireBytes()/2)
@@ -214,17 +215,6 @@ func (b *batch) wireBytes() (n int64) {
 	return n
 }
 
-// parseEntryIndex extracts the entry index from a field path such as batches[0].entries[17].sketch.
-func parseEntryIndex(field string) (int, bool) {
-	_, rest, ok := strings.Cut(field, "entries[")
-	if !ok {
-		return 0, false
-	}
-	digits, _, ok := strings.Cut(rest, "]")
-	i, err := strconv.Atoi(digits)
-	return i, ok && err == nil && i >= 0
-}
-
 // dropOrRequeueDeltas finishes the rejected batch b. It records the deltas listed in rejected as
 // lost, and puts the other deltas at the front of the queue, to be sent in a new batch.
 func (s *sender) dropOrRequeueDeltas(b *batch, rejected []*delta, decision retryDecision, cause error) {
@@ -243,15 +233,21 @@ func (s *sender) dropOrRequeueDeltas(b *batch, rejected []*delta, decision retry
 	defer s.mu.Unlock()
 	b.producer.markBatchFinished(b.seq)
 	s.unspoolBatch(b)
+	s.restoreLosses(b)
+
+	faultyEntry, hasFaultyEntry := api.IndexInField(decision.invalidField, "entries")
 	var requeued []*delta
-	for _, d := range b.deltas {
+	for i, d := range b.deltas {
 		if !isRejected[d] {
 			s.spoolDelta(d)
 			requeued = append(requeued, d)
 			continue
 		}
 		s.releaseDelta(d)
-		s.recordLoss(d.sourceState, RefusedError{Reason: decision.reason, Field: decision.invalidField, Limit: decision.exceededLimit, Message: message, Sketches: 1}, d.toDropReport())
+		s.recordLossLocally(d.sourceState, RefusedError{Reason: decision.reason, Field: decision.invalidField, Limit: decision.exceededLimit, Message: message, Sketches: 1}, d.toDropReport())
+		if !hasFaultyEntry || i != faultyEntry { // the member has listed that one
+			s.reportLoss(d.sourceState, decision.reason, d.toDropReport(), b.maybeIngested)
+		}
 	}
 	s.queue.readyDeltas = append(requeued, s.queue.readyDeltas...)
 }

@@ -70,6 +70,7 @@ type batch struct {
 	// was built
 	producerAckedSeq  uint64
 	lostBatchesReport *dmtv1.Acknowledged
+	losses            []*dmtv1.LossReport // travel with the batch, but are no part of it
 
 	// The remaining fields are needed only if the client has a spool.
 	createdUnix int64 // time when the batch was built, in Unix seconds
@@ -91,7 +92,8 @@ func (s *sender) startQueuedBatches() {
 			s.wg.Go(func() { s.deliverBatch(b) })
 			continue
 		}
-		if len(s.queue.readyDeltas) == 0 {
+		isReportDue := s.lossReport.isDue()
+		if len(s.queue.readyDeltas) == 0 && !isReportDue {
 			return
 		}
 		if !s.clusterInfo.isFresh(time.Now()) {
@@ -104,10 +106,15 @@ func (s *sender) startQueuedBatches() {
 		if !s.producer.hasCapacity() {
 			return
 		}
-		b := s.nextBatch()
-		if b == nil {
+
+		var b *batch
+		if isReportDue {
+			b = s.newBatch() // it is not spooled: after a crash, nothing follows the gap for long
+		} else if b = s.nextBatch(); b == nil {
 			return
 		}
+		s.attachLosses(b)
+
 		s.batchesInFlight++
 		s.wg.Go(func() { s.deliverBatch(b) })
 	}
@@ -134,18 +141,9 @@ func (s *sender) nextBatch() *batch {
 		}
 		n++
 	}
-	now := time.Now()
-	b := &batch{
-		producer:          s.producer,
-		seq:               s.producer.assignSeq(),
-		clusterClockMs:    s.clusterInfo.clockMs,
-		clusterInfo:       s.clusterInfo,
-		deltas:            slices.Clone(s.queue.readyDeltas[:n]),
-		encodedDeltas:     make([]record.Entry, n),
-		producerAckedSeq:  s.producer.ackedSeq(),
-		lostBatchesReport: s.producer.replacedProducer.toProto(s.clusterInfo.id, now),
-		createdUnix:       now.Unix(),
-	}
+	b := s.newBatch()
+	b.deltas = slices.Clone(s.queue.readyDeltas[:n])
+	b.encodedDeltas = make([]record.Entry, n)
 	for i, d := range b.deltas {
 		d.sendCount++
 		b.encodedDeltas[i] = record.Entry{
@@ -159,6 +157,20 @@ func (s *sender) nextBatch() *batch {
 	s.queue.readyDeltas = s.queue.readyDeltas[n:]
 	s.spoolBatch(b)
 	return b
+}
+
+// newBatch returns an empty batch with the next sequence number. The caller holds sender.mu.
+func (s *sender) newBatch() *batch {
+	now := time.Now()
+	return &batch{
+		producer:          s.producer,
+		seq:               s.producer.assignSeq(),
+		clusterClockMs:    s.clusterInfo.clockMs,
+		clusterInfo:       s.clusterInfo,
+		producerAckedSeq:  s.producer.ackedSeq(),
+		lostBatchesReport: s.producer.replacedProducer.toProto(s.clusterInfo.id, now),
+		createdUnix:       now.Unix(),
+	}
 }
 
 // isSendable reports whether d may be put into a batch. While the spool is unwritable, a delta that
@@ -279,7 +291,7 @@ func (s *sender) deliverBatch(b *batch) {
 	case b.wasRejected:
 		s.sendEmptyBatch(b, retryDecision{}, nil)
 	default:
-		res, err := s.sendWithRetries(b, b.toProto())
+		res, err := s.sendWithRetries(b, b.toProto(), b.losses)
 		switch {
 		case err == nil:
 			s.handleAcceptedBatch(b, res)
@@ -306,8 +318,8 @@ func (s *sender) deliverBatch(b *batch) {
 
 // sendWithRetries sends message until it is acknowledged or rejected, or the client is closed. The
 // message is either the wire form of b, or an empty batch with the sequence number of b.
-func (s *sender) sendWithRetries(b *batch, message *dmtv1.Batch) (*dmtv1.BatchResult, error) {
-	request := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{message}}
+func (s *sender) sendWithRetries(b *batch, message *dmtv1.Batch, losses []*dmtv1.LossReport) (*dmtv1.BatchResult, error) {
+	request := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{message}, Losses: losses}
 	policy := retryPolicy{maybeApplied: &b.maybeIngested, batchBytes: int64(proto.Size(request)), clock: s.clock}
 	res, err := callWithRetries(s.ctx, s.conn, policy, s.withClockCheck(request, newIngestAttempt(request)))
 	if err != nil {

@@ -26,6 +26,7 @@ func (s *sender) registerSource(a *sourceState) bool {
 		s.openBucketStart = bucketStartOf(now)
 		s.lockFreeOpenBucketStart.Store(s.openBucketStart)
 		s.setRotationDeadline(s.openBucketStart)
+		s.checkClockStep()
 		s.flushJitter = s.randomFloat()
 		s.wg.Go(s.runTicker)
 	}
@@ -154,6 +155,7 @@ func (s *sender) rotateAndFlushDue() time.Duration {
 		a.moveDeltasToSendQueue()
 		s.scheduleFlush(a, now)
 	}
+	s.checkClockStep()
 	s.dropExpiredSpoolData(now)
 	s.startQueuedBatches()
 	s.removeClosedSources()
@@ -259,6 +261,7 @@ func (s *sender) sendAndWait(ctx context.Context, sources []*sourceState) *Unsen
 	s.drainOpenBucket(sources)
 
 	s.mu.Lock()
+	s.checkClockStep()
 	var waits []*flushWaitGroup
 	for _, a := range sources {
 		a.moveDeltasToSendQueue()

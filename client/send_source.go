@@ -93,9 +93,15 @@ func (src *sourceState) hasPendingDeltas() bool {
 	return slices.ContainsFunc(src.flushWaitGroups, func(g *flushWaitGroup) bool { return g.pendingDeltaCount > 0 })
 }
 
-// recordLoss adds lost values to the statistics and to the losses of their recorder or tracker, and
-// queues a report for OnDrop. The caller holds sender.mu.
+// recordLoss is recordLossLocally for a loss of which the cluster does not know, and must be told.
 func (s *sender) recordLoss(a *sourceState, e RefusedError, d Dropped) {
+	s.recordLossLocally(a, e, d)
+	s.reportLoss(a, e.Reason, d, false)
+}
+
+// recordLossLocally adds lost values to the statistics and to the losses of their recorder or tracker, and
+// queues a report for OnDrop. The caller holds sender.mu.
+func (s *sender) recordLossLocally(a *sourceState, e RefusedError, d Dropped) {
 	d.Reason = e.Reason
 	switch e.Reason {
 	case ReasonMemory, ReasonClosed, ReasonAge:

@@ -31,6 +31,10 @@ type Client interface {
 	PlanImport(context.Context, *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error)
 	Import(context.Context, *dmtv1.ImportRequest) (*dmtv1.ImportResponse, error)
 
+	// ReportLoss tells the cluster's table of senders of values that were kept from recorder, a *client.Recorder.
+	// It affects no counter or error of the client.
+	ReportLoss(recorder any, metric, reason string, values uint64)
+
 	// Kill lets a test stop the client as kill -9 would, except that steps in progress run to completion.
 	Kill() error
 

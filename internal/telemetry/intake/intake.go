@@ -39,10 +39,10 @@ func NewRejection(reason, message string) *Rejection {
 // Error returns the message.
 func (r *Rejection) Error() string { return r.Message }
 
-var (
-	errTooManySeries = NewRejection("too_many_series", "the metric is new, and the limit on metrics has been reached")
-	errInvalidValue  = NewRejection("not_counted", "the value cannot be added to a sketch")
-)
+// ErrTooManySeries is returned by Intake.Series at the limit on metrics.
+var ErrTooManySeries = NewRejection("too_many_series", "the metric is new, and the limit on metrics has been reached")
+
+var errInvalidValue = NewRejection("not_counted", "the value cannot be added to a sketch")
 
 // Target receives the values of one metric. Each method adds v with weight n. *client.Handle
 // implements it.
@@ -106,7 +106,7 @@ func (in *Intake) Series(raw RawName, metric func() (window.Metric, error)) (*Se
 	s := in.seriesByMetric[m]
 	if s == nil {
 		if len(in.seriesByMetric) >= in.maxSeries {
-			return nil, errTooManySeries
+			return nil, ErrTooManySeries
 		}
 		s = &Series{valueRecorder: in.openTarget(m)}
 		in.seriesByMetric[m] = s

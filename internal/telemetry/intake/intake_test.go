@@ -43,7 +43,7 @@ func TestSeries_EquivalentNamesShareASeries(t *testing.T) {
 	if len(got) != 2 || *got[`a_b{x="1",y="1"}`] != 6 || *got["second"] != 2 {
 		t.Errorf("counted %v, want three values of weight 2 in one series and one in another", got)
 	}
-	if err := add("third", ""); err != errTooManySeries {
+	if err := add("third", ""); err != ErrTooManySeries {
 		t.Errorf("beyond the series limit: %v", err)
 	}
 	for i := range 100 {

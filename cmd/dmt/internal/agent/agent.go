@@ -166,7 +166,7 @@ func run(ctx context.Context, s cli.Streams, a *options) error {
 	if err != nil {
 		return errors.Join(fmt.Errorf("client: %w", err), closeSockets(sockets))
 	}
-	k := newLineIngester(c.Recorder(a.node, client.RecorderOptions{FlushEvery: a.flushEvery}), a.maxSeries, logger)
+	k := newLineIngester(c.Client, c.Recorder(a.node, client.RecorderOptions{FlushEvery: a.flushEvery}), a.maxSeries, logger)
 	cli.Notify(logger, "READY=1")
 
 	// A socket may be idle for hours, and the configured member may die meanwhile. So learn the others now.

@@ -12,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/agent/statsd"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -31,19 +32,21 @@ var (
 
 // lineIngester parses lines from any number of inputs and adds their values to one recorder.
 type lineIngester struct {
+	client   clienthook.Client
 	recorder *client.Recorder
 
-	mu     sync.Mutex // guards the fields below
-	closed bool
-	intake *intake.Intake
-	line   statsd.Line // parse buffer, reused for each line
+	mu          sync.Mutex // guards the fields below
+	closed      bool
+	intake      *intake.Intake
+	line        statsd.Line // parse buffer, reused for each line
+	lostWeigher intake.SampleWeigher
 
 	packetCount, lineCount uint64
 }
 
-func newLineIngester(r *client.Recorder, maxSeries int, log *slog.Logger) *lineIngester {
+func newLineIngester(c *client.Client, r *client.Recorder, maxSeries int, log *slog.Logger) *lineIngester {
 	open := func(m window.Metric) intake.Target { return r.Metric(string(m)) }
-	return &lineIngester{recorder: r, intake: newIntake(open, maxSeries, log)}
+	return &lineIngester{client: clienthook.Of(c), recorder: r, intake: newIntake(open, maxSeries, log)}
 }
 
 // plainLabels replaces the StatsD tags in the cache key of a line from stdin. Such lines need their
@@ -117,6 +120,7 @@ func (k *lineIngester) addStatsDLine(line string) error {
 		if s == nil {
 			var err error
 			if s, err = k.intake.Series(intake.RawName{Name: l.Name, Labels: l.Tags}, l.Metric); err != nil {
+				k.reportStatsDLoss(err)
 				return err
 			}
 		}
@@ -125,6 +129,23 @@ func (k *lineIngester) addStatsDLine(line string) error {
 		}
 	}
 	return nil
+}
+
+// reportStatsDLoss tells the cluster of the current line if it is valid, and was rejected only because of
+// --max-series. k.mu must be held.
+func (k *lineIngester) reportStatsDLoss(cause error) {
+	if !errors.Is(cause, intake.ErrTooManySeries) {
+		return
+	}
+
+	var values uint64
+	for _, v := range k.line.Values {
+		if v.Kind.HasQuantiles() {
+			values += k.lostWeigher.Weight(v.Rate)
+		}
+	}
+	metric, _ := k.line.Metric() // it has just succeeded
+	k.client.ReportLoss(k.recorder, string(metric), intake.ErrTooManySeries.Reason, values)
 }
 
 // readLines ingests the lines of r until EOF. A line is "METRIC VALUE", or only a value if metric
@@ -168,6 +189,9 @@ func (k *lineIngester) addPlainLine(line, metric string) error {
 		}
 		return m, nil
 	})
+	if errors.Is(err, intake.ErrTooManySeries) {
+		k.client.ReportLoss(k.recorder, metric, intake.ErrTooManySeries.Reason, 1)
+	}
 	if err != nil {
 		return err
 	}

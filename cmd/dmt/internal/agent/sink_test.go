@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -27,7 +28,7 @@ func testSink(t *testing.T, maxSeries int) (*lineIngester, *client.Client) {
 			t.Logf("close: %v", err) // expected, because the values cannot be sent
 		}
 	})
-	return newLineIngester(c.Recorder("n", client.RecorderOptions{}), maxSeries, slog.New(slog.DiscardHandler)), c
+	return newLineIngester(c, c.Recorder("n", client.RecorderOptions{}), maxSeries, slog.New(slog.DiscardHandler)), c
 }
 
 func TestSink_CountsByWeightReasonAndKind(t *testing.T) {
@@ -101,5 +102,25 @@ func TestSink_KeepsStdinApartFromTags(t *testing.T) {
 	k.addPacket("udp", "a:1|ms|#plain", false)
 	if err := k.addPlainLine("a 1", ""); err != nil || len(opened) != 2 {
 		t.Errorf("metrics = %q, %v, want a with and without the label", opened, err)
+	}
+}
+
+type lossRecorder struct {
+	clienthook.Client
+	losses []string
+}
+
+func (r *lossRecorder) ReportLoss(_ any, metric, reason string, values uint64) {
+	r.losses = append(r.losses, fmt.Sprint(metric, " ", reason, " ", values))
+}
+
+func TestSink_ReportsValuesBeyondTheLimitOnMetrics(t *testing.T) {
+	k, _ := testSink(t, 1)
+	r := new(lossRecorder)
+	k.client = r
+	k.addPacket("udp", "a:1|ms\nb.c:1:2|d|@0.1|#env:prod\nb:1|c:1|ms\nb:x|ms\nb:1|ms|#:\n", false)
+
+	if got, want := strings.Join(r.losses, ", "), `b_c{env="prod"} too_many_series 20, b too_many_series 1`; got != want {
+		t.Errorf("reported %s, want %s", got, want)
 	}
 }
