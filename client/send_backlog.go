@@ -185,6 +185,12 @@ func (s *sender) mergeDeltaInto(dst, src *delta) bool {
 	if len(data) > sketch.MaxEncodedSize {
 		return false // a layered sketch can outgrow the size that the spool and the cluster accept
 	}
+
+	// Keep the earlier group, or a flush that waits for src would return before its values are sent.
+	if src.flushWaitGroup.order < dst.flushWaitGroup.order {
+		swapFlushWaitGroups(dst, src)
+	}
+
 	s.queue.pendingBytes += int64(len(data)) - int64(len(dst.encodedSketch))
 	dst.encodedSketch, dst.valueCount, dst.precision = data, dst.valueCount+src.valueCount, uint8(x.Precision())
 	dst.widenedBucketSeconds = max(dst.widenedBucketSeconds, src.widenedBucketSeconds)

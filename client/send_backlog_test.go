@@ -244,6 +244,36 @@ func TestBacklog_MergesTheOldestBucketsWhateverTheirOrder(t *testing.T) {
 	})
 }
 
+func TestBacklog_FlushWaitsForValuesMergedIntoALaterDelta(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c, f, w := newTestClient(t, Options{MaxPendingBytes: 2 * deltaOverheadBytes, Logger: slog.New(slog.DiscardHandler)})
+		w.setFaults(func(string, string) fault { return lostRequest })
+		rec := c.Recorder("n1", RecorderOptions{})
+		rec.AddIntNAt("m", time.Unix(20, 0), 1, 2)
+		flushed := make(chan error, 1)
+		go func() { flushed <- rec.Flush(t.Context()) }()
+		synctest.Wait()
+
+		enqueueValue(rec, "m", 10)
+		synctest.Wait()
+		if len(flushed) > 0 {
+			t.Fatalf("Flush = %v during the outage", <-flushed)
+		}
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if unsent, ok := errors.AsType[*UnsentError](rec.Flush(ctx)); !ok || unsent.Values != 3 {
+			t.Errorf("a second Flush = %v, want 3 unsent values", unsent)
+		}
+
+		w.setFaults(nil)
+		if err := <-flushed; err != nil || f.valueCount("m") != 3 {
+			t.Errorf("Flush = %v with %d values ingested, want nil and 3", err, f.valueCount("m"))
+		}
+	})
+}
+
 func TestBacklog_MergingIndexesOneBucketAtATime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _, w := newTestClient(t, Options{Logger: slog.New(slog.DiscardHandler)})

@@ -54,6 +54,7 @@ type sourceState struct {
 // unacknowledged deltas that a recorder or tracker produced between two flushes. A single counter
 // would never reach zero under steady load.
 type flushWaitGroup struct {
+	order             uint64 // greater than that of the source's earlier groups
 	pendingDeltaCount int    // number of deltas that are not yet acknowledged or lost
 	pendingValueCount uint64 // number of values in the deltas that are not yet acknowledged or lost
 	isSealed          bool   // no more deltas will be added to the group
@@ -66,13 +67,28 @@ func (g *flushWaitGroup) closeIfDone() {
 	}
 }
 
+// swapFlushWaitGroups moves each of two deltas to the group of the other. The caller holds sender.mu.
+func swapFlushWaitGroups(a, b *delta) {
+	a.flushWaitGroup.pendingValueCount -= a.valueCount
+	b.flushWaitGroup.pendingValueCount -= b.valueCount
+	a.flushWaitGroup, b.flushWaitGroup = b.flushWaitGroup, a.flushWaitGroup
+	a.flushWaitGroup.pendingValueCount += a.valueCount
+	b.flushWaitGroup.pendingValueCount += b.valueCount
+}
+
 // currentFlushWaitGroup returns the flushWaitGroup that counts new deltas. It creates one for the
 // first delta after a flush.
 func (src *sourceState) currentFlushWaitGroup() *flushWaitGroup {
-	if n := len(src.flushWaitGroups); n > 0 && !src.flushWaitGroups[n-1].isSealed {
-		return src.flushWaitGroups[n-1]
+	var order uint64
+	if n := len(src.flushWaitGroups); n > 0 {
+		last := src.flushWaitGroups[n-1]
+		if !last.isSealed {
+			return last
+		}
+		order = last.order + 1
 	}
-	e := &flushWaitGroup{done: make(chan struct{})}
+
+	e := &flushWaitGroup{order: order, done: make(chan struct{})}
 	src.flushWaitGroups = append(src.flushWaitGroups, e)
 	return e
 }
