@@ -11,6 +11,7 @@ package rejection
 import (
 	"cmp"
 	"context"
+	"errors"
 	"log/slog"
 	"net"
 	"net/http"
@@ -83,6 +84,15 @@ func Ignore(ctx context.Context) { requestRejectionsFromContext(ctx).ignored = t
 
 // RecordError records that the request failed. The first error is kept.
 func RecordError(ctx context.Context, err error) {
+	// If a request has ended before its handler starts, Connect returns the bare error of its context.
+	isBare := connect.CodeOf(err) == connect.CodeUnknown
+	switch {
+	case isBare && errors.Is(err, context.Canceled):
+		err = connect.NewError(connect.CodeCanceled, err)
+	case isBare && errors.Is(err, context.DeadlineExceeded):
+		err = connect.NewError(connect.CodeDeadlineExceeded, err)
+	}
+
 	if r := requestRejectionsFromContext(ctx); r.err == nil {
 		r.err = err
 	}

@@ -1,6 +1,8 @@
 package rejection
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -71,4 +73,28 @@ func TestReporter_ListsALossUnlessTheProtocolRetries(t *testing.T) {
 	f("otlp", http.StatusServiceUnavailable, false)
 	f("remote_write", http.StatusInternalServerError, false)
 	f("remote_write", http.StatusBadRequest, true)
+}
+
+func TestReporter_ListsNoLossForACancelledRequest(t *testing.T) {
+	f := func(err error, status int, wantLoss bool) {
+		t.Helper()
+		p := NewReporter(slog.New(slog.DiscardHandler), func(Labels, uint64) {})
+		p.Wrap(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			SetSource(r.Context(), Source{Protocol: "api", Write: true})
+			if err != nil {
+				RecordError(r.Context(), err)
+			}
+			w.WriteHeader(status)
+		})).ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/", nil))
+
+		rows := p.Table.Rows("", false)
+		if isLoss := len(rows) > 0 && rows[0].GetEffect() == "loss"; isLoss != wantLoss {
+			t.Errorf("error %v with status %d: rows = %v, want a loss to be %v", err, status, rows, wantLoss)
+		}
+	}
+
+	f(context.Canceled, 499, false)
+	f(nil, 499, false)
+	f(context.DeadlineExceeded, http.StatusOK, false) // gRPC has its status in a trailer
+	f(errors.New("other"), http.StatusOK, true)
 }

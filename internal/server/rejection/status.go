@@ -6,6 +6,8 @@ import (
 	"strconv"
 
 	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
 )
 
 // statusRecorder is a response writer that records the status of the response.
@@ -28,9 +30,9 @@ func (w *statusRecorder) Flush() {
 func (w *statusRecorder) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // describeErrorStatus describes the HTTP or gRPC status of a finished response. The reason is empty
-// for a success.
+// for a success, and for a request that its client has cancelled.
 func (w *statusRecorder) describeErrorStatus() (reason, message string) {
-	if w.status >= http.StatusBadRequest {
+	if w.status >= http.StatusBadRequest && w.status != api.HTTPStatus(connect.CodeCanceled) {
 		return "http_" + strconv.Itoa(w.status), http.StatusText(w.status)
 	}
 	trailer := func(name string) string {
