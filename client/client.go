@@ -81,6 +81,9 @@ type Options struct {
 	// Spool is a directory that keeps unacknowledged sketches across restarts; see
 	// RecorderOptions.Spool. If it is set here, New fails when the spool cannot be opened, and a
 	// MedianTracker can use the spool without any Recorder.
+	//
+	// So New fails on a read-only disk. On a full disk, it fails only if it cannot create the
+	// directory or an empty file.
 	Spool string
 
 	// SpoolBytes bounds the size of the sketches in the spool; the file may be up to twice as
@@ -158,7 +161,7 @@ type Options struct {
 type Client struct {
 	// A goroutine that holds several locks acquires them in this order:
 	//
-	//  1. sender.drainMu, sender.spoolOpenMu or spoolWriter.commitMu (at most one)
+	//  1. either sender.drainMu, or sender.spoolOpenMu and then spoolWriter.commitMu
 	//  2. trackerShard.mu, then Handle.mu
 	//  3. sender.mu
 	//  4. clusterConn.mu
@@ -209,7 +212,7 @@ func New(addrs []string, o Options) (*Client, error) {
 		usedMetrics: make(map[window.Metric]struct{}),
 	}
 	if o.Spool != "" {
-		if err := c.sender.openSpool(o.Spool); err != nil {
+		if err := c.sender.openSpool(o.Spool, false); err != nil {
 			return nil, err
 		}
 	}
@@ -270,6 +273,9 @@ func (c *Client) Flush(ctx context.Context) error {
 // Sync makes all values added before the call durable. When it returns nil, each of them is either
 // ingested by the cluster or on disk in the spool. Without Sync, values become durable shortly
 // after their bucket ends. It returns ErrNoSpool if the client has no spool.
+//
+// If the disk fills later, the client empties the spool once the cluster acknowledges a batch, and
+// sends its values from memory. A crash loses those that are not sent yet.
 func (c *Client) Sync(ctx context.Context) error {
 	return c.sender.syncSpool(ctx)
 }
@@ -280,8 +286,8 @@ func (c *Client) Sync(ctx context.Context) error {
 // context rather than the program's.
 //
 // Values that could not be sent are described by an *UnsentError and, unless they are in the spool,
-// reported to the logger and OnDrop. Losses that no Flush has returned are joined to the error. A
-// second Close returns ErrClosed.
+// reported to the logger and OnDrop. The error of an unwritable spool is then joined to it. Losses
+// that no Flush has returned are joined to the error. A second Close returns ErrClosed.
 func (c *Client) Close(ctx context.Context) error {
 	ctx, cancel := c.sender.clock.withDefaultLimit(ctx, c.options.CloseTimeout)
 	defer cancel()

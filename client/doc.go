@@ -125,7 +125,9 @@
 //	rec := c.Recorder("web-17", client.RecorderOptions{Spool: "/var/lib/app/dmt"})
 //
 // A kill -9 then loses only the open bucket, which holds at most ten seconds of
-// values. [Client.Sync] writes those to disk too.
+// values. [Client.Sync] writes those to disk too. While the disk is full or
+// read-only, the client sends new values from memory. Empty the spool before making
+// an image of a machine, because each copy would send it.
 //
 // # Processes that are frozen
 //

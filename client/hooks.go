@@ -47,6 +47,10 @@ func (c internalClient) ReportLoss(recorder any, metric, reason string, values u
 	c.sender.reportLoss(&r.sourceState, reason, Dropped{Metric: metric, Node: r.node, Values: values}, false)
 }
 
+func (c internalClient) OpenSpool(dir string) error { return c.sender.openSpool(dir, true) }
+
+func (c internalClient) SpoolError() error { return c.sender.spoolError() }
+
 func (c internalClient) Kill() error {
 	c.sender.mu.Lock()
 	c.sender.closed = true

@@ -29,6 +29,9 @@ type RecorderOptions struct {
 	// Only one client at a time can use a directory. If the spool cannot be opened, the recorder
 	// works without it and Recorder.Err reports the problem. To fail at startup instead, use
 	// Options.Spool.
+	//
+	// While the disk is full or read-only, new values are sent from memory and Recorder.Err reports
+	// the problem. The client opens or writes the spool again as soon as it can.
 	Spool string
 }
 
@@ -60,7 +63,7 @@ func (c *Client) Recorder(node string, o RecorderOptions) *Recorder {
 		r.nodeErr = newRefusedError(err, ReasonBadNode)
 	}
 	if o.Spool != "" {
-		if err := c.sender.openSpool(o.Spool); err != nil {
+		if err := c.sender.openSpool(o.Spool, true); err != nil {
 			r.optionsErr = err
 			c.log.Error("cannot open spool, recorder continues without it", "node", node, "error", err)
 		}

@@ -158,8 +158,8 @@ func (s *sender) shutdown(ctx context.Context, sources []*sourceState) error {
 	s.cancel() // cancel under the lock, so that no goroutine starts afterwards
 	s.mu.Unlock()
 	s.wg.Wait()
-	spooled, spoolErr := s.closeSpool()
-	values, batches := s.abandonUnsent(spooled, unsent)
+	spoolErr := s.closeSpool()
+	values, batches, spooled := s.abandonUnsent(unsent)
 	s.deliverReports()
 	s.mu.Lock()
 	s.reportingStopped = true
@@ -168,9 +168,7 @@ func (s *sender) shutdown(ctx context.Context, sources []*sourceState) error {
 		return joinErrors(lost, spoolErr)
 	}
 	unsent.Values, unsent.Batches = values, batches
-	if spooled {
-		unsent.Spooled = values
-	}
+	unsent.Spooled = spooled
 	return joinErrors(unsent, lost, spoolErr)
 }
 

@@ -85,19 +85,9 @@ func (s *sender) handleRejectedBatch(b *batch, cause error) {
 		s.requeueUnderNewProducer(b, decision, cause)
 		return
 	}
-	s.mu.Lock()
-	b.wasRejected = true
-	if s.spool != nil {
-		if _, ok := s.spool.batchesToStore[b]; ok {
-			s.spoolBatch(b)
-		}
+	if s.spoolRejection(b) {
+		s.sendEmptyBatch(b, decision, cause)
 	}
-	s.mu.Unlock()
-	if !s.awaitBatchSpooled(b) {
-		s.requeueOnClose(b)
-		return
-	}
-	s.sendEmptyBatch(b, decision, cause)
 }
 
 // sendEmptyBatch sends an empty batch in place of the rejected batch b, to use up its sequence
@@ -261,8 +251,8 @@ func (s *sender) requeueOnClose(b *batch) {
 }
 
 // abandonUnsent empties the send queue during Close. Values that are not in the spool are recorded
-// as lost. It returns the numbers of unacknowledged values and batches.
-func (s *sender) abandonUnsent(spooled bool, unsent *UnsentError) (values, batches uint64) {
+// as lost. It returns the numbers of unacknowledged values and batches, and of the values in the spool.
+func (s *sender) abandonUnsent(unsent *UnsentError) (values, batches, spooled uint64) {
 	cause := ""
 	if unsent != nil {
 		cause = ": " + unsent.Err.Error()
@@ -279,7 +269,8 @@ func (s *sender) abandonUnsent(spooled bool, unsent *UnsentError) (values, batch
 	s.queue.batchesToResend = nil
 	for _, d := range s.queue.readyDeltas {
 		values += d.valueCount
-		if spooled {
+		if d.isInSpool {
+			spooled += d.valueCount
 			continue
 		}
 		s.releaseDelta(d)
@@ -290,5 +281,5 @@ func (s *sender) abandonUnsent(spooled bool, unsent *UnsentError) (values, batch
 		s.recordLoss(d.sourceState, RefusedError{Reason: ReasonClosed, Message: message + cause, Sketches: 1}, d.toDropReport())
 	}
 	s.queue.readyDeltas = nil
-	return values, batches
+	return values, batches, spooled
 }

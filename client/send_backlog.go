@@ -86,12 +86,12 @@ type mergeKey struct {
 
 	// While the spool is unwritable, it holds back its deltas. Merging one of them with a new delta
 	// would either delay the new values, or send values that a restart sends again.
-	isSendable bool
+	hold spoolHold
 }
 
 // mergeKeyOf returns the key of d among buckets of the given width. The caller holds sender.mu.
 func (s *sender) mergeKeyOf(d *delta, width window.Width) mergeKey {
-	return mergeKey{d.sourceState, d.metric, d.node, width.Floor(d.bucketStart), s.isSendable(d)}
+	return mergeKey{d.sourceState, d.metric, d.node, width.Floor(d.bucketStart), s.spoolHoldOf(d)}
 }
 
 // mergeIntoWiderBuckets saves memory by merging the queued deltas of each series into buckets of
@@ -191,15 +191,13 @@ func (s *sender) mergeDeltaInto(dst, src *delta) bool {
 		swapFlushWaitGroups(dst, src)
 	}
 
+	s.spoolMerge(dst, src)
 	s.queue.pendingBytes += int64(len(data)) - int64(len(dst.encodedSketch))
 	dst.encodedSketch, dst.valueCount, dst.precision = data, dst.valueCount+src.valueCount, uint8(x.Precision())
 	dst.widenedBucketSeconds = max(dst.widenedBucketSeconds, src.widenedBucketSeconds)
 	// use the later time, so that the newer values do not expire from the spool early
 	dst.createdUnix = max(dst.createdUnix, src.createdUnix)
 	dst.flushWaitGroup.pendingValueCount += src.valueCount
-	// Until the next commit, the file may hold the values of src, so dst must wait if that commit fails.
-	dst.mayBeInSpool = dst.mayBeInSpool || src.mayBeInSpool
-	s.spoolDelta(dst)
 	s.releaseDelta(src)
 	return true
 }

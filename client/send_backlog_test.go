@@ -336,7 +336,7 @@ func TestBacklog_NewValuesStayApartFromAnUnwritableSpool(t *testing.T) {
 			l.w.setFaults(func(string, string) fault { return lostRequest })
 			c := l.start(t, Options{MaxPendingBytes: 4 * deltaOverheadBytes, Logger: slog.New(slog.DiscardHandler)})
 			defer clienthook.Of(c).Kill()
-			disk := replaceDisk(c, false)
+			disk := replaceDisk(c, true)
 			rec := c.Recorder("n1", RecorderOptions{})
 			enqueueValue(rec, "m", 10)
 			synctest.Wait()

@@ -85,15 +85,15 @@ type batch struct {
 // holds sender.mu.
 func (s *sender) startQueuedBatches() {
 	for s.batchesInFlight < s.options.MaxInFlight && s.ctx.Err() == nil {
-		if len(s.queue.batchesToResend) > 0 {
-			b := s.queue.batchesToResend[0]
-			s.queue.batchesToResend = s.queue.batchesToResend[1:]
+		if i := slices.IndexFunc(s.queue.batchesToResend, s.isBatchSendable); i >= 0 {
+			b := s.queue.batchesToResend[i]
+			s.queue.batchesToResend = slices.Delete(s.queue.batchesToResend, i, i+1)
 			s.batchesInFlight++
 			s.wg.Go(func() { s.deliverBatch(b) })
 			continue
 		}
-		isReportDue := s.lossReport.isDue()
-		if len(s.queue.readyDeltas) == 0 && !isReportDue {
+		needsEmptyBatch := s.lossReport.isDue() || s.needsProbe()
+		if len(s.queue.readyDeltas) == 0 && !needsEmptyBatch {
 			return
 		}
 		if !s.clusterInfo.isFresh(time.Now()) {
@@ -103,17 +103,21 @@ func (s *sender) startQueuedBatches() {
 			}
 			return
 		}
+		s.leaveStaleProducer()
 		if !s.producer.hasCapacity() {
 			return
 		}
 
 		var b *batch
-		if isReportDue {
+		if needsEmptyBatch {
 			b = s.newBatch() // it is not spooled: after a crash, nothing follows the gap for long
 		} else if b = s.nextBatch(); b == nil {
 			return
 		}
 		s.attachLosses(b)
+		if s.spool != nil {
+			s.spool.isProbeDue = false
+		}
 
 		s.batchesInFlight++
 		s.wg.Go(func() { s.deliverBatch(b) })
@@ -121,29 +125,16 @@ func (s *sender) startQueuedBatches() {
 }
 
 // nextBatch builds a batch from the oldest queued deltas and assigns its sequence number. It
-// returns nil if no delta can be sent until the spool is writable again. The caller holds
-// sender.mu.
+// returns nil if the spool holds all of them back. The caller holds sender.mu.
 func (s *sender) nextBatch() *batch {
-	if s.spool != nil && s.spool.commitErr != nil {
-		// The spool is unwritable, so a delta that is already in it would be sent again after a
-		// crash. Such deltas must wait. Move the deltas that are only in memory to the front.
-		slices.SortStableFunc(s.queue.readyDeltas, func(a, b *delta) int { return cmp.Compare(boolToInt(a.mayBeInSpool), boolToInt(b.mayBeInSpool)) })
-		if s.queue.readyDeltas[0].mayBeInSpool {
-			return nil
-		}
+	deltas := s.takeSendableDeltas()
+	if len(deltas) == 0 {
+		return nil
 	}
-	limit := min(cmp.Or(s.queue.reducedMaxBatchBytes, maxBatchBytes), s.conn.uploads.batchLimitBytes())
-	n, bytes := 0, int64(0)
-	for n < len(s.queue.readyDeltas) && n < maxBatchEntries && (n == 0 || s.isSendable(s.queue.readyDeltas[n])) {
-		bytes += s.queue.readyDeltas[n].wireBytes()
-		if n > 0 && bytes > limit {
-			break
-		}
-		n++
-	}
+
 	b := s.newBatch()
-	b.deltas = slices.Clone(s.queue.readyDeltas[:n])
-	b.encodedDeltas = make([]record.Entry, n)
+	b.deltas = deltas
+	b.encodedDeltas = make([]record.Entry, len(deltas))
 	for i, d := range b.deltas {
 		d.sendCount++
 		b.encodedDeltas[i] = record.Entry{
@@ -153,8 +144,6 @@ func (s *sender) nextBatch() *batch {
 			Sketch: d.encodeAtPrecision(b.clusterInfo.precision),
 		}
 	}
-	clear(s.queue.readyDeltas[:n]) // the array must not keep their recorders alive
-	s.queue.readyDeltas = s.queue.readyDeltas[n:]
 	s.spoolBatch(b)
 	return b
 }
@@ -173,10 +162,32 @@ func (s *sender) newBatch() *batch {
 	}
 }
 
-// isSendable reports whether d may be put into a batch. While the spool is unwritable, a delta that
-// may be in it must wait, because a restart would send that delta again.
-func (s *sender) isSendable(d *delta) bool {
-	return s.spool == nil || s.spool.commitErr == nil || !d.mayBeInSpool
+// takeSendableDeltas removes the oldest deltas that may be sent from the queue, as many as fit into
+// a batch. The caller holds sender.mu.
+func (s *sender) takeSendableDeltas() []*delta {
+	queue := s.queue.readyDeltas
+	from := slices.IndexFunc(queue, s.isSendable)
+	if from < 0 {
+		return nil
+	}
+
+	limit := min(cmp.Or(s.queue.reducedMaxBatchBytes, maxBatchBytes), s.conn.uploads.batchLimitBytes())
+	to, bytes := from+1, queue[from].wireBytes()
+	for ; to < len(queue) && to-from < maxBatchEntries && s.isSendable(queue[to]); to++ {
+		bytes += queue[to].wireBytes()
+		if bytes > limit {
+			break
+		}
+	}
+	deltas := slices.Clone(queue[from:to])
+
+	if from > 0 {
+		s.queue.readyDeltas = slices.Delete(queue, from, to)
+	} else {
+		clear(queue[:to]) // the array must not keep their recorders alive
+		s.queue.readyDeltas = queue[to:]
+	}
+	return deltas
 }
 
 func boolToInt(b bool) int {
@@ -200,10 +211,8 @@ func (s *sender) fetchClusterInfo() {
 	if err != nil {
 		return // the client is closed
 	}
-	before := s.producer.replacedProducer
 	if s.producer.hasNoPendingBatches() {
-		s.producer = newProducer()
-		s.producer.replacedProducer = before
+		s.startNextProducer()
 	} else {
 		s.producer.mayHaveExpired = true
 	}
@@ -286,8 +295,7 @@ func (d *delta) encodeAtPrecision(precision int) []byte {
 // handles the outcome.
 func (s *sender) deliverBatch(b *batch) {
 	switch {
-	case !s.awaitBatchSpooled(b):
-		s.requeueOnClose(b)
+	case !s.awaitBatchSpooled(b): // b is back in the queue
 	case b.wasRejected:
 		s.sendEmptyBatch(b, retryDecision{}, nil)
 	default:
@@ -295,6 +303,7 @@ func (s *sender) deliverBatch(b *batch) {
 		switch {
 		case err == nil:
 			s.handleAcceptedBatch(b, res)
+			s.clearStaleSpool()
 		case errors.Is(err, errOutcomeUnknown):
 			s.requeueOnClose(b)
 		default:
@@ -304,8 +313,9 @@ func (s *sender) deliverBatch(b *batch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	// An unwritable spool holds back older deltas, so a wait for those comes no closer to its end.
-	if s.spool == nil || s.spool.commitErr == nil {
+	// A stale spool holds back older deltas, so a wait for those comes no closer to its end. But the
+	// deltas of a closed client run out.
+	if !s.isSpoolStale() || s.closed && len(b.deltas) > 0 {
 		s.clock.restart()
 	}
 

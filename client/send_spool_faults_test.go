@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"iter"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -17,7 +18,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client/internal/record"
 	"github.com/distributed-median-tracker/dmt/client/spool"
-	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 )
 
@@ -100,9 +100,7 @@ func TestSpool_FullDiskNeitherBlocksNorDuplicates(t *testing.T) {
 					time.Sleep(time.Minute)
 				}
 				err := c.Close(t.Context())
-				// If a batch was shrunk under the same sequence number, the smaller form is
-				// ingested, and the spooled form is reported as a conflict.
-				if err != nil && !(killed && torn && isRefusedFor(err, api.ReasonConflict)) {
+				if err != nil {
 					t.Errorf("torn %v, killed %v: Close = %v", torn, killed, err)
 				}
 				for start := range int64(3) {
@@ -142,10 +140,10 @@ func TestSpool_StoredDeltaWaitsForCommit(t *testing.T) {
 			}
 			clienthook.Of(c).Kill()
 			c = l.start(t, Options{})
-			if err := c.Flush(t.Context()); err != nil && !(torn && isRefusedFor(err, api.ReasonConflict)) {
+			if err := c.Flush(t.Context()); err != nil {
 				t.Error(err)
 			}
-			if n := l.f.valueCount("m"); n > 1 || n == 0 && !torn {
+			if n := l.f.valueCount("m"); n != 1 {
 				t.Errorf("torn %v: %d values arrived, want 1", torn, n)
 			}
 			closeNow(t, c)
@@ -153,7 +151,7 @@ func TestSpool_StoredDeltaWaitsForCommit(t *testing.T) {
 	}
 }
 
-// faultyStore is a store that can simulate a full disk.
+// faultyStore is a store that can simulate a disk so full that it cannot even truncate a file.
 type faultyStore struct {
 	record.Store
 	full   bool
@@ -163,25 +161,32 @@ type faultyStore struct {
 
 var errFull = errors.New("no space left on device")
 
-func (s *faultyStore) Commit(put []record.Record, remove [][]byte) error {
+func (s *faultyStore) Commit(put iter.Seq[record.Record], remove [][]byte) (bool, error) {
 	if s.full {
 		s.failed++
 		if s.torn {
-			if err := s.Store.Commit(put, remove); err != nil {
-				return err
+			if _, err := s.Store.Commit(put, remove); err != nil {
+				return true, err
 			}
 		}
-		return errFull
+		return s.torn, errFull
 	}
 	return s.Store.Commit(put, remove)
 }
 
-func (s *faultyStore) Rewrite(all []record.Record) (bool, error) {
+func (s *faultyStore) Rewrite(all iter.Seq[record.Record]) (bool, error) {
 	if s.full {
 		s.failed++
 		return false, errFull
 	}
 	return s.Store.Rewrite(all)
+}
+
+func (s *faultyStore) Clear() (bool, error) {
+	if s.full {
+		return false, errFull
+	}
+	return s.Store.Clear()
 }
 
 // replaceDisk wraps a client's spool store in a faultyStore.
@@ -205,7 +210,7 @@ type stalledStore struct {
 	resume chan struct{}
 }
 
-func (s stalledStore) Commit(put []record.Record, remove [][]byte) error {
+func (s stalledStore) Commit(put iter.Seq[record.Record], remove [][]byte) (bool, error) {
 	<-s.resume
 	return s.Store.Commit(put, remove)
 }

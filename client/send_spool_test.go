@@ -86,16 +86,27 @@ func TestSpool_SurvivesAKill(t *testing.T) {
 	})
 }
 
-// checkSpoolEmpty fails the test if the spool holds any record or is corrupt.
-func checkSpoolEmpty(t *testing.T, dir string) {
+// readSpool returns the records in dir, and fails the test if any are corrupt.
+func readSpool(t *testing.T, dir string) (records []record.Record) {
 	t.Helper()
-	store, found, err := record.Open(dir)
+	store, err := record.NewStore(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer store.Close()
-	if len(found.Records) > 0 || len(found.Corruption) > 0 {
-		t.Errorf("the spool holds %d records, corruption %v", len(found.Records), found.Corruption)
+
+	corruption, err := store.Load(func(r record.Record) { records = append(records, r) })
+	if err != nil || len(corruption) > 0 {
+		t.Fatalf("Load = %v, %v", corruption, err)
+	}
+	return records
+}
+
+// checkSpoolEmpty fails the test if the spool holds any record or is corrupt.
+func checkSpoolEmpty(t *testing.T, dir string) {
+	t.Helper()
+	if n := len(readSpool(t, dir)); n > 0 {
+		t.Errorf("the spool holds %d records, want none", n)
 	}
 }
 
@@ -326,9 +337,8 @@ func TestSpool_OneClientPerDirectory(t *testing.T) {
 			t.Error(err)
 		}
 		clienthook.Of(other).Kill()
-		_, found, err := record.Open(dir)
-		if err != nil || len(found.Records) != 1 {
-			t.Errorf("found %+v, %v", found, err)
+		if found := readSpool(t, dir); len(found) != 1 {
+			t.Errorf("found %+v, want one record", found)
 		}
 	})
 }

@@ -4,190 +4,214 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"iter"
 	"os"
 	"path/filepath"
-	"time"
+	"strings"
+	"syscall"
 
 	bolt "go.etcd.io/bbolt"
-	bolterrors "go.etcd.io/bbolt/errors"
 
 	"github.com/distributed-median-tracker/dmt/client/internal/record"
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 )
 
 const (
-	// lockTimeout is how long open waits for the file lock. A restarted process may start before
-	// its predecessor has fully exited.
-	lockTimeout = 250 * time.Millisecond
+	// chunkBytes bounds the memory of the records that Load and Rewrite handle at a time. A smaller
+	// value costs Rewrite more transactions.
+	chunkBytes = 1 << 20
 
-	// maxTxBytes bounds the data that Rewrite writes in one transaction.
-	maxTxBytes = 4 << 20
+	// recordOverheadBytes is about the memory that bbolt needs for a record, apart from its value.
+	recordOverheadBytes = 128
 )
 
 // recordsBucket is the name of the bbolt bucket that holds all records. The name includes the
 // layout version.
 var recordsBucket = []byte("unsent-1")
 
-// spoolFile is an open spool.
+// spoolFile is the record.Store of a directory.
 type spoolFile struct {
-	dir string
-	db  *bolt.DB // nil once closed
+	dir    string
+	osFile *os.File // the locked file; nil before Load and after Close
+	db     *bolt.DB // owns osFile; nil unless bbolt has opened that file
 }
 
 func (f *spoolFile) path(name string) string { return filepath.Join(f.dir, name) }
 
-// openSpoolFile reads the spool in dir and copies its valid records to a new file. The old file is only
-// read, so the file that receives commits is always intact and compact.
-func openSpoolFile(dir string) (*spoolFile, record.Contents, error) {
-	if err := fileops.MkdirAll(dir, 0o700); err != nil {
-		return nil, record.Contents{}, fmt.Errorf("spool: %w", err)
-	}
-	f := &spoolFile{dir: dir}
-	for {
-		old, err := f.lockExistingFile()
-		if err != nil {
-			return nil, record.Contents{}, err
-		}
-		if old == nil {
-			continue // the file was replaced during the wait for its lock
-		}
-		found := old.readRecords(f.path(FileName))
-		f.db = old.db
-		if len(found.Corruption) > 0 {
-			if err := f.preserveCorruptFile(); err != nil {
-				old.close()
-				return nil, record.Contents{}, err
-			}
-		}
-		_, err = f.Rewrite(found.Records)
-		old.close() // releasing the old file's lock is safe, because Rewrite has locked the new file
-		if err != nil {
-			_ = f.Close() // the Rewrite error is the one to report
-			return nil, record.Contents{}, err
-		}
-		return f, found, nil
-	}
-}
-
-// preserveCorruptFile keeps the corrupt spool file for inspection, as a hard link named
-// DamagedName. The spool file itself is replaced afterwards.
-func (f *spoolFile) preserveCorruptFile() error {
-	if err := os.Remove(f.path(DamagedName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("spool: %w", err)
-	}
-	if err := os.Link(f.path(FileName), f.path(DamagedName)); err != nil {
-		return fmt.Errorf("spool: %w", err)
-	}
-	return nil
-}
-
 // Commit implements record.Store.
-func (f *spoolFile) Commit(put []record.Record, remove [][]byte) error {
-	err := fileops.Guard(func() error {
-		return f.db.Update(func(tx *bolt.Tx) error {
-			t := tx.Bucket(recordsBucket)
-			for _, k := range remove {
-				if err := t.Delete(k); err != nil {
-					return err
-				}
+func (f *spoolFile) Commit(put iter.Seq[record.Record], remove [][]byte) (changed bool, err error) {
+	txID := 0
+	update := func(tx *bolt.Tx) error {
+		txID = tx.ID()
+		t := tx.Bucket(recordsBucket)
+		t.FillPercent = 1 // deltas are only appended
+		for _, k := range remove {
+			if err := t.Delete(k); err != nil {
+				return err
 			}
-			return putAllRecords(t, put)
+		}
+		for r := range put {
+			if err := t.Put(r.Key(), r.AppendValue(nil)); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	updateErr := fileops.Guard(func() error { return f.db.Update(update) })
+	if errors.Is(updateErr, fileops.ErrPages) { // bbolt has panicked, and may still hold its locks
+		return true, wrapError(fmt.Errorf("%s: %w", f.path(FileName), updateErr))
+	}
+
+	// A transaction takes effect with its last write, that of the meta page. If the file lacks that page, it is unchanged.
+	changed = true
+	_ = fileops.Guard(func() error { // after an error, the file counts as changed
+		return f.db.View(func(tx *bolt.Tx) error {
+			changed = tx.ID() >= txID
+			releaseMappedPages(tx.DB(), tx.Size())
+			return nil
 		})
 	})
-	if err != nil {
-		return fmt.Errorf("spool: %s: %w", f.path(FileName), err)
-	}
-	return nil
-}
 
-func putAllRecords(t *bolt.Bucket, put []record.Record) error {
-	for _, r := range put {
-		if err := t.Put(r.Key(), r.AppendValue(nil)); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// Rewrite implements record.Store. It locks the new file before renaming it, so that no other
-// process can take the spool in between.
-func (f *spoolFile) Rewrite(all []record.Record) (swapped bool, err error) {
-	fresh, err := f.writeTempFile(all)
-	if err != nil {
-		return false, fmt.Errorf("spool: %s: %w", f.path(tempName), err)
-	}
-	if err := os.Rename(f.path(tempName), f.path(FileName)); err != nil {
-		_ = fresh.Close() // the rename error is the one to report
-		return false, fmt.Errorf("spool: %w", err)
-	}
-	old := f.db
-	f.db = fresh
-	if old != nil {
-		// Ignore the error: the old file is obsolete, and may be corrupt.
-		_ = fileops.Guard(old.Close)
-	}
-	if err := fileops.SyncDir(f.dir); err != nil {
-		return true, fmt.Errorf("spool: %s: %w", f.dir, err)
+	if updateErr != nil {
+		return changed, wrapError(fmt.Errorf("%s: %w", f.path(FileName), updateErr))
 	}
 	return true, nil
 }
 
-// writeTempFile writes the records to a new temporary file and syncs it.
-func (f *spoolFile) writeTempFile(all []record.Record) (*bolt.DB, error) {
-	if err := os.Remove(f.path(tempName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, err
+// Rewrite implements record.Store. It locks the new file before renaming it, so that no other
+// process can take the spool in between.
+func (f *spoolFile) Rewrite(all iter.Seq[record.Record]) (changed bool, err error) {
+	fresh := &spoolFile{dir: f.dir}
+	err = fileops.Guard(func() error { return fresh.writeTempFile(all) })
+	if err == nil {
+		err = os.Rename(f.path(tempName), f.path(FileName))
 	}
-	db, err := bolt.Open(f.path(tempName), 0o600, &bolt.Options{Timeout: lockTimeout, FreelistType: bolt.FreelistMapType, NoSync: true})
 	if err != nil {
-		return nil, err
+		// A partial file would take the last free space of the disk. The first error is the one to report.
+		_ = fresh.Close()
+		_ = os.Remove(f.path(tempName))
+		return false, wrapError(fmt.Errorf("replace %s: %w", f.path(FileName), err))
 	}
-	err = fileops.Guard(func() error {
-		if err := putInChunks(db, all); err != nil {
-			return err
-		}
-		return fileops.SyncBolt(db)
-	})
-	if err != nil {
-		_ = fileops.Guard(db.Close) // the write error is the one to report
-		return nil, err
+
+	_ = f.Close() // the old file is obsolete, and may be corrupt
+	*f = *fresh
+	if err := fileops.SyncDir(f.dir); err != nil {
+		return true, wrapError(fmt.Errorf("%s: %w", f.dir, err))
 	}
-	db.NoSync = false
-	return db, nil
+	return true, nil
 }
 
-func putInChunks(db *bolt.DB, all []record.Record) error {
-	for first := true; first || len(all) > 0; first = false {
-		err := db.Update(func(tx *bolt.Tx) error {
-			t, err := tx.CreateBucketIfNotExists(recordsBucket)
-			if err != nil {
-				return err
-			}
-			for size := 0; size < maxTxBytes && len(all) > 0; all = all[1:] {
-				v := all[0].AppendValue(nil)
-				size += len(v)
-				if err := t.Put(all[0].Key(), v); err != nil {
-					return err
-				}
-			}
-			return nil
-		})
+// writeTempFile opens f as a new temporary file, writes the records to it and syncs it.
+func (f *spoolFile) writeTempFile(all iter.Seq[record.Record]) (err error) {
+	if err := os.Remove(f.path(tempName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	f.db, err = bolt.Open(f.path(tempName), 0o600, &bolt.Options{
+		Timeout:      lockTimeout,
+		FreelistType: bolt.FreelistMapType,
+		NoSync:       true,
+		OpenFile: func(name string, flags int, mode os.FileMode) (_ *os.File, err error) {
+			f.osFile, err = openFile(name, flags, mode)
+			return f.osFile, err
+		},
+	})
+	if err != nil {
+		return err
+	}
+
+	if err := putInChunks(f.db, all); err != nil {
+		return err
+	}
+	f.db.NoSync = false
+	return fileops.SyncBolt(f.db)
+}
+
+// putInChunks creates recordsBucket and fills it, in transactions of about chunkBytes.
+func putInChunks(db *bolt.DB, all iter.Seq[record.Record]) error {
+	var keys, values [][]byte
+	putChunk := func(tx *bolt.Tx) error {
+		releaseMappedPages(tx.DB(), tx.Size())
+		t, err := tx.CreateBucketIfNotExists(recordsBucket)
 		if err != nil {
 			return err
 		}
+		t.FillPercent = 1
+		for i, k := range keys {
+			if err := t.Put(k, values[i]); err != nil {
+				return err
+			}
+		}
+		return nil
 	}
-	return nil
+
+	size := 0
+	for r := range all {
+		value := r.AppendValue(nil)
+		keys, values = append(keys, r.Key()), append(values, value)
+		size += len(value) + recordOverheadBytes
+		if size < chunkBytes {
+			continue
+		}
+
+		if err := db.Update(putChunk); err != nil {
+			return err
+		}
+		keys, values = keys[:0], values[:0]
+		size = 0
+	}
+	return db.Update(putChunk)
+}
+
+// Clear implements record.Store. It truncates the file, because a removed file would no longer lock the
+// directory. Every release reads a file of no bytes as an empty spool.
+func (f *spoolFile) Clear() (changed bool, err error) {
+	// The last rename, even that of an earlier process, may not be durable. A power failure would
+	// then bring back the file before it.
+	if err := fileops.SyncDir(f.dir); err != nil {
+		return false, wrapError(fmt.Errorf("%s: %w", f.dir, err))
+	}
+
+	if err := f.osFile.Truncate(0); err != nil {
+		return !isUnwritable(err), wrapError(err)
+	}
+	if err := fileops.Sync(f.osFile); err != nil {
+		return true, wrapError(err)
+	}
+	return true, nil
 }
 
 // Close implements record.Store.
 func (f *spoolFile) Close() error {
-	if f.db == nil {
-		return nil
+	db, file := f.db, f.osFile
+	f.db, f.osFile = nil, nil
+
+	switch {
+	case db != nil:
+		return fileops.Guard(db.Close)
+	case file != nil:
+		return errors.Join(fileops.Unlock(file), file.Close())
 	}
-	err := fileops.Guard(f.db.Close)
-	f.db = nil
-	return err
+	return nil
 }
 
-// isLockTimeout reports whether an error of bolt.Open means that another client holds the file
-// lock.
-func isLockTimeout(err error) bool { return errors.Is(err, bolterrors.ErrTimeout) }
+// wrapError returns err as an error of this package. It adds record.ErrUnwritable if that applies.
+func wrapError(err error) error {
+	switch {
+	case errors.Is(err, ErrLocked):
+		return err
+	case isUnwritable(err):
+		return fmt.Errorf("spool: %w: %w", record.ErrUnwritable, err)
+	}
+	return fmt.Errorf("spool: %w", err)
+}
+
+// isUnwritable reports whether err shows a disk that is read-only, or has no blocks, inodes or quota left.
+func isUnwritable(err error) bool {
+	for _, cause := range []error{syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS} {
+		// When bbolt cannot enlarge a file, it keeps only the text of the cause.
+		if errors.Is(err, cause) || strings.HasSuffix(err.Error(), cause.Error()) {
+			return true
+		}
+	}
+	return false
+}

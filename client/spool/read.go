@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/fnv"
+	"io/fs"
 	"os"
 
 	bolt "go.etcd.io/bbolt"
@@ -14,101 +15,108 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 )
 
-// existingSpoolFile is the spool file found at startup. It may be too corrupt for bbolt to open.
-type existingSpoolFile struct {
-	osFile  *os.File
-	db      *bolt.DB // nil if bbolt could not open the file
-	openErr error    // the error from bbolt if db is nil
-}
+// Load implements record.Store. It only reads the file, which may be corrupt. Commits go to the file
+// that the next Rewrite creates.
+func (f *spoolFile) Load(add func(record.Record)) (corruption []error, err error) {
+	if err := f.openAndLock(); err != nil {
+		return nil, err
+	}
+	info, err := f.osFile.Stat()
+	if err != nil {
+		return nil, wrapError(err)
+	}
+	if info.Size() == 0 {
+		return nil, nil // bbolt would initialise the file, and leave a corrupt fragment on a full disk
+	}
 
-// lockExistingFile opens and locks the spool file. It returns nil, nil if another process replaced the
-// file in the meantime.
-func (f *spoolFile) lockExistingFile() (*existingSpoolFile, error) {
-	h := &existingSpoolFile{}
-	err := fileops.Guard(func() (err error) {
-		h.db, err = bolt.Open(f.path(FileName), 0o600, &bolt.Options{
-			Timeout: lockTimeout,
-			OpenFile: func(name string, flag int, mode os.FileMode) (*os.File, error) {
-				raw, err := os.OpenFile(name, flag, mode)
-				h.osFile = raw
-				return raw, err
-			},
+	report := func(err error) {
+		corruption = append(corruption, fmt.Errorf("spool: %s: %w", f.path(FileName), err))
+	}
+	err = fileops.Guard(func() (err error) {
+		f.db, err = bolt.Open(f.path(FileName), 0o600, &bolt.Options{
+			Timeout:  lockTimeout,
+			OpenFile: func(string, int, os.FileMode) (*os.File, error) { return f.osFile, nil },
 		})
 		return err
 	})
 	switch {
 	case err == nil:
-		if !f.isFileAtPath(h.osFile) {
-			h.close()
-			return nil, nil
-		}
-	case isLockTimeout(err):
-		return nil, fmt.Errorf("%s: %w", f.path(FileName), ErrLocked)
-	case h.osFile == nil:
-		return nil, fmt.Errorf("spool: %w", err) // the OS could not open the file, so this is not corruption
+		f.readRecords(info.Size(), add, report)
+	case isLockTimeout(err): // on a system where only bbolt can lock
+		return nil, f.lockedError()
 	default:
-		h.db, h.openErr = nil, err
+		report(err)
+		if err := f.lockAgain(info); err != nil { // bbolt has closed the file
+			return nil, err
+		}
 	}
-	return h, nil
+
+	if len(corruption) > 0 {
+		if err := f.preserveCorruptFile(); err != nil && !isUnwritable(err) {
+			return nil, wrapError(err)
+		}
+	}
+	return corruption, nil
 }
 
-// isFileAtPath reports whether the spool's path still refers to the open file raw.
-func (f *spoolFile) isFileAtPath(raw *os.File) bool {
-	a, err := raw.Stat()
-	if err != nil {
-		return false
+// preserveCorruptFile keeps the corrupt spool file for inspection, as a hard link named
+// DamagedName. The spool file itself is replaced afterwards.
+func (f *spoolFile) preserveCorruptFile() error {
+	if err := os.Remove(f.path(DamagedName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
 	}
-	b, err := os.Stat(f.path(FileName))
-	return err == nil && os.SameFile(a, b)
+	return os.Link(f.path(FileName), f.path(DamagedName))
 }
 
-// readRecords returns all valid records. It skips corrupt records, and stops at the first page that
-// bbolt cannot read.
-func (f *existingSpoolFile) readRecords(path string) (found record.Contents) {
-	damaged := func(err error) {
-		found.Corruption = append(found.Corruption, fmt.Errorf("spool: %s: %w", path, err))
-	}
-	if f.db == nil {
-		damaged(f.openErr)
-		return found
-	}
-	err := fileops.Guard(func() error {
-		return f.db.View(func(tx *bolt.Tx) error {
-			if err := f.checkIntegrity(tx); err != nil {
-				damaged(err) // continue with the readable records
-			}
-			t := tx.Bucket(recordsBucket)
-			if t == nil {
-				if k, _ := tx.Cursor().First(); k != nil {
-					return fmt.Errorf("file has unknown table %q", k)
-				}
-				return nil
-			}
-			var last []byte
-			c := t.Cursor()
-			for k, v := c.First(); k != nil; k, v = c.Next() {
-				if bytes.Compare(k, last) <= 0 {
-					return errors.New("record keys are out of order")
-				}
-				last = bytes.Clone(k)
-				r, err := record.Decode(k, v)
-				if err != nil {
-					damaged(fmt.Errorf("record %x: %w", k, err))
-					continue
-				}
-				found.Records = append(found.Records, r)
+// readRecords passes all valid records to add. It reports and skips corrupt records, and stops at the
+// first page that bbolt cannot read. The file had sizeBytes when it was opened.
+func (f *spoolFile) readRecords(sizeBytes int64, add func(record.Record), report func(error)) {
+	count := 0
+	readAll := func(tx *bolt.Tx) error {
+		if err := f.checkIntegrity(tx); err != nil {
+			report(err) // continue with the readable records
+		}
+		t := tx.Bucket(recordsBucket)
+		if t == nil {
+			if k, _ := tx.Cursor().First(); k != nil {
+				return fmt.Errorf("file has unknown table %q", k)
 			}
 			return nil
-		})
-	})
-	if err != nil {
-		damaged(fmt.Errorf("%w; stopped reading after %d records", err, len(found.Records)))
+		}
+
+		var last []byte
+		residentBytes := 0
+		c := t.Cursor()
+		for k, v := c.First(); k != nil; k, v = c.Next() {
+			if bytes.Compare(k, last) <= 0 {
+				return errors.New("record keys are out of order")
+			}
+			last = append(last[:0], k...)
+
+			residentBytes += len(v) + recordOverheadBytes
+			if residentBytes > chunkBytes {
+				releaseMappedPages(f.db, sizeBytes) // a corrupt tx.Size could exceed the mapping
+				residentBytes = 0
+			}
+
+			r, err := record.Decode(k, v)
+			if err != nil {
+				report(fmt.Errorf("record %x: %w", k, err))
+				continue
+			}
+			add(r)
+			count++
+		}
+		return nil
 	}
-	return found
+
+	if err := fileops.Guard(func() error { return f.db.View(readAll) }); err != nil {
+		report(fmt.Errorf("%w; stopped reading after %d records", err, count))
+	}
 }
 
 // checkIntegrity verifies that the file is not truncated and that both meta pages are valid.
-func (f *existingSpoolFile) checkIntegrity(tx *bolt.Tx) error {
+func (f *spoolFile) checkIntegrity(tx *bolt.Tx) error {
 	info, err := f.osFile.Stat()
 	if err != nil {
 		return err
@@ -131,7 +139,7 @@ func (f *existingSpoolFile) checkIntegrity(tx *bolt.Tx) error {
 //	+--------------+-------------------------------+----------------------------+
 //	| page header  | magic, version, ... txid      | FNV-1a of bytes 16-71, u64 |
 //	+--------------+-------------------------------+----------------------------+
-func (f *existingSpoolFile) checkMetaPage(at int64) error {
+func (f *spoolFile) checkMetaPage(at int64) error {
 	var page [80]byte
 	if _, err := f.osFile.ReadAt(page[:], at); err != nil {
 		return err
@@ -142,14 +150,4 @@ func (f *existingSpoolFile) checkMetaPage(at int64) error {
 		return errors.New("checksum mismatch")
 	}
 	return nil
-}
-
-// close closes the file, unless Rewrite has already closed it. It ignores errors, since any
-// corruption has already been reported.
-func (f *existingSpoolFile) close() {
-	if f.db != nil {
-		_ = fileops.Guard(f.db.Close)
-	} else if f.osFile != nil {
-		_ = f.osFile.Close()
-	}
 }

@@ -16,6 +16,9 @@
 // unreadable page are kept, and invalid records are skipped. Losses are reported to the client's
 // logger and OnDrop. The corrupt file is kept as spool.db.damaged, replacing any earlier one.
 //
+// A full or read-only disk stops neither recording nor delivery. The client then keeps new values
+// in memory only, and uses the spool again when it can.
+//
 // Package client decides when records are written, and limits their size and age. See DESIGN.md.
 package spool
 
@@ -37,12 +40,5 @@ const (
 var ErrLocked = errors.New("spool: in use by another process or client; give each a directory of its own")
 
 func init() {
-	record.Register(func(dir string) (record.Store, record.Contents, error) {
-		f, found, err := openSpoolFile(dir)
-		if err != nil {
-			// return a literal nil, because a nil *spoolFile would be a non-nil Store
-			return nil, record.Contents{}, err
-		}
-		return f, found, nil
-	})
+	record.Register(func(dir string) record.Store { return &spoolFile{dir: dir} })
 }

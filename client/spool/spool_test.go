@@ -34,7 +34,36 @@ func makeDeltas(n, values int) (all []record.Record) {
 	return all
 }
 
-func mustOpen(t testing.TB, dir string) (*spoolFile, record.Contents) {
+// contents is the result of Load.
+type contents struct {
+	Records    []record.Record
+	Corruption []error
+}
+
+func load(f *spoolFile) (found contents, err error) {
+	found.Corruption, err = f.Load(func(r record.Record) { found.Records = append(found.Records, r) })
+	return found, err
+}
+
+// openSpoolFile loads and rewrites a spool, as a client does at its start.
+func openSpoolFile(dir string) (*spoolFile, contents, error) {
+	f := &spoolFile{dir: dir}
+	found, err := load(f)
+	if err == nil {
+		_, err = f.Rewrite(slices.Values(found.Records))
+	}
+	if err != nil {
+		return nil, contents{}, errors.Join(err, f.Close())
+	}
+	return f, found, nil
+}
+
+func commit(f *spoolFile, put []record.Record, remove [][]byte) error {
+	_, err := f.Commit(slices.Values(put), remove)
+	return err
+}
+
+func mustOpen(t testing.TB, dir string) (*spoolFile, contents) {
 	t.Helper()
 	f, found, err := openSpoolFile(dir)
 	if err != nil {
@@ -52,7 +81,7 @@ func dump(rs []record.Record) (out []string) {
 	return out
 }
 
-func checkFound(t testing.TB, found record.Contents, want ...record.Record) {
+func checkFound(t testing.TB, found contents, want ...record.Record) {
 	t.Helper()
 	if len(found.Corruption) > 0 {
 		t.Errorf("corruption: %v", found.Corruption)
@@ -68,10 +97,10 @@ func TestOpen_FindsCommittedRecords(t *testing.T) {
 	checkFound(t, found)
 	all := makeDeltas(5, 100)
 	b := &record.Batch{Producer: [16]byte{1}, Seq: 3, Entries: []record.Entry{all[4].(*record.Delta).Entry}}
-	if err := f.Commit(all, nil); err != nil {
+	if err := commit(f, all, nil); err != nil {
 		t.Fatal(err)
 	}
-	if err := f.Commit([]record.Record{b}, [][]byte{all[4].Key(), []byte("absent")}); err != nil {
+	if err := commit(f, []record.Record{b}, [][]byte{all[4].Key(), []byte("absent")}); err != nil {
 		t.Fatal(err)
 	}
 	for range 2 { // every open rewrites the file
@@ -81,7 +110,7 @@ func TestOpen_FindsCommittedRecords(t *testing.T) {
 		f, found = mustOpen(t, dir)
 		checkFound(t, found, append([]record.Record{b}, all[:4]...)...)
 	}
-	swapped, err := f.Rewrite(all[:2])
+	swapped, err := f.Rewrite(slices.Values(all[:2]))
 	if !swapped || err != nil {
 		t.Fatal(swapped, err)
 	}
@@ -101,7 +130,7 @@ func TestOpen_ShrinksTheFile(t *testing.T) {
 	for _, r := range all {
 		keys = append(keys, r.Key())
 	}
-	if err := errors.Join(f.Commit(all, nil), f.Commit(nil, keys), f.Close()); err != nil {
+	if err := errors.Join(commit(f, all, nil), commit(f, nil, keys), f.Close()); err != nil {
 		t.Fatal(err)
 	}
 	mustOpen(t, dir)
@@ -121,7 +150,7 @@ func TestOpen_RejectsASecondOwner(t *testing.T) {
 	}
 	_, _, err := openSpoolFile(dir)
 	refused(err)
-	if _, err := f.Rewrite(makeDeltas(1, 1)); err != nil { // the new file must be locked too
+	if _, err := f.Rewrite(slices.Values(makeDeltas(1, 1))); err != nil { // the new file must be locked too
 		t.Fatal(err)
 	}
 	_, _, err = openSpoolFile(dir)
@@ -165,7 +194,7 @@ func TestOpen_DamageIsContainedAndReported(t *testing.T) {
 	path := filepath.Join(dir, FileName)
 	all := makeDeltas(60, 300)
 	f, _ := mustOpen(t, dir)
-	if err := errors.Join(f.Commit(all, nil), f.Close()); err != nil {
+	if err := errors.Join(commit(f, all, nil), f.Close()); err != nil {
 		t.Fatal(err)
 	}
 	good, err := os.ReadFile(path)
@@ -214,7 +243,7 @@ func TestOpen_DamageIsContainedAndReported(t *testing.T) {
 		} else if len(found.Records) < len(all) && len(bad) > 0 {
 			t.Errorf("round %d, %s: %d of %d records and nothing reported", i, kind, len(found.Records), len(all))
 		}
-		if err := errors.Join(f.Commit([]record.Record{makeDelta(1000, 1)}, nil), f.Close()); err != nil {
+		if err := errors.Join(commit(f, []record.Record{makeDelta(1000, 1)}, nil), f.Close()); err != nil {
 			t.Errorf("round %d, %s: commit afterwards: %v", i, kind, err)
 		}
 	}
@@ -229,7 +258,7 @@ func TestOpen_SkipsOnlyTheDamagedRecord(t *testing.T) {
 	path := filepath.Join(dir, FileName)
 	all := makeDeltas(20, 300)
 	f, _ := mustOpen(t, dir)
-	if err := errors.Join(f.Commit(all, nil), f.Close()); err != nil {
+	if err := errors.Join(commit(f, all, nil), f.Close()); err != nil {
 		t.Fatal(err)
 	}
 	raw, err := os.ReadFile(path)
@@ -245,7 +274,7 @@ func TestOpen_SkipsOnlyTheDamagedRecord(t *testing.T) {
 	if len(found.Corruption) != 1 || !strings.Contains(found.Corruption[0].Error(), "640000000000000008") {
 		t.Errorf("corruption = %v, want record 8 named", found.Corruption)
 	}
-	checkFound(t, record.Contents{Records: found.Records}, slices.Delete(slices.Clone(all), 7, 8)...)
+	checkFound(t, contents{Records: found.Records}, slices.Delete(slices.Clone(all), 7, 8)...)
 }
 
 func BenchmarkCommit(b *testing.B) {
@@ -258,11 +287,11 @@ func BenchmarkCommit(b *testing.B) {
 				keys = append(keys, r.Key())
 			}
 			for b.Loop() {
-				if err := f.Commit(all, nil); err != nil {
+				if err := commit(f, all, nil); err != nil {
 					b.Fatal(err)
 				}
 				b.StopTimer()
-				if err := f.Commit(nil, keys); err != nil {
+				if err := commit(f, nil, keys); err != nil {
 					b.Fatal(err)
 				}
 				b.StartTimer()

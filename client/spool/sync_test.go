@@ -1,9 +1,12 @@
 package spool
 
 import (
+	"errors"
 	"path/filepath"
+	"slices"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
@@ -23,10 +26,33 @@ func TestRewrite_SyncsAroundTheRename(t *testing.T) {
 	testenv.CheckSyncs(t, func(dir string) func() error {
 		f, _ := mustOpen(t, dir)
 		return func() error {
-			_, err := f.Rewrite(makeDeltas(3, 10))
+			_, err := f.Rewrite(slices.Values(makeDeltas(3, 10)))
 			return err
 		}
 	}, "spool.db.new", "./ [spool.db]")
+}
+
+// A power failure must bring back neither the records, nor the file before the last rename.
+func TestClear_SyncsTheNameAndThenTheTruncation(t *testing.T) {
+	for _, failsDirectory := range []bool{true, false} {
+		f, _ := mustOpen(t, testenv.MemoryDir(t))
+		stop := fileops.ObserveSyncs(f.dir, func(path string) error {
+			isDirectory := path == f.dir
+			if isEmpty := fileops.Size(f.path(FileName)) == 0; isEmpty == isDirectory {
+				t.Errorf("file is empty at the sync of %s = %v", path, isEmpty)
+			}
+			if isDirectory == failsDirectory {
+				return testenv.ErrSync
+			}
+			return nil
+		})
+		changed, err := f.Clear()
+		stop()
+
+		if !errors.Is(err, testenv.ErrSync) || changed == failsDirectory {
+			t.Errorf("Clear = %v, %v, want %v and the error of the sync", changed, err, !failsDirectory)
+		}
+	}
 }
 
 // The new file is filled without syncs, and then receives the commits.

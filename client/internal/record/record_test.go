@@ -119,9 +119,9 @@ func TestDecode_ValidatesContent(t *testing.T) {
 	}
 }
 
-func TestOpen_FailsWithoutRegisteredStore(t *testing.T) {
-	if _, _, err := Open(t.TempDir()); !errors.Is(err, ErrNoStore) {
-		t.Errorf("Open without an implementation = %v, want ErrNoStore", err)
+func TestNewStore_FailsWithoutRegisteredStore(t *testing.T) {
+	if _, err := NewStore(t.TempDir()); !errors.Is(err, ErrNoStore) {
+		t.Errorf("NewStore without an implementation = %v, want ErrNoStore", err)
 	}
 }
 

@@ -2,47 +2,53 @@ package record
 
 import (
 	"errors"
+	"iter"
 	"sync/atomic"
 )
 
 // Store stores records durably. Its methods must not be called concurrently.
+//
+// Each method that writes reports whether it may have changed the stored records. If it fails
+// and has not, a restart finds the same records as before the call.
 type Store interface {
-	// Commit atomically writes and removes records, and returns once the change is durable. After
-	// an error the content of the file is unknown, and only Rewrite and Close may be called.
-	Commit(put []Record, remove [][]byte) error
+	// Load locks the store and passes its records to add. It returns one error for each unreadable
+	// part. If it fails with ErrUnwritable, it may be called again.
+	Load(add func(Record)) (corruption []error, err error)
 
-	// Rewrite replaces the content of the store with the given records, by writing a new file.
-	// swapped reports whether the new file has replaced the old one. After an error, the store is
-	// unchanged if swapped is false, and its content is unknown otherwise.
-	Rewrite(all []Record) (swapped bool, err error)
+	// Commit atomically writes and removes records, and returns once the change is durable. It may
+	// only follow a successful Rewrite or Commit.
+	Commit(put iter.Seq[Record], remove [][]byte) (changed bool, err error)
+
+	// Rewrite atomically replaces all records, by writing a new file.
+	Rewrite(all iter.Seq[Record]) (changed bool, err error)
+
+	// Clear durably removes all records and frees their space. It needs no free space, and keeps the lock.
+	Clear() (changed bool, err error)
 
 	// Close closes the store and releases its lock.
 	Close() error
 }
 
-// Contents is the content of a store at the time it was opened.
-type Contents struct {
-	Records    []Record
-	Corruption []error // one error for each unreadable part
-}
+// ErrUnwritable is wrapped by the errors of Load and Rewrite that are due to a full or read-only disk.
+var ErrUnwritable = errors.New("the disk is full or read-only")
 
-// Opener opens the store in a directory.
-type Opener func(dir string) (Store, Contents, error)
+// Factory returns the store of a directory, without using the disk.
+type Factory func(dir string) Store
 
-var opener atomic.Pointer[Opener]
+var factory atomic.Pointer[Factory]
 
-// Register sets the Opener that Open uses. Package client/spool calls it in its init function.
-func Register(open Opener) { opener.Store(&open) }
+// Register sets the Factory that NewStore uses. Package client/spool calls it in its init function.
+func Register(f Factory) { factory.Store(&f) }
 
-// ErrNoStore is returned by Open if the program does not import package client/spool.
+// ErrNoStore is returned by NewStore if the program does not import package client/spool.
 var ErrNoStore = errors.New(`client: a spool is configured, but the program was built without spool support: ` +
 	`add import _ "github.com/distributed-median-tracker/dmt/client/spool"`)
 
-// Open opens the store in dir with the registered Opener, or returns ErrNoStore.
-func Open(dir string) (Store, Contents, error) {
-	open := opener.Load()
-	if open == nil {
-		return nil, Contents{}, ErrNoStore
+// NewStore returns the store of dir from the registered Factory, or ErrNoStore.
+func NewStore(dir string) (Store, error) {
+	f := factory.Load()
+	if f == nil {
+		return nil, ErrNoStore
 	}
-	return (*open)(dir)
+	return (*f)(dir), nil
 }

@@ -35,6 +35,13 @@ type Client interface {
 	// It affects no counter or error of the client.
 	ReportLoss(recorder any, metric, reason string, values uint64)
 
+	// OpenSpool is like Options.Spool, except that a full or read-only disk is never an error. The client then works
+	// from memory, and opens the spool when it can.
+	OpenSpool(dir string) error
+
+	// SpoolError returns the reason why the spool is unwritable at present, or nil.
+	SpoolError() error
+
 	// Kill lets a test stop the client as kill -9 would, except that steps in progress run to completion.
 	Kill() error
 

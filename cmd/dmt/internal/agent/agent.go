@@ -17,6 +17,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	_ "github.com/distributed-median-tracker/dmt/client/spool" // registers the implementation of --spool
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -63,7 +64,8 @@ Without a socket, it reads stdin and exits at its end. Otherwise it prints "read
 its addresses, and runs until it is interrupted. On exit it sends the pending values and
 prints a summary. With --spool, unsent values are kept on disk for the next start, even
 after a crash. The default --timeout does not end a last upload that makes progress,
-except after an interrupt with --spool.
+except after an interrupt with --spool. While the disk is full or read-only, the agent
+sends from memory.
 
 The agent learns the other members whenever it sends, and at its start if it listens on
 a socket. It uses them while no address of --addr responds. With a token, that requires
@@ -159,10 +161,10 @@ func run(ctx context.Context, s cli.Streams, a *options) error {
 	if err != nil {
 		return errors.Join(err, closeSockets(sockets))
 	}
-	o.Logger, o.Spool = logger, a.spoolDir
+	o.Logger = logger
 	o.NoDiscovery = a.noDiscovery
 	o.MaxPendingBytes = a.maxPendingBytes
-	c, err := cli.NewSender(a.Addrs, o)
+	c, err := a.newSender(ctx, o)
 	if err != nil {
 		return errors.Join(fmt.Errorf("client: %w", err), closeSockets(sockets))
 	}
@@ -181,6 +183,7 @@ func run(ctx context.Context, s cli.Streams, a *options) error {
 	discovery.Wait()
 
 	cli.Notify(logger, "STOPPING=1")
+	spoolError := clienthook.Of(c.Client).SpoolError
 	// Close gets its own timeout, so that values read before an interrupt are still sent.
 	closing, cancel := a.CloseContext(context.WithoutCancel(ctx))
 	defer cancel()
@@ -191,11 +194,41 @@ func run(ctx context.Context, s cli.Streams, a *options) error {
 		defer cancel()
 	} else if a.spoolDir != "" {
 		// The spool keeps the rest of a backlog, so do not let a supervisor wait for it.
-		closing, cancel = context.WithTimeout(closing, a.Timeout)
+		closing, cancel = withTimeoutIfSpooled(closing, a.Timeout, spoolError)
 		defer cancel()
 	}
 	closeErr := c.Close(closing)
+	if err := spoolError(); err != nil && !errors.Is(closeErr, err) {
+		cli.Notef(s.Err, "dmt: the agent has run without its spool: %v", err)
+	}
 	return errors.Join(err, a.finish(s, k, sockets, c.Stats(), closeErr))
+}
+
+// newSender returns the agent's client. Unlike Options.Spool, it also starts on a read-only disk.
+func (a *options) newSender(ctx context.Context, o client.Options) (*cli.Sender, error) {
+	c, err := cli.NewSender(a.Addrs, o)
+	if err != nil || a.spoolDir == "" {
+		return c, err
+	}
+	if err := clienthook.Of(c.Client).OpenSpool(a.spoolDir); err != nil {
+		return nil, errors.Join(err, c.Close(ctx))
+	}
+	return c, nil
+}
+
+// withTimeoutIfSpooled returns a context that ends after timeout, unless the spool is unwritable by then.
+// The backlog is only in memory in that case, and must get as much time as without a spool.
+func withTimeoutIfSpooled(ctx context.Context, timeout time.Duration, spoolError func() error) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	timer := time.AfterFunc(timeout, func() {
+		if spoolError() == nil {
+			cancel(context.DeadlineExceeded)
+		}
+	})
+	return ctx, func() {
+		timer.Stop()
+		cancel(nil)
+	}
 }
 
 // readInputs passes the lines from stdin and the sockets to the ingester. It stops when all inputs

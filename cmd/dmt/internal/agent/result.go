@@ -109,7 +109,7 @@ func (a *options) finish(s cli.Streams, k *lineIngester, sockets []*socket, st c
 	refused := (*client.RefusedError)(nil)
 	if unsent != nil && r.Unsent == 0 && !errors.As(err, &refused) {
 		// All unsent values are in the spool, so this is a clean stop.
-		cli.Notef(s.Err, "dmt: %v", unsent)
+		cli.Notef(s.Err, "dmt: %v", err) // it also names a spool that holds them back
 		err = nil
 	}
 	if bad := r.Bad.Total(); err == nil && a.readStdin && bad > 0 {

@@ -1,0 +1,307 @@
+package client
+
+import (
+	"context"
+	"iter"
+	"slices"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/client/internal/record"
+)
+
+const (
+	// spoolIdleInterval is the longest time that a finished batch stays in an otherwise idle spool.
+	// A smaller value causes more commits. With a larger one, more batches are resent after a
+	// crash, and the cluster deduplicates them.
+	spoolIdleInterval = time.Second
+
+	// The delay before retrying a failed spool write doubles from spoolRetryMin to spoolRetryMax.
+	spoolRetryMin = time.Second
+	spoolRetryMax = 30 * time.Second
+)
+
+// runSpool is the goroutine that commits changes to the spool.
+func (s *sender) runSpool() {
+	sp := s.spool
+	timer := time.NewTimer(spoolIdleInterval)
+	defer timer.Stop()
+	for {
+		wake := sp.commitRequests
+		wait := spoolIdleInterval
+		var otherAttempt chan struct{}
+		s.mu.Lock()
+		if sp.commitErr != nil {
+			// after a write error, wait for the retry delay even if new sketches request a commit
+			wake, wait = nil, sp.retryDelay
+			otherAttempt = sp.commitDone
+		}
+		s.mu.Unlock()
+		timer.Reset(wait)
+		select {
+		case <-s.ctx.Done():
+			return // Close makes the final commit
+		case <-otherAttempt:
+			continue // Sync may have ended the failure
+		case <-wake:
+		case <-timer.C:
+		}
+		_ = s.commitSpool() // commitSpool logs its error, and the next iteration retries
+	}
+}
+
+// commitSpool writes the pending changes to the spool file. Concurrent calls are serialised.
+func (s *sender) commitSpool() error {
+	sp := s.spool
+	sp.commitMu.Lock()
+	defer sp.commitMu.Unlock()
+
+	if err := s.loadSpoolLate(); err != nil {
+		return s.setSpoolResult(err)
+	}
+
+	wasRewrite, err := s.writeChanges()
+	if err != nil && !wasRewrite {
+		_, err = s.writeChanges() // a new file has no unused pages, so it may still fit
+	}
+	return s.setSpoolResult(err)
+}
+
+// writeChanges makes one attempt at a commit. After an error, the next attempt rewrites the file.
+// The caller holds commitMu.
+func (s *sender) writeChanges() (wasRewrite bool, err error) {
+	s.mu.Lock()
+	c := s.beginCommit()
+	s.mu.Unlock()
+
+	changed := false
+	if c.isRewrite {
+		changed, err = s.spool.store.Rewrite(s.recordsOf(c))
+	} else if len(c.deltas)+len(c.batches)+len(c.keysToRemove) > 0 {
+		changed, err = s.spool.store.Commit(s.recordsOf(c), c.keysToRemove)
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.finishCommit(c, changed, err)
+	return c.isRewrite, err
+}
+
+// setSpoolResult records the result of a commit, and resumes the sends that waited for it. It returns err.
+func (s *sender) setSpoolResult(err error) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	sp := s.spool
+	wasUnwritable := s.isSpoolUnwritable()
+	if err != nil {
+		s.handleUnwritableSpool(err)
+	} else if wasUnwritable {
+		s.log.Info("spool is writable again", "dir", sp.dir)
+		sp.commitErr, sp.retryDelay = nil, 0
+	}
+
+	close(sp.commitDone)
+	sp.commitDone = make(chan struct{})
+	if wasUnwritable || err != nil {
+		s.startQueuedBatches()
+	}
+	return err
+}
+
+// closeSpool makes a final commit and closes the file. The error of that commit is returned only
+// if values are unsent, since it has no consequence otherwise.
+func (s *sender) closeSpool() error {
+	if s.spool == nil {
+		return nil
+	}
+
+	s.mu.Lock()
+	isLoaded, hasUnsent := s.spool.isLoaded, s.queue.pendingBytes > 0
+	s.mu.Unlock()
+
+	var err error
+	if hasUnsent {
+		err = s.commitSpool()
+	} else if isLoaded {
+		_ = s.commitSpool() // it logs its error
+	}
+	return joinErrors(err, s.spool.store.Close())
+}
+
+// spoolError returns the error of the last commit, or nil if it succeeded or there is no spool.
+func (s *sender) spoolError() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.spool == nil {
+		return nil
+	}
+	return s.spool.commitErr
+}
+
+// syncSpool takes the values from all recorders and trackers and commits them to the spool. It
+// implements Client.Sync.
+func (s *sender) syncSpool(ctx context.Context) error {
+	s.mu.Lock()
+	sp, closed, sources := s.spool, s.closed, s.listSources()
+	s.mu.Unlock()
+	switch {
+	case closed:
+		return ErrClosed
+	case sp == nil:
+		return ErrNoSpool
+	}
+	defer s.burst.end() // a program that is about to be frozen may sync instead of flushing
+	s.drainOpenBucket(sources)
+	done := make(chan error, 1)
+	s.mu.Lock()
+	if s.ctx.Err() != nil {
+		s.mu.Unlock()
+		return ErrClosed
+	}
+	// start a new commit, because a running commit may not include these values
+	s.wg.Go(func() { done <- s.commitSpool() })
+	s.mu.Unlock()
+	select {
+	case err := <-done:
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if !sp.isLoaded {
+			return joinErrors(err, ErrNoSpool)
+		}
+		return err
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// spoolCommit is the state of the client that one commit writes. It refers to the deltas instead of
+// copying them, because it may cover the whole backlog.
+type spoolCommit struct {
+	isRewrite    bool // replace the whole file instead of updating it
+	keysToRemove [][]byte
+	batches      []*batch
+	batchRecords []*record.Batch // one for each batch
+	deltas       []*delta        // their keys are consecutive, from firstDeltaID
+	firstDeltaID uint64
+	producer     producerPosition
+
+	// the records of deltas that have changed since the commit began; guarded by sender.mu
+	keptRecords map[*delta]*record.Delta
+}
+
+// keepRecordOf makes the commit write d as it is now. The caller holds sender.mu.
+func (c *spoolCommit) keepRecordOf(d *delta) {
+	if c.keptRecords[d] == nil {
+		c.keptRecords[d] = d.toRecord()
+	}
+}
+
+// recordsOf yields the records of c. It acquires sender.mu.
+func (s *sender) recordsOf(c *spoolCommit) iter.Seq[record.Record] {
+	return func(yield func(record.Record) bool) {
+		for _, r := range c.batchRecords {
+			if !yield(r) {
+				return
+			}
+		}
+
+		for i, d := range c.deltas {
+			s.mu.Lock()
+			r := c.keptRecords[d]
+			if r == nil {
+				r = d.toRecord()
+			}
+			s.mu.Unlock()
+
+			r.ID = c.firstDeltaID + uint64(i)
+			if !yield(r) {
+				return
+			}
+		}
+	}
+}
+
+// beginCommit collects the changes since the last commit. The caller holds sender.mu.
+func (s *sender) beginCommit() *spoolCommit {
+	sp := s.spool
+	c := &spoolCommit{
+		isRewrite:    sp.needsRewrite,
+		keysToRemove: sp.keysToRemove,
+		firstDeltaID: sp.nextDeltaID,
+		producer:     producerPosition{s.producer, s.producer.finishedThroughSeq},
+		keptRecords:  make(map[*delta]*record.Delta),
+	}
+
+	deltas := slices.Values(sp.newDeltas)
+	if c.isRewrite {
+		deltas = s.unbatchedDeltas()
+		c.deltas = make([]*delta, 0, len(s.queue.readyDeltas))
+	}
+	for d := range deltas {
+		// During Close, the queue also has the deltas of unfinished batches. A requeued delta can be listed twice.
+		if !d.needsRecord || d.isBeingWritten {
+			continue
+		}
+		d.spoolID = sp.nextDeltaID
+		sp.nextDeltaID++
+		d.isBeingWritten = true
+		c.deltas = append(c.deltas, d)
+	}
+
+	for b := range sp.batchesToStore {
+		if b.isCurrentInSpool && !c.isRewrite {
+			continue
+		}
+		c.batches = append(c.batches, b)
+		c.batchRecords = append(c.batchRecords, b.toRecord())
+		for _, d := range b.deltas {
+			d.isBeingWritten = true
+		}
+	}
+
+	sp.resetChanges(false)
+	sp.commit = c
+	return c
+}
+
+// finishCommit records what the file holds after c. Even a failed commit may have changed it. The
+// caller holds sender.mu.
+func (s *sender) finishCommit(c *spoolCommit, changed bool, err error) {
+	finish := func(deltas []*delta) {
+		for _, d := range deltas {
+			d.mayBeInSpool = d.mayBeInSpool || changed
+			d.isInSpool = d.isInSpool || err == nil && d.isBeingWritten
+			d.isBeingWritten = false
+		}
+	}
+	finish(c.deltas)
+	for i, b := range c.batches {
+		finish(b.deltas)
+		b.mayBeInSpool = b.mayBeInSpool || changed
+		if err == nil {
+			b.isCurrentInSpool = c.batchRecords[i].Void == b.wasRejected
+		}
+	}
+
+	sp := s.spool
+	sp.commit = nil
+	if changed {
+		sp.recordChange(c.producer, err)
+	}
+	if err != nil {
+		sp.resetChanges(true)
+	}
+}
+
+func (d *delta) toRecord() *record.Delta {
+	return &record.Delta{Created: d.createdUnix, Entry: record.Entry{
+		Metric: string(d.metric), Node: d.node, Start: d.bucketStart, Width: d.widenedBucketSeconds, Sketch: d.encodedSketch,
+	}}
+}
+
+func (b *batch) toRecord() *record.Batch {
+	return &record.Batch{
+		Producer: b.producer.id, Seq: b.seq, SeenMs: b.clusterClockMs, ClusterID: b.clusterInfo.id,
+		Created: b.createdUnix, Void: b.wasRejected, Entries: b.encodedDeltas,
+	}
+}

@@ -1,0 +1,365 @@
+package client
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"iter"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/client/internal/record"
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+)
+
+// leaveBacklog leaves three values of the metric "old" in the spool.
+func (l *spoolFixture) leaveBacklog(t *testing.T) {
+	t.Helper()
+	l.w.setFaults(func(string, string) fault { return lostRequest })
+	c := l.start(t, Options{})
+	c.Recorder("n1", RecorderOptions{}).AddInts("old", []int64{1, 2, 3})
+	closeNow(t, c)
+	l.w.setFaults(nil)
+}
+
+// failRewrites makes each new spool file fail with cause, until the test calls stop.
+func (l *spoolFixture) failRewrites(t *testing.T, cause error) (stop func()) {
+	stop = fileops.ObserveSyncs(l.dir, func(path string) error {
+		if strings.HasSuffix(path, ".new") && fileops.Size(path) > 0 { // a renamed file is synced under its old name
+			return cause
+		}
+		return nil
+	})
+	t.Cleanup(stop)
+	return stop
+}
+
+// startWithoutSpool starts a client that has not opened the fixture's directory.
+func (l *spoolFixture) startWithoutSpool(t *testing.T) *Client {
+	t.Helper()
+	return (&spoolFixture{f: l.f, w: l.w}).start(t, Options{})
+}
+
+func TestSpool_BacklogLeavesAFullDiskAfterARestart(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newSpoolFixture(t)
+		l.leaveBacklog(t)
+		l.failRewrites(t, syscall.ENOSPC)
+
+		var log bytes.Buffer
+		mustClose(t, l.start(t, Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}))
+		if n := l.f.valueCount("old"); n != 3 {
+			t.Errorf("%d values arrived, want 3", n)
+		}
+		for _, want := range []string{"spool cannot be written", "spool has been emptied"} {
+			if !strings.Contains(log.String(), want) {
+				t.Errorf("the log lacks %q:\n%s", want, &log)
+			}
+		}
+		checkSpoolEmpty(t, l.dir)
+	})
+}
+
+// The cluster sends its status, but the backlog could not leave.
+func TestSpool_FullDiskKeepsTheBacklogWithoutAnAcknowledgement(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newSpoolFixture(t)
+		l.leaveBacklog(t)
+		l.failRewrites(t, syscall.ENOSPC)
+		l.w.setFaults(func(_, procedure string) fault {
+			if procedure == "Ingest" {
+				return lostRequest
+			}
+			return noFault
+		})
+
+		c := l.start(t, Options{})
+		c.Recorder("n1", RecorderOptions{}).AddInt("new", 1)
+		err := c.Close(t.Context())
+
+		unsent, _ := errors.AsType[*UnsentError](err)
+		if unsent == nil || unsent.Values != 4 || unsent.Spooled != 3 || c.Stats().Dropped != 1 || !errors.Is(err, syscall.ENOSPC) {
+			t.Errorf("Close = %v with %d dropped, want 3 of 4 values in the spool, and its error", err, c.Stats().Dropped)
+		}
+		if n := len(readSpool(t, l.dir)); n != 1 {
+			t.Errorf("the spool has %d records, want 1", n)
+		}
+	})
+}
+
+func TestSpool_OtherErrorsOfTheFirstRewriteFailNew(t *testing.T) {
+	l := newSpoolFixture(t)
+	stop := l.failRewrites(t, syscall.EINVAL)
+	if _, err := New([]string{"a:1"}, Options{Spool: l.dir}); !errors.Is(err, syscall.EINVAL) {
+		t.Errorf("New = %v, want the error of the file system", err)
+	}
+	stop()
+	checkSpoolEmpty(t, l.dir) // it is not locked
+}
+
+// readOnlyStore is a store that cannot be loaded until isWritable is set.
+type readOnlyStore struct {
+	record.Store
+	isWritable atomic.Bool
+}
+
+func (s *readOnlyStore) Load(add func(record.Record)) ([]error, error) {
+	if !s.isWritable.Load() {
+		return nil, record.ErrUnwritable
+	}
+	return s.Store.Load(add)
+}
+
+// openReadOnly gives c the fixture's directory, on a read-only disk.
+func (l *spoolFixture) openReadOnly(t *testing.T, c *Client, waitForDisk bool) (*readOnlyStore, error) {
+	t.Helper()
+	store, err := record.NewStore(l.dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	disk := &readOnlyStore{Store: store}
+	return disk, c.sender.openStore(disk, l.dir, waitForDisk)
+}
+
+func TestSpool_IsOpenedOnceTheDiskIsWritable(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newSpoolFixture(t)
+		l.leaveBacklog(t)
+		c := l.startWithoutSpool(t)
+		if _, err := l.openReadOnly(t, c, false); !errors.Is(err, record.ErrUnwritable) {
+			t.Errorf("opening like Options.Spool = %v, want an error", err)
+		}
+		disk, err := l.openReadOnly(t, c, true)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		rec := c.Recorder("n1", RecorderOptions{})
+		rec.AddInt("new", 1)
+		flush(t, c)
+		if syncErr := c.Sync(t.Context()); !errors.Is(syncErr, ErrNoSpool) || !errors.Is(rec.Err(), record.ErrUnwritable) {
+			t.Errorf("Sync = %v and Err = %v, want ErrNoSpool and the error of the disk", syncErr, rec.Err())
+		}
+
+		disk.isWritable.Store(true)
+		time.Sleep(time.Minute)
+		if n := l.f.valueCount("old"); n != 3 || rec.Err() != nil {
+			t.Errorf("%d old values arrived and Err = %v, want 3 and nil", n, rec.Err())
+		}
+		mustClose(t, c)
+	})
+}
+
+func TestSpool_AnotherDirectoryReplacesOneThatCannotBeOpened(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newSpoolFixture(t)
+		c := l.startWithoutSpool(t)
+		if _, err := l.openReadOnly(t, c, true); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Minute + 2*time.Second) // into a long retry delay
+
+		rec := c.Recorder("n1", RecorderOptions{Spool: t.TempDir()})
+		if err := rec.Err(); err != nil {
+			t.Errorf("Err = %v, want nil", err)
+		}
+		synctest.Wait()
+
+		rec.AddInt("m", 1)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if err := c.Close(ctx); err != nil {
+			t.Errorf("Close = %v, want nil", err)
+		}
+	})
+}
+
+// Close does not wait for values that it did not know, so they must stay on disk.
+func TestSpool_IsNotClearedIfItIsOpenedDuringClose(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newSpoolFixture(t)
+		l.leaveBacklog(t)
+		l.failRewrites(t, syscall.ENOSPC)
+		c := l.startWithoutSpool(t)
+		disk, err := l.openReadOnly(t, c, true)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		l.w.setFaults(func(string, string) fault { return slowRequest })
+		c.Recorder("n1", RecorderOptions{}).AddInt("new", 1)
+		disk.isWritable.Store(true)
+		if err := c.Close(t.Context()); errors.As(err, new(*UnsentError)) {
+			t.Errorf("Close = %v, want the new value delivered", err)
+		}
+
+		if n := len(readSpool(t, l.dir)); n != 1 || l.f.valueCount("new") != 1 {
+			t.Errorf("the spool has %d records, and %d new values arrived; want 1 and 1", n, l.f.valueCount("new"))
+		}
+	})
+}
+
+// holdRejectedBatch returns a client whose disk has failed between the commit of a batch and its rejection.
+func holdRejectedBatch(t *testing.T, l *spoolFixture) (*Client, *faultyStore) {
+	t.Helper()
+	c := l.start(t, Options{MaxInFlight: 1, Logger: slog.New(slog.DiscardHandler)})
+	disk := replaceDisk(c, false)
+	l.f.admit = func(b *dmtv1.Batch) error {
+		if b.GetEntries()[0].GetMetric() != "rejected" {
+			return nil
+		}
+		disk.set(c, true)
+		return api.Error(connect.CodeInvalidArgument, api.ErrorDetail{Reason: api.ReasonPrecision, Field: "batches[0]"}, "no")
+	}
+	c.Recorder("held", RecorderOptions{}).AddInt("rejected", 1)
+	time.Sleep(time.Minute)
+	return c, disk
+}
+
+func TestSpool_NewValuesPassARejectedBatch(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newSpoolFixture(t)
+		c, _ := holdRejectedBatch(t, l)
+		defer clienthook.Of(c).Kill()
+
+		rec := c.Recorder("n1", RecorderOptions{})
+		for range 3 * seqWindow {
+			rec.AddInt("m", 1)
+			time.Sleep(15 * time.Second)
+		}
+		if n := l.f.valueCount("m"); n != 3*seqWindow || len(l.f.batches) != 2 {
+			t.Errorf("%d values of %d producers arrived, want %d of 2", n, len(l.f.batches), 3*seqWindow)
+		}
+	})
+}
+
+func TestSpool_ExpiredBatchDoesNotStopItsProducer(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newSpoolFixture(t)
+		c, disk := holdRejectedBatch(t, l)
+		defer clienthook.Of(c).Kill()
+		c.sender.mu.Lock()
+		c.sender.dropExpiredSpoolData(time.Now().Add(2 * defaultSpoolAge))
+		c.sender.mu.Unlock()
+		disk.set(c, false)
+		time.Sleep(time.Minute)
+
+		rec := c.Recorder("n1", RecorderOptions{})
+		for range seqWindow {
+			rec.AddInt("m", 1)
+			time.Sleep(15 * time.Second)
+		}
+		if n := l.f.valueCount("m"); n != seqWindow {
+			t.Errorf("%d values arrived, want %d", n, seqWindow)
+		}
+	})
+}
+
+func TestClose_DrainsNewValuesPastAStaleSpool(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newSpoolFixture(t)
+		c, _ := holdRejectedBatch(t, l)
+		l.w.setFaults(func(string, string) fault { return slowRequest })
+		c.sender.mu.Lock()
+		c.sender.queue.reducedMaxBatchBytes = 1 // so the drain takes longer than the default timeout
+		c.sender.mu.Unlock()
+
+		rec := c.Recorder("n1", RecorderOptions{})
+		for i := range int64(30) {
+			rec.AddIntAt("m", time.Unix(10*i, 0), 1)
+		}
+		err := c.Close(t.Context())
+		if unsent, _ := errors.AsType[*UnsentError](err); unsent == nil || unsent.Values != 1 || unsent.Spooled != 1 {
+			t.Errorf("Close = %v, want only the value in the spool", err)
+		}
+	})
+}
+
+// spyStore counts rewrites, and can fail all commits.
+type spyStore struct {
+	record.Store
+	commitErr    error
+	rewriteCount atomic.Int64
+}
+
+func (s *spyStore) Commit(put iter.Seq[record.Record], remove [][]byte) (bool, error) {
+	if s.commitErr != nil {
+		return false, s.commitErr
+	}
+	return s.Store.Commit(put, remove)
+}
+
+func (s *spyStore) Rewrite(all iter.Seq[record.Record]) (bool, error) {
+	s.rewriteCount.Add(1)
+	return s.Store.Rewrite(all)
+}
+
+func TestSpool_RewritesInsteadOfALargeOrFailedCommit(t *testing.T) {
+	f := func(sketchBytes int, commitErr error, wantRewrites int64) {
+		t.Helper()
+		c := newSpoolFixture(t).start(t, Options{})
+		defer clienthook.Of(c).Kill()
+		s := c.sender
+		spy := &spyStore{Store: s.spool.store, commitErr: commitErr}
+
+		s.spool.commitMu.Lock()
+		s.spool.store = spy
+		s.mu.Lock()
+		s.spoolDelta(&delta{encodedSketch: make([]byte, sketchBytes)})
+		s.mu.Unlock()
+		s.spool.commitMu.Unlock()
+
+		if err := c.Sync(t.Context()); err != nil || spy.rewriteCount.Load() != wantRewrites {
+			t.Errorf("%d bytes, commit error %v: Sync = %v after %d rewrites, want nil after %d",
+				sketchBytes, commitErr, err, spy.rewriteCount.Load(), wantRewrites)
+		}
+	}
+	f(100, nil, 0)
+	f(100, errFull, 1)
+	f(maxCommitBytes, nil, 1)
+}
+
+// The last commit fails while a batch waits for it.
+func TestClose_CountsTheValuesOfAWaitingBatchOnce(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newSpoolFixture(t).start(t, Options{FlushEvery: time.Hour, Logger: slog.New(slog.DiscardHandler)})
+		c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
+		if err := c.Sync(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		synctest.Wait()
+		disk := replaceDisk(c, false)
+		disk.set(c, true)
+		resume := make(chan struct{})
+		c.sender.spool.commitMu.Lock()
+		c.sender.spool.store = stalledStore{disk, resume}
+		c.sender.spool.commitMu.Unlock()
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		time.AfterFunc(2*time.Second, func() { close(resume) })
+		err := c.Close(ctx)
+		if unsent, _ := errors.AsType[*UnsentError](err); unsent == nil || unsent.Values != 1 || unsent.Spooled != 1 {
+			t.Errorf("Close = %v, want one value, in the spool", err)
+		}
+	})
+}

@@ -1,0 +1,99 @@
+package spool
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"time"
+
+	bolterrors "go.etcd.io/bbolt/errors"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+)
+
+// The lock of a spool is bbolt's lock on the file at FileName, which all releases respect. This file takes that
+// lock without bbolt, so that it also covers an empty, corrupt or read-only file.
+
+const (
+	// lockTimeout is how long Load waits for the file lock. A restarted process may start before
+	// its predecessor has fully exited.
+	lockTimeout = 250 * time.Millisecond
+
+	lockPollInterval = 50 * time.Millisecond
+)
+
+// openFile is os.OpenFile. Tests replace it to simulate a read-only disk.
+var openFile = os.OpenFile
+
+// openAndLock creates the spool file if necessary, opens it for writing and locks it. If the disk does not allow
+// that, it fails with record.ErrUnwritable, but still locks a file that exists.
+func (f *spoolFile) openAndLock() error {
+	writeErr := fileops.MkdirAll(f.dir, 0o700)
+	if writeErr == nil {
+		writeErr = f.lockFile(os.O_RDWR | os.O_CREATE)
+	}
+	if writeErr == nil {
+		return nil
+	}
+
+	if isUnwritable(writeErr) && f.osFile == nil {
+		if err := f.lockFile(os.O_RDONLY); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return wrapError(err)
+		}
+	}
+	return wrapError(writeErr)
+}
+
+// lockFile opens the spool file with the given flags, and locks it. If it cannot open the file, f keeps its lock.
+func (f *spoolFile) lockFile(flags int) error {
+	for waited := time.Duration(0); ; waited += lockPollInterval {
+		file, err := openFile(f.path(FileName), flags, 0o600)
+		if err != nil {
+			return err
+		}
+		_ = f.Close() // an earlier descriptor would block the lock, and nothing was written to it
+
+		isLocked, err := fileops.TryLock(file)
+		if isLocked && f.isFileAtPath(file) { // otherwise its owner has just replaced it
+			f.osFile = file
+			return nil
+		}
+
+		_ = file.Close() // nothing was written
+		if err != nil {
+			return &fs.PathError{Op: "lock", Path: file.Name(), Err: err}
+		}
+		if waited >= lockTimeout {
+			return f.lockedError()
+		}
+		time.Sleep(lockPollInterval)
+	}
+}
+
+// lockAgain regains the lock on the file that info describes. It fails if another client has replaced the file.
+func (f *spoolFile) lockAgain(info fs.FileInfo) error {
+	if err := f.openAndLock(); err != nil {
+		return err
+	}
+	if now, err := f.osFile.Stat(); err != nil || !os.SameFile(info, now) {
+		return f.lockedError()
+	}
+	return nil
+}
+
+// isFileAtPath reports whether the spool's path still refers to the open file.
+func (f *spoolFile) isFileAtPath(file *os.File) bool {
+	a, err := file.Stat()
+	if err != nil {
+		return false
+	}
+	b, err := os.Stat(f.path(FileName))
+	return err == nil && os.SameFile(a, b)
+}
+
+func (f *spoolFile) lockedError() error { return fmt.Errorf("%s: %w", f.path(FileName), ErrLocked) }
+
+// isLockTimeout reports whether an error of bolt.Open means that another client holds the file
+// lock.
+func isLockTimeout(err error) bool { return errors.Is(err, bolterrors.ErrTimeout) }
