@@ -29,14 +29,13 @@ func BenchmarkOutage(b *testing.B) {
 		limitMiB        int64
 		outage          time.Duration
 	}{
-		{20, 10, 64, 7 * 24 * time.Hour},
-		{20, 1000, 64, 3 * 24 * time.Hour},
-		{10_000, 1, 64, time.Hour},
-		{10_000, 100, 64, 20 * time.Minute},
-		{100_000, 1, 64, 3 * time.Minute},
-		{500_000, 1, 64, time.Minute}, // one bucket exceeds the limit, so values are dropped
-		{20, 10, 8, 3 * 24 * time.Hour},
-		{10_000, 1, 8, 20 * time.Minute},
+		{20, 10, 64, 4 * 24 * time.Hour},
+		{20, 1000, 64, 24 * time.Hour},
+		{10_000, 1, 64, 12 * time.Minute},
+		{10_000, 100, 64, 7 * time.Minute},
+		{20, 10, 8, 24 * time.Hour},
+		{10_000, 1, 8, 5 * time.Minute},
+		{50_000, 1, 8, 2 * time.Minute}, // one bucket exceeds the limit, so values are dropped
 	} {
 		b.Run(fmt.Sprintf("metrics=%d/values=%d/limit=%dMiB", shape.metrics, shape.values, shape.limitMiB), func(b *testing.B) {
 			defer debug.SetGCPercent(debug.SetGCPercent(100)) // TestMain has raised it
@@ -81,7 +80,7 @@ func measureOutage(b *testing.B, metrics, values int, limitBytes int64, outage t
 	}
 
 	resetResidentPeak(b)
-	for range max(6, 100_000/metrics) { // enough for several garbage collections
+	for range max(6, 20_000/metrics) { // enough for several garbage collections
 		recordBucket()
 		drain()
 	}
