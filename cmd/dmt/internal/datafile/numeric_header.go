@@ -172,9 +172,9 @@ func isUsualColumnName(name string) bool {
 
 // hasIndexColumn reports whether the first column has ascending whole numbers.
 func hasIndexColumn(rows []sampleRow) bool {
-	previous := -1
+	previous := int64(-1)
 	for _, r := range rows[:min(len(rows), comparedRows)] {
-		index, err := strconv.Atoi(normaliseCell(r.cells[0]))
+		index, err := strconv.ParseInt(normaliseCell(r.cells[0]), 10, 64)
 		if err != nil || index <= previous {
 			return false
 		}

@@ -52,6 +52,9 @@ func TestRead_HeaderWithNumbers(t *testing.T) {
 
 	wantValues(t, "run,16\n1,2\n2,3\n3,4\nTotal,9\n", Options{ValueColumn: "2"}, "2 3 4 9")
 
+	// An index may exceed 32 bits.
+	wantValues(t, ",0\n5000000000,20\n5000000001,21\n", Options{ValueColumn: "2", NodeColumn: noColumn, TimeColumn: noColumn}, "20 21")
+
 	// A flag with a name needs no guess.
 	for _, name := range []string{"p", "0.5", "90%"} {
 		text := "Lauf," + name + ",3\n1,20,3\n2,21,4\n"
