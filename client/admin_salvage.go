@@ -87,8 +87,8 @@ func (c *Client) HandIn(ctx context.Context, b *SalvagedBatch) (refused map[int]
 	result := r.GetResults()[0]
 	refused = make(map[int]string, len(result.GetRefused()))
 	for _, refusal := range result.GetRefused() {
-		if i := int(refusal.GetEntry()); i < len(b.Sketches) {
-			refused[i] = refusal.GetReason()
+		if i := refusal.GetEntry(); uint64(i) < uint64(len(b.Sketches)) {
+			refused[int(i)] = refusal.GetReason()
 		}
 	}
 	if result.GetRefusedCount() > uint64(b.Refused)+uint64(len(refused)) {

@@ -478,7 +478,7 @@ func (l *Load) recordResult(b *loadBatch) {
 
 	refused := make(map[string][]uint64)
 	for _, r := range b.result.GetRefused() {
-		if i := int(r.GetEntry()); i < len(b.inputIndexesByEntry) {
+		if i := r.GetEntry(); uint64(i) < uint64(len(b.inputIndexesByEntry)) {
 			refused[r.GetReason()] = append(refused[r.GetReason()], b.inputIndexesByEntry[i]...)
 			l.stats.Refused[r.GetReason()] += b.valueCounts[i]
 			b.inputIndexesByEntry[i], b.valueCounts[i] = nil, 0
