@@ -15,6 +15,11 @@ func IsTooSmallForBolt(err error) bool {
 	return err != nil && strings.Contains(err.Error(), "file size too small")
 }
 
+// IsFailedBoltRemap reports whether bbolt has failed to enlarge its mapping during a commit.
+func IsFailedBoltRemap(err error) bool {
+	return err != nil && strings.Contains(err.Error(), "mmap allocate error")
+}
+
 // DamagedRecord is a part of the text of every storage.DamagedError.
 const DamagedRecord = "damaged record"
 

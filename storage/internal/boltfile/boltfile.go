@@ -110,8 +110,13 @@ func openMapped(path string, open OpenFunc) (*File, error) {
 
 // openBolt sets f.DB and f.Disk.
 func (f *File) openBolt(path string, open OpenFunc, o bbolt.Options) error {
+	if err := checkFileSize(path); err != nil {
+		return err
+	}
+
 	f.reservedBytes = int64(o.InitialMmapSize)
 	o.Timeout = lockTimeout
+	o.MaxSize = maxFileBytes
 	o.OpenFile = func(name string, flag int, perm os.FileMode) (_ *os.File, err error) {
 		f.Disk, err = open(name, flag, perm)
 		return f.Disk, err
@@ -120,7 +125,7 @@ func (f *File) openBolt(path string, open OpenFunc, o bbolt.Options) error {
 		if f.DB, err = bbolt.Open(path, 0o600, &o); err == nil {
 			f.pageSize = int64(f.Info().PageSize)
 		}
-		return err
+		return explainAddressSpace(err)
 	})
 }
 
@@ -195,7 +200,7 @@ func (f *File) Commit(tx *bbolt.Tx) error {
 		f.commitBeganAt.Store(new(time.Now()))
 		defer f.commitBeganAt.Store(nil)
 	}
-	return tx.Commit()
+	return explainAddressSpace(tx.Commit())
 }
 
 // RemapWait returns an upper bound on how long a running Commit has waited for all readers to end, which bbolt
