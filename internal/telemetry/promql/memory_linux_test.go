@@ -37,6 +37,11 @@ func limitDataSegment(t *testing.T, roomMiB uint64) {
 			t.Error(err)
 		}
 	})
+
+	var now syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_DATA, &now); err != nil || now == usual {
+		t.Skip("the limit on the data segment has no effect, as under QEMU")
+	}
 }
 
 func TestDeclareParsing_CompilesAHugePatternOnlyWithRoomInTheDataSegment(t *testing.T) {
