@@ -47,5 +47,9 @@ func Mean(a, b Number) Estimate {
 		a, b = b, a
 	}
 	lower, upper := interpolateExact(a, b, 0.5)
-	return newEstimate(a.Float64()/2+b.Float64()/2, lower, upper)
+	return newEstimate(halfway(a.Float64(), b.Float64()), lower, upper)
 }
+
+// halfway returns the mean of a and b without overflow. The conversions keep arm64 from fusing a
+// halving with the addition, which would round subnormal numbers differently.
+func halfway(a, b float64) float64 { return float64(a/2) + float64(b/2) }

@@ -168,16 +168,16 @@ func (e *layerSet) setSum(sent *float64) {
 		}
 		for b := range e.layers[i].unlayeredBins() {
 			l, u := b.Lower.Float64(), b.Upper.Float64()
-			add(l, l/2+u/2, u, b.Count)
+			add(l, halfway(l, u), u, b.Count)
 		}
 	}
 	for _, x := range e.ranges.ranges {
 		l, u, _ := e.ranges.clip(x)
 		from, to := assumedFiniteEnds(l, u)
-		add(l, from/2+to/2, u, x.count)
+		add(l, halfway(from, to), u, x.count)
 	}
 	const senderRounding = 1e-6 // relative tolerance; senders add in float64, and some in float32
-	if sent != nil && isFinite(*sent) && lower-math.Abs(lower)*senderRounding <= *sent && *sent <= upper+math.Abs(upper)*senderRounding {
+	if sent != nil && isFinite(*sent) && lower-float64(math.Abs(lower)*senderRounding) <= *sent && *sent <= upper+float64(math.Abs(upper)*senderRounding) {
 		middle = *sent
 	}
 	if !math.IsNaN(middle) { // NaN results from sums that overflow in both directions

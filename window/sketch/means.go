@@ -405,7 +405,7 @@ func (w *meanEstimator) midpoint(g *countedInterval) (middle, share float64) {
 	} else if ratio := (to - from) / w.maxIntervalWidth; isFinite(ratio) {
 		share = float64(ratio * ratio)
 	}
-	return from/2 + to/2, share
+	return halfway(from, to), share
 }
 
 func (w *meanEstimator) add(g *countedInterval, weight int128) {

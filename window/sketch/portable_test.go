@@ -42,6 +42,7 @@ func portableSketches(draws, countBits int) (all []*Sketch) {
 }
 
 func TestEncoding_IsPortable(t *testing.T) {
+	estimates := sha256.New()
 	f := func(draws, countBits int, want string) {
 		t.Helper()
 		digest := sha256.New()
@@ -54,6 +55,7 @@ func TestEncoding_IsPortable(t *testing.T) {
 			}
 			digest.Write(b)
 			digest.Write(compact)
+			fmt.Fprintln(estimates, s.Median().Float64(), s.Quantile(0.99).Float64(), s.Quantile(0.001).Lower)
 		}
 		if got := fmt.Sprintf("%.8x", digest.Sum(nil)); got != want {
 			t.Errorf("%d draws with counts of %d bits: digest of the encodings = %s, want %s", draws, countBits, got, want)
@@ -65,6 +67,36 @@ func TestEncoding_IsPortable(t *testing.T) {
 	f(5000, 12, "c4ac5297044cdd76")
 	f(300, 33, "227bd19ff31a6dda") // Rice quotients of over 32 bits
 	f(5000, 36, "e8bec46891938dc5")
+
+	if got, want := fmt.Sprintf("%.8x", estimates.Sum(nil)), "c05b807692258511"; got != want {
+		t.Errorf("digest of the estimates = %s, want %s", got, want)
+	}
+}
+
+// These inputs give another result if a multiplication is fused with the next addition. The compiler
+// also turns a division by two into a multiplication, which is inexact for subnormal numbers.
+func TestExplicit_IsPortable(t *testing.T) {
+	sum := 1.525843831218991 // the lowest sum that the edge below allows
+	histograms := []Explicit{{Edges: []float64{1.5258453570643482, 3}, Counts: []uint64{0, 1, 0}, Sum: &sum}}
+	for low := range uint64(8) {
+		for width := range uint64(4) {
+			edges := []float64{math.Float64frombits(low), math.Float64frombits(low + width + 1)}
+			histograms = append(histograms, Explicit{Edges: edges, Counts: []uint64{0, 1, 0}})
+		}
+	}
+
+	digest := sha256.New()
+	for _, h := range histograms {
+		s, err := h.Sketch(DefaultPrecision)
+		if err != nil {
+			t.Fatal(err)
+		}
+		mean := Mean(finiteNumber(h.Edges[0]), finiteNumber(h.Edges[1]))
+		fmt.Fprintln(digest, encode(s), mean.Float64())
+	}
+	if got, want := fmt.Sprintf("%.8x", digest.Sum(nil)), "dceeb2f712e09c8a"; got != want {
+		t.Errorf("digest of the encodings and means = %s, want %s", got, want)
+	}
 }
 
 // A quotient whose low 32 bits are small needs an escaped code like any other large one.

@@ -93,6 +93,7 @@ func bytesPerRecorder(nodes, values int) float64 {
 	vs := make([]int64, values)
 	var before, after runtime.MemStats
 	runtime.GC()
+	runtime.GC() // the second collection frees what earlier tests have left in pools
 	runtime.ReadMemStats(&before)
 	for i := range all {
 		all[i] = new(Recorder)
@@ -105,5 +106,5 @@ func bytesPerRecorder(nodes, values int) float64 {
 	runtime.GC()
 	runtime.ReadMemStats(&after)
 	runtime.KeepAlive(all)
-	return float64(after.HeapAlloc-before.HeapAlloc) / float64(nodes)
+	return (float64(after.HeapAlloc) - float64(before.HeapAlloc)) / float64(nodes)
 }
