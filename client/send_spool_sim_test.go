@@ -203,13 +203,18 @@ func (n *nodeSim) closeClient() {
 func (n *nodeSim) countValues(file simFile) (values uint64) {
 	for key, value := range file {
 		r, _ := record.Decode([]byte(key), value) // Load reports an error
-		switch r := r.(type) {
-		case *record.Delta:
-			values += r.Count
-		case *record.Batch:
-			for _, e := range r.Entries {
-				values += e.Count
-			}
+		values += valuesInRecord(r)
+	}
+	return values
+}
+
+func valuesInRecord(r record.Record) (values uint64) {
+	switch r := r.(type) {
+	case *record.Delta:
+		values = r.Count
+	case *record.Batch:
+		for _, e := range r.Entries {
+			values += e.Count
 		}
 	}
 	return values

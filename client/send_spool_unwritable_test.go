@@ -363,3 +363,198 @@ func TestClose_CountsTheValuesOfAWaitingBatchOnce(t *testing.T) {
 		}
 	})
 }
+
+// countSpooledValues returns the number of values in the spool in dir.
+func countSpooledValues(t *testing.T, dir string) (values uint64) {
+	t.Helper()
+	for _, r := range readSpool(t, dir) {
+		values += valuesInRecord(r)
+	}
+	return values
+}
+
+// A power failure could bring back the file in which the values of that batch are still deltas.
+func TestSpool_RecoveredBatchWaitsForADurableFile(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newSpoolFixture(t)
+		l.w.setFaults(func(_, procedure string) fault {
+			if procedure == "Ingest" {
+				return lostRequest
+			}
+			return noFault
+		})
+		c := l.start(t, Options{})
+		c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
+		time.Sleep(time.Minute)
+		clienthook.Of(c).Kill()
+
+		l.w.setFaults(nil)
+		stop := fileops.ObserveSyncs(l.dir, func(string) error { return syscall.ENOSPC })
+		c = l.start(t, Options{})
+		time.Sleep(time.Minute)
+		before := l.f.valueCount("m")
+		stop()
+		time.Sleep(time.Minute)
+		if after := l.f.valueCount("m"); before != 0 || after != 1 {
+			t.Errorf("%d values arrived while syncs failed and %d afterwards, want 0 and 1", before, after)
+		}
+		mustClose(t, c)
+	})
+}
+
+func TestSpool_HeldValuesWaitForTheSyncOfTheTruncation(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newSpoolFixture(t)
+		l.leaveBacklog(t)
+		defer fileops.ObserveSyncs(l.dir, func(path string) error {
+			if path == l.dir {
+				return nil
+			}
+			return syscall.ENOSPC
+		})()
+
+		err := l.start(t, Options{}).Close(t.Context())
+		if unsent, _ := errors.AsType[*UnsentError](err); unsent == nil || unsent.Values != 3 || unsent.Spooled != 0 {
+			t.Errorf("Close = %v, want 3 values that are neither sent nor spooled", err)
+		}
+	})
+}
+
+func TestSpool_NewValuesLeaveABatchWithHeldOnes(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newSpoolFixture(t)
+		c := l.start(t, Options{FlushEvery: time.Hour})
+		defer clienthook.Of(c).Kill()
+		rec := c.Recorder("n1", RecorderOptions{})
+		rec.AddInt("first", 1)
+		flush(t, c) // so the next batch need not wait for the cluster's settings
+		enqueueValue(rec, "old", 10)
+		synctest.Wait()
+
+		disk := replaceDisk(c, false)
+		s := c.sender
+		s.spool.commitMu.Lock()
+		disk.full = true
+		enqueueValue(rec, "new", 10)
+		s.mu.Lock()
+		rec.moveDeltasToSendQueue()
+		s.startQueuedBatches()
+		s.mu.Unlock()
+		s.spool.commitMu.Unlock()
+
+		time.Sleep(time.Minute)
+		if old, fresh := l.f.valueCount("old"), l.f.valueCount("new"); old != 0 || fresh != 1 {
+			t.Errorf("%d old and %d new values arrived, want 0 and 1", old, fresh)
+		}
+	})
+}
+
+// interruptedStore calls onWrite at the start of each write.
+type interruptedStore struct {
+	record.Store
+	onWrite func()
+}
+
+func (s interruptedStore) Commit(put iter.Seq[record.Record], remove [][]byte) (bool, error) {
+	s.onWrite()
+	return s.Store.Commit(put, remove)
+}
+
+func (s interruptedStore) Rewrite(all iter.Seq[record.Record]) (bool, error) {
+	s.onWrite()
+	return s.Store.Rewrite(all)
+}
+
+// Deltas are merged with a new one during or after their commit, and the next commit fails.
+func TestSpool_MergeAroundACommit(t *testing.T) {
+	t.Parallel()
+	f := func(oldDeltas uint64, newStart int64, isDuringCommit bool) {
+		t.Helper()
+		synctest.Test(t, func(t *testing.T) {
+			l := newSpoolFixture(t)
+			l.w.setFaults(func(string, string) fault { return lostRequest })
+			c := l.start(t, Options{MaxPendingBytes: int64(oldDeltas+1) * deltaOverheadBytes, Logger: slog.New(slog.DiscardHandler)})
+			rec := c.Recorder("n1", RecorderOptions{})
+			disk := replaceDisk(c, false)
+
+			writes := 0
+			c.sender.spool.commitMu.Lock()
+			c.sender.spool.store = interruptedStore{disk, func() {
+				writes++
+				disk.full = writes > 1
+				if writes == 1 && isDuringCommit {
+					enqueueValue(rec, "m", newStart)
+				}
+			}}
+			for range oldDeltas {
+				enqueueValue(rec, "m", 10)
+			}
+			c.sender.spool.commitMu.Unlock()
+			synctest.Wait()
+			if !isDuringCommit {
+				enqueueValue(rec, "m", newStart)
+				synctest.Wait()
+			}
+
+			if n := sendableValues(c); n != 0 {
+				t.Errorf("%d values are sendable, want none", n)
+			}
+			unsent, _ := errors.AsType[*UnsentError](c.Close(t.Context()))
+			if stored := countSpooledValues(t, l.dir); stored != oldDeltas || unsent.Spooled > stored {
+				t.Errorf("the spool has %d values after Close = %v, want %d", stored, unsent, oldDeltas)
+			}
+		})
+	}
+	f(2, 10, true)
+	f(2, 10, false)
+	f(1, 0, true) // the new delta takes the values of the old one
+}
+
+// If the rewrite succeeds, a restart finds that delta.
+func TestSpool_HeldDeltasIncludeThoseOfARewrite(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newSpoolFixture(t)
+		l.w.setFaults(func(string, string) fault { return lostRequest })
+		c := l.start(t, Options{})
+		defer clienthook.Of(c).Kill()
+		disk := replaceDisk(c, false)
+		disk.set(c, true)
+		enqueueValue(c.Recorder("n1", RecorderOptions{}), "m", 10)
+		synctest.Wait()
+
+		before, during := sendableValues(c), uint64(1)
+		c.sender.spool.commitMu.Lock()
+		c.sender.spool.store = interruptedStore{disk, func() { during = sendableValues(c) }}
+		c.sender.spool.commitMu.Unlock()
+		if err := c.Sync(t.Context()); err == nil || before != 1 || during != 0 {
+			t.Errorf("Sync = %v; %d values are sendable before it and %d during it, want an error, 1 and 0", err, before, during)
+		}
+	})
+}
+
+func TestClose_RewritesAnUnfinishedBatchOnce(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newSpoolFixture(t)
+		c := l.start(t, Options{})
+		rec := c.Recorder("n1", RecorderOptions{})
+		rec.AddInt("m", 1)
+		flush(t, c)
+
+		disk := replaceDisk(c, false)
+		disk.set(c, true)
+		l.w.setFaults(func(string, string) fault { return lostRequest })
+		rec.AddInt("m", 2)
+		time.Sleep(time.Minute + time.Second/2)
+		disk.set(c, false)
+		closeNow(t, c)
+
+		if n := countSpooledValues(t, l.dir); n != 1 {
+			t.Errorf("the spool has %d values, want 1", n)
+		}
+	})
+}
