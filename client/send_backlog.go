@@ -38,6 +38,17 @@ func (s *sender) memoryLimit() int64 {
 	return s.options.MaxPendingBytes
 }
 
+// batchMemoryFactor is the memory that sending a batch takes, as a multiple of its size on the wire.
+// A larger value slows the drain of a full backlog, and a smaller one raises its peak.
+const batchMemoryFactor = 6
+
+// batchRoomBytes returns the size of a batch at which sending fits into the unused part of
+// MaxPendingBytes. Without it, memory would peak at the end of an outage. The caller holds sender.mu.
+func (s *sender) batchRoomBytes() int64 {
+	unusedBytes := s.options.MaxPendingBytes - s.queue.pendingBytes
+	return max(unusedBytes/int64(batchMemoryFactor*s.options.MaxInFlight), minBatchLimitBytes)
+}
+
 // enforceMemoryLimit keeps the unacknowledged deltas within memoryLimit. It moves all deltas that
 // wait for a flush to the send queue, and merges deltas of the same series and bucket. If that is
 // not enough, it merges old deltas into wider buckets, and finally drops the oldest queued deltas.

@@ -296,6 +296,24 @@ func TestBacklog_MergingIndexesOneBucketAtATime(t *testing.T) {
 	})
 }
 
+func TestBacklog_IsSentInSmallBatchesWhileMemoryIsShort(t *testing.T) {
+	t.Parallel()
+	for limitBytes, wantBatches := range map[int64]uint64{defaultMaxPendingBytes: 1, 1 << 20: 3} {
+		synctest.Test(t, func(t *testing.T) {
+			c, _, _ := newTestClient(t, Options{MaxPendingBytes: limitBytes})
+			tracker := c.MedianTracker("m")
+			for i := range 1200 { // between two and three times minBatchLimitBytes
+				tracker.AddValue(fmt.Sprintf("%0200d", i), 1)
+			}
+			flush(t, c)
+
+			if got := c.Stats().Batches; got != wantBatches {
+				t.Errorf("with a limit of %d bytes: %d batches, want %d", limitBytes, got, wantBatches)
+			}
+		})
+	}
+}
+
 func TestDelta_TakesAboutItsAccountedMemory(t *testing.T) {
 	t.Parallel()
 	for values := 1; values < 100_000; values += values/4 + 1 {

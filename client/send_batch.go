@@ -171,7 +171,7 @@ func (s *sender) takeSendableDeltas() []*delta {
 		return nil
 	}
 
-	limit := min(cmp.Or(s.queue.reducedMaxBatchBytes, maxBatchBytes), s.conn.uploads.batchLimitBytes())
+	limit := min(cmp.Or(s.queue.reducedMaxBatchBytes, maxBatchBytes), s.conn.uploads.batchLimitBytes(), s.batchRoomBytes())
 	to, bytes := from+1, queue[from].wireBytes()
 	for ; to < len(queue) && to-from < maxBatchEntries && s.isSendable(queue[to]); to++ {
 		bytes += queue[to].wireBytes()
