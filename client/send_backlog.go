@@ -167,7 +167,7 @@ func (s *sender) widenAndMerge(dst, src *delta, width window.Width, moved *Coars
 		moved.add(width, wideStart, src.valueCount)
 	}
 	dst.bucketStart = wideStart
-	dst.widenedBucketSeconds = max(dst.widenedBucketSeconds, int64(width))
+	dst.widenedBucketSeconds = max(dst.widenedBucketSeconds, int32(width))
 	return true
 }
 

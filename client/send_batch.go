@@ -140,7 +140,7 @@ func (s *sender) nextBatch() *batch {
 		b.encodedDeltas[i] = record.Entry{
 			Metric: string(d.metric), Node: d.node,
 			Start:  b.clusterInfo.baseWidth.Floor(d.bucketStart),
-			Width:  d.widenedBucketSeconds,
+			Width:  int64(d.widenedBucketSeconds),
 			Sketch: d.encodeAtPrecision(b.clusterInfo.precision),
 		}
 	}

@@ -19,18 +19,21 @@ type sketchConsumer func(metric window.Metric, node string, start int64, s *sket
 
 // delta is an encoded sketch for one series and bucket, from one recorder or tracker. It is
 // acknowledged, rejected or dropped as a whole.
+//
+// A backlog has hundreds of thousands of them, so the fields are arranged to fit the allocator's
+// size class of 112 bytes.
 type delta struct {
-	sourceState          *sourceState
-	flushWaitGroup       *flushWaitGroup
-	metric               window.Metric
-	node                 string
-	bucketStart          int64 // start of the bucket, in Unix seconds
-	widenedBucketSeconds int64 // bucket width if several buckets were merged to save memory; otherwise 0
-	valueCount           uint64
-	encodedSketch        []byte
+	*flushWaitGroup // set when the delta is queued; it also provides the sourceState
 
-	precision uint8
-	sendCount uint8 // number of batches that have contained this delta
+	metric        window.Metric
+	node          string
+	bucketStart   int64 // start of the bucket, in Unix seconds
+	valueCount    uint64
+	encodedSketch []byte
+
+	widenedBucketSeconds int32 // bucket width if several buckets were merged to save memory; otherwise 0
+	precision            uint8
+	sendCount            uint8 // number of batches that have contained this delta
 
 	createdUnix int64 // time when the delta was queued, in Unix seconds
 	deltaSpoolState
@@ -73,7 +76,7 @@ func (l *deltaList) addSketch(metric window.Metric, node string, start int64, s 
 		s.Coarsen(l.precision)
 	}
 	l.deltas = append(l.deltas, &delta{
-		sourceState: l.sourceState, metric: metric, node: node, bucketStart: start,
+		metric: metric, node: node, bucketStart: start,
 		valueCount: count, encodedSketch: encodeCompactly(s), precision: uint8(s.Precision()),
 	})
 }

@@ -54,6 +54,7 @@ type sourceState struct {
 // unacknowledged deltas that a recorder or tracker produced between two flushes. A single counter
 // would never reach zero under steady load.
 type flushWaitGroup struct {
+	sourceState       *sourceState
 	order             uint64 // greater than that of the source's earlier groups
 	pendingDeltaCount int    // number of deltas that are not yet acknowledged or lost
 	pendingValueCount uint64 // number of values in the deltas that are not yet acknowledged or lost
@@ -88,7 +89,7 @@ func (src *sourceState) currentFlushWaitGroup() *flushWaitGroup {
 		order = last.order + 1
 	}
 
-	e := &flushWaitGroup{order: order, done: make(chan struct{})}
+	e := &flushWaitGroup{sourceState: src, order: order, done: make(chan struct{})}
 	src.flushWaitGroups = append(src.flushWaitGroups, e)
 	return e
 }

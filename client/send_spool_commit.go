@@ -295,7 +295,7 @@ func (s *sender) finishCommit(c *spoolCommit, changed bool, err error) {
 
 func (d *delta) toRecord() *record.Delta {
 	return &record.Delta{Created: d.createdUnix, Entry: record.Entry{
-		Metric: string(d.metric), Node: d.node, Start: d.bucketStart, Width: d.widenedBucketSeconds, Sketch: d.encodedSketch,
+		Metric: string(d.metric), Node: d.node, Start: d.bucketStart, Width: int64(d.widenedBucketSeconds), Sketch: d.encodedSketch,
 	}}
 }
 

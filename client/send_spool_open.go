@@ -157,8 +157,8 @@ func (s *sender) loadSpool(store record.Store) (*spoolContents, error) {
 	}
 	newDelta := func(e record.Entry, createdUnix int64) *delta {
 		return &delta{
-			sourceState: &s.recoveredSource, metric: window.Metric(intern(e.Metric)), node: intern(e.Node),
-			bucketStart: e.Start, widenedBucketSeconds: e.Width, createdUnix: createdUnix,
+			metric: window.Metric(intern(e.Metric)), node: intern(e.Node),
+			bucketStart: e.Start, widenedBucketSeconds: int32(e.Width), createdUnix: createdUnix,
 			valueCount: e.Count, encodedSketch: e.Sketch, precision: uint8(e.Precision),
 			deltaSpoolState: deltaSpoolState{mayBeInSpool: true, isInSpool: true},
 		}
