@@ -336,26 +336,29 @@ func TestNewMedianTracker_RejectsBadAddress(t *testing.T) {
 	}
 }
 
+// In real time, a bucket could end during the run, which allocates.
 func TestAdd_AllocatesNothingOnceWarm(t *testing.T) {
-	c, _, _ := newTestClient(t, Options{})
-	h := c.Recorder("n", RecorderOptions{}).Metric("m")
-	cluster := c.MedianTracker("m")
-	memory := newStandaloneTracker(t)
-	vs := lognormal(4096, 1)
-	add := func() {
-		h.AddInts(vs)
-		for _, v := range vs[:100] {
-			h.AddInt(v)
-			h.AddIntN(v, 3)
-			h.AddIntAt(time.Unix(77, 0), 5)
-			cluster.AddValue("n", v)
-			memory.AddValue("n", v)
+	synctest.Test(t, func(t *testing.T) {
+		c, _, _ := newTestClient(t, Options{})
+		h := c.Recorder("n", RecorderOptions{}).Metric("m")
+		cluster := c.MedianTracker("m")
+		memory := newStandaloneTracker(t)
+		vs := lognormal(4096, 1)
+		add := func() {
+			h.AddInts(vs)
+			for _, v := range vs[:100] {
+				h.AddInt(v)
+				h.AddIntN(v, 3)
+				h.AddIntAt(time.Unix(77, 0), 5)
+				cluster.AddValue("n", v)
+				memory.AddValue("n", v)
+			}
 		}
-	}
-	add()
-	if n := testing.AllocsPerRun(20, add); n > 1 { // a bucket rotation may allocate during the run
-		t.Errorf("%v allocations in 4496 adds, want none", n)
-	}
+		add()
+		if n := testing.AllocsPerRun(20, add); n > 1 { // the count includes other goroutines
+			t.Errorf("%v allocations in 4496 adds, want none", n)
+		}
+	})
 }
 
 func TestClient_WarnsOfClockSkew(t *testing.T) {
