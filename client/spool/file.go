@@ -7,13 +7,13 @@ import (
 	"iter"
 	"os"
 	"path/filepath"
-	"strings"
 	"syscall"
 
 	bolt "go.etcd.io/bbolt"
 
 	"github.com/distributed-median-tracker/dmt/client/internal/record"
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
 )
 
 const (
@@ -208,8 +208,7 @@ func wrapError(err error) error {
 // isUnwritable reports whether err shows a disk that is read-only, or has no blocks, inodes or quota left.
 func isUnwritable(err error) bool {
 	for _, cause := range []error{syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS} {
-		// When bbolt cannot enlarge a file, it keeps only the text of the cause.
-		if errors.Is(err, cause) || strings.HasSuffix(err.Error(), cause.Error()) {
+		if errors.Is(err, cause) || textmatch.IsFailedBoltGrowth(err, cause) {
 			return true
 		}
 	}

@@ -20,6 +20,11 @@ func IsFailedBoltRemap(err error) bool {
 	return err != nil && strings.Contains(err.Error(), "mmap allocate error")
 }
 
+// IsFailedBoltGrowth reports whether bbolt has failed to enlarge its file because of cause. It keeps only the text of that error.
+func IsFailedBoltGrowth(err, cause error) bool {
+	return err != nil && strings.HasSuffix(err.Error(), cause.Error())
+}
+
 // DamagedRecord is a part of the text of every storage.DamagedError.
 const DamagedRecord = "damaged record"
 
