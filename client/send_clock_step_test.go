@@ -36,7 +36,7 @@ func TestClient_LogsAClockStepWhileValuesAreUnsent(t *testing.T) {
 			var out strings.Builder
 			c, _, w := newTestClient(t, Options{Logger: slog.New(slog.NewTextHandler(&out, nil))})
 			clock := injectWallClock(c)
-			setFault(w, func(string, string) fault { return injected })
+			w.setFaults(func(string, string) fault { return injected })
 
 			c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
 			time.Sleep(25 * time.Second)

@@ -43,12 +43,6 @@ func checkLosses(t *testing.T, f *fakeCluster, want map[string]uint64) {
 	}
 }
 
-func setFault(w *fakeNetwork, choose func(host, procedure string) fault) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.chooseFault = choose
-}
-
 func TestLossReport_TravelsWithTheNextBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, f, _ := newTestClient(t, Options{})
@@ -89,7 +83,7 @@ func TestLossReport_DelaysCloseOnlyBriefly(t *testing.T) {
 	f := func(injected fault, wantDelay time.Duration, want map[string]uint64) {
 		synctest.Test(t, func(t *testing.T) {
 			c, f, w := newTestClient(t, Options{})
-			setFault(w, func(string, string) fault { return injected })
+			w.setFaults(func(string, string) fault { return injected })
 			_ = c.Recorder("n1", RecorderOptions{}).Add("m", math.Inf(1))
 
 			began := time.Now()
@@ -154,7 +148,7 @@ func TestLossReport_HasTheMissingNumber(t *testing.T) {
 	for _, shape := range [][2]int{{1, 1}, {3, 5}, {1, 3000}, {3000, 1}, {50, 50}} {
 		synctest.Test(t, func(t *testing.T) {
 			c, f, w := newTestClient(t, Options{MaxPendingBytes: 32 << 10})
-			setFault(w, func(string, string) fault { return lostRequest })
+			w.setFaults(func(string, string) fault { return lostRequest })
 
 			sent, total := make(map[[2]string]uint64), uint64(0)
 			for i := range 3000 {
@@ -165,7 +159,7 @@ func TestLossReport_HasTheMissingNumber(t *testing.T) {
 				total += n
 			}
 			time.Sleep(15 * time.Second)
-			setFault(w, nil)
+			w.setFaults(nil)
 			_ = c.Close(t.Context())
 
 			for k, s := range f.rows {
@@ -200,7 +194,7 @@ func TestClient_CopyContinuesUnderANewProducer(t *testing.T) {
 			for seq := range uint64(5) {
 				f.batches[c.sender.producer.id][seq+2] = settledBatch{hash: [32]byte{1}}
 			}
-			setFault(w, func(string, string) (injected fault) {
+			w.setFaults(func(string, string) (injected fault) {
 				injected, firstAttempt = firstAttempt, noFault
 				return injected
 			})

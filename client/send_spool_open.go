@@ -253,9 +253,15 @@ func (s *sender) dropExpiredSpoolData(now time.Time) {
 	}
 	age := cmp.Or(s.options.SpoolAge, defaultSpoolAge)
 	oldest := now.Add(-age).Unix()
-	drop := func(d *delta, message string) {
+	drop := func(d *delta, mayBeCounted bool) {
+		message := "in the spool for too long"
+		if mayBeCounted {
+			message += ", after it was sent without a response: may have been counted"
+		}
+
 		s.releaseDelta(d)
-		s.recordLoss(d.sourceState, RefusedError{Reason: ReasonAge, Sketches: 1, Message: message, Limit: fmt.Sprint(age)}, d.toDropReport())
+		s.recordLossLocally(d.sourceState, RefusedError{Reason: ReasonAge, Sketches: 1, Message: message, Limit: fmt.Sprint(age)}, d.toDropReport())
+		s.reportLoss(d.sourceState, ReasonAge, d.toDropReport(), mayBeCounted)
 	}
 	ready := s.queue.readyDeltas[:0]
 	for _, d := range s.queue.readyDeltas {
@@ -264,7 +270,7 @@ func (s *sender) dropExpiredSpoolData(now time.Time) {
 			ready = append(ready, d)
 			continue
 		}
-		drop(d, "in the spool for too long")
+		drop(d, false)
 	}
 	clear(s.queue.readyDeltas[len(ready):])
 	s.queue.readyDeltas = ready
@@ -279,7 +285,7 @@ func (s *sender) dropExpiredSpoolData(now time.Time) {
 			s.startNextProducer() // b would hold up the window of this one for ever
 		}
 		for _, d := range b.deltas {
-			drop(d, "in the spool for too long, after it was sent without a response: may have been counted")
+			drop(d, true)
 		}
 	}
 	clear(s.queue.batchesToResend[len(replays):])

@@ -410,6 +410,7 @@ func TestSpool_KeepsOldUnsentDeltas(t *testing.T) {
 		if n := l.f.valueCount("m"); n != 3 || c.Stats().Dropped != 2 {
 			t.Errorf("%d values arrived, %d dropped; want 3, 2", n, c.Stats().Dropped)
 		}
+		checkLosses(t, l.f, map[string]uint64{"m n1 age?": 2})
 		closeNow(t, c)
 	})
 }
