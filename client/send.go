@@ -50,11 +50,12 @@ type sender struct {
 	// number of open buckets of values with explicit timestamps, summed over all handles
 	timestampedBucketCount atomic.Int64
 
-	mu              sync.Mutex // guards the fields below
-	sources         map[*sourceState]struct{}
-	losses          lossIndex
-	lossReport      lossReport
-	openBucketStart int64 // start of the current bucket, in Unix seconds
+	mu               sync.Mutex // guards the fields below
+	sources          map[*sourceState]struct{}
+	losses           lossIndex
+	lossReport       lossReport
+	sendsLossesAlone bool  // a batch of values with a report was too large
+	openBucketStart  int64 // start of the current bucket, in Unix seconds
 	// random factor in [0, 1) for the delay of periodic flushes; drawn anew for each bucket
 	flushJitter           float64
 	requestedSpread       time.Duration // the send spread in the cluster's latest response

@@ -85,6 +85,10 @@ func (s *sender) handleRejectedBatch(b *batch, cause error) {
 		s.requeueUnderNewProducer(b, decision, cause)
 		return
 	}
+
+	if len(b.deltas) == 0 {
+		b.losses = nil // the report itself is the cause, and would be rejected again
+	}
 	if s.spoolRejection(b) {
 		s.sendEmptyBatch(b, decision, cause)
 	}
@@ -97,10 +101,10 @@ func (s *sender) handleRejectedBatch(b *batch, cause error) {
 // recovered from the spool. In that case all deltas are requeued, so that the cluster reports the
 // reason again.
 func (s *sender) sendEmptyBatch(b *batch, decision retryDecision, cause error) {
+	// The attempts of the empty batch cannot ingest b, and their success proves that no other has.
+	maybeIngested := b.maybeIngested
 	_, err := s.sendWithRetries(b, b.emptyProto(), nil)
-	if err == nil {
-		b.maybeIngested = false // its sequence number was still free
-	}
+	b.maybeIngested = maybeIngested && err != nil
 
 	switch {
 	case err == nil && cause == nil:
@@ -109,9 +113,9 @@ func (s *sender) sendEmptyBatch(b *batch, decision retryDecision, cause error) {
 		s.requeueValidDeltas(b, decision, cause)
 	case errors.Is(err, errOutcomeUnknown):
 		s.requeueOnClose(b)
-	case classifyError(err).reason == api.ReasonConflict:
+	case classifyError(err).reason == api.ReasonConflict && b.maybeIngested:
 		// The sequence number is taken: an earlier attempt to send b was ingested, but its response
-		// was lost.
+		// was lost. Without such an attempt, a copy of this process has taken the number.
 		s.handleAcceptedBatch(b, &dmtv1.BatchResult{Status: dmtv1.BatchResult_DUPLICATE})
 	default:
 		s.requeueUnderNewProducer(b, classifyError(err), joinErrors(cause, err))
@@ -178,7 +182,12 @@ func (s *sender) requeueValidDeltas(b *batch, decision retryDecision, cause erro
 	if len(b.deltas) > 0 && b.deltas[0].sendCount < maxSendsPerDelta {
 		if i, ok := api.IndexInField(decision.invalidField, "entries"); ok && i < len(b.deltas) {
 			rejected = b.deltas[i : i+1]
-		} else if decision.isTooLarge(cause) && (len(b.deltas) > 1 || len(b.losses) > 0) {
+		} else if decision.isTooLarge(cause) && len(b.losses) > 0 {
+			rejected = nil // the values may fit without the report
+			s.mu.Lock()
+			s.sendsLossesAlone = true
+			s.mu.Unlock()
+		} else if decision.isTooLarge(cause) && len(b.deltas) > 1 {
 			rejected = nil
 			s.mu.Lock()
 			s.queue.reducedMaxBatchBytes = max(maxBatchBytes/maxBatchShrinkFactor, b.wireBytes()/2)
@@ -262,8 +271,11 @@ func (s *sender) abandonUnsent(unsent *UnsentError) (values, batches, spooled ui
 	for a := range s.sources {
 		a.moveDeltasToSendQueue()
 	}
-	batches = s.producer.nextSeq - 1 - s.producer.finishedThroughSeq - uint64(len(s.producer.seqsFinishedOutOfOrder)) + uint64(len(s.queue.batchesToResend))
+	batches = s.producer.nextSeq - 1 - s.producer.finishedThroughSeq - uint64(len(s.producer.seqsFinishedOutOfOrder))
 	for _, b := range s.queue.batchesToResend {
+		if b.producer != s.producer {
+			batches++
+		}
 		s.queue.readyDeltas = append(s.queue.readyDeltas, b.deltas...)
 	}
 	s.queue.batchesToResend = nil

@@ -88,8 +88,7 @@ func (s *sender) reportLoss(a *sourceState, reason string, d Dropped, mayBeCount
 
 // attachLosses moves the report to a new batch. The caller holds sender.mu.
 func (s *sender) attachLosses(b *batch) {
-	// Once a request has been too large, the report must not endanger values, so it travels alone.
-	if len(b.deltas) == 0 || s.queue.reducedMaxBatchBytes == 0 {
+	if len(b.deltas) == 0 || !s.sendsLossesAlone {
 		b.losses = slices.Collect(maps.Values(s.lossReport.entries))
 		s.lossReport = lossReport{}
 	}
@@ -97,10 +96,6 @@ func (s *sender) attachLosses(b *batch) {
 
 // restoreLosses takes back the report of a rejected batch. The caller holds sender.mu.
 func (s *sender) restoreLosses(b *batch) {
-	if len(b.deltas) == 0 {
-		return // the report itself may be the cause
-	}
-
 	for _, l := range b.losses {
 		if b.maybeIngested {
 			l.Points, l.Values = 0, 0 // a member may have counted them

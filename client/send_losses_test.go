@@ -130,13 +130,15 @@ func TestLossReport_CostsNoValuesAtASizeLimit(t *testing.T) {
 		for i := range 100 {
 			_ = rec.Add(fmt.Sprint("m", i), math.NaN())
 		}
-		rec.AddInt("m", 1)
+		for i := range 10 {
+			rec.AddInt(fmt.Sprintf(`m{i="%d"}`, i), 1)
+		}
 		time.Sleep(time.Minute)
 
 		requests := c.Stats().Requests
 		time.Sleep(time.Hour)
-		if f.valueCount("m") != 1 || c.Stats().Requests != requests {
-			t.Errorf("%d values, and %d requests after the first minute; want 1 and 0", f.valueCount("m"), c.Stats().Requests-requests)
+		if s := c.Stats(); s.AckedValues != 10 || s.Batches != 1 || s.Requests != requests {
+			t.Errorf("Stats = %+v, want 10 values in one batch, and only the %d requests of the first minute", s, requests)
 		}
 	})
 }
@@ -212,4 +214,30 @@ func TestClient_CopyContinuesUnderANewProducer(t *testing.T) {
 	}
 	f(noFault, 5, map[string]uint64{"m n1 not_finite": 1})
 	f(lostResponse, 4, map[string]uint64{"m n1 not_finite": 0, "m n1 conflict?": 1})
+}
+
+func TestClient_CopyNoticesAConflictOfAnEmptyBatch(t *testing.T) {
+	f := func(values int) {
+		synctest.Test(t, func(t *testing.T) {
+			c, f, _ := newTestClient(t, Options{})
+			rec := c.Recorder("n1", RecorderOptions{})
+			rec.AddInt("before", 1)
+			flush(t, rec)
+			f.batches[c.sender.producer.id][2] = settledBatch{hash: [32]byte{1}}
+			f.maxRequestBytes = 1000
+
+			_ = rec.Add("m", math.NaN())
+			for i := range values {
+				rec.AddInt(fmt.Sprint("m", i), 1)
+			}
+			time.Sleep(time.Minute)
+
+			if len(f.rows) != 1+values {
+				t.Errorf("%d values arrived, want %d", len(f.rows)-1, values)
+			}
+			checkLosses(t, f, map[string]uint64{"m n1 not_finite": 1})
+		})
+	}
+	f(0)   // it carries the report
+	f(100) // it fills the gap of a batch that was too large
 }

@@ -31,9 +31,13 @@ func (s *sender) openStore(store record.Store, dir string, waitForDisk bool) err
 
 	s.mu.Lock()
 	sp, closed := s.spool, s.closed
+	isOpen := sp != nil && sp.dir == dir
 	s.mu.Unlock()
 	if closed {
 		return ErrClosed
+	}
+	if isOpen {
+		return nil // each new recorder gets here, and must not wait for a commit
 	}
 	if sp == nil {
 		sp = &spoolWriter{
@@ -46,9 +50,6 @@ func (s *sender) openStore(store record.Store, dir string, waitForDisk bool) err
 
 	sp.commitMu.Lock()
 	defer sp.commitMu.Unlock()
-	if sp.dir == dir {
-		return nil
-	}
 	if sp.isLoaded {
 		return fmt.Errorf("client: spool %s is already open, cannot also open %s: a client has one spool", sp.dir, dir)
 	}
@@ -232,6 +233,9 @@ func (s *sender) recoverSpool(found *spoolContents) {
 
 	s.queue.readyDeltas = append(found.deltas, s.queue.readyDeltas...)
 	s.queue.batchesToResend = append(s.queue.batchesToResend, found.batches...)
+	if s.ctx.Err() != nil {
+		return // Close has put the deltas of unfinished batches into the queue, and merging would store them twice
+	}
 	s.dropExpiredSpoolData(time.Now())
 	s.enforceMemoryLimit()
 }

@@ -142,7 +142,8 @@ func (s *sender) clearStaleSpool() {
 	mayClear := func() bool {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		return s.isSpoolStale() && !s.spool.isLoadedDuringClose && s.ctx.Err() == nil
+		// A token that may not write the values can still send an empty batch.
+		return s.isSpoolStale() && !s.spool.isLoadedDuringClose && s.ctx.Err() == nil && !s.conn.isDenied()
 	}
 	if !mayClear() { // most batches must not wait for a commit
 		return

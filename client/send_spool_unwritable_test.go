@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"iter"
 	"log/slog"
 	"strings"
@@ -557,4 +558,78 @@ func TestClose_RewritesAnUnfinishedBatchOnce(t *testing.T) {
 			t.Errorf("the spool has %d values, want 1", n)
 		}
 	})
+}
+
+func TestSpool_LoadedDuringCloseCountsNothingTwice(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newSpoolFixture(t)
+		o := Options{MaxPendingBytes: 32 << 10}
+		l.w.setFaults(func(string, string) fault { return lostRequest })
+		c := l.start(t, o)
+		for i := range 185 { // nearly the limit
+			c.Recorder("n1", RecorderOptions{}).AddInt(fmt.Sprint("old", i), 1)
+		}
+		closeNow(t, c)
+
+		l.w.setFaults(func(_, procedure string) fault { return map[string]fault{"Ingest": lostRequest}[procedure] })
+		c = (&spoolFixture{f: l.f, w: l.w}).start(t, o)
+		disk, err := l.openReadOnly(t, c, true)
+		if err != nil {
+			t.Fatal(err)
+		}
+		rec := c.Recorder("n1", RecorderOptions{})
+		for range 20 {
+			rec.AddInt("new", 1)
+			time.Sleep(10 * time.Second)
+		}
+		disk.isWritable.Store(true)
+		closeNow(t, c)
+
+		l.w.setFaults(nil)
+		mustClose(t, l.start(t, Options{}))
+		if n := l.f.valueCount("new"); n != 20 {
+			t.Errorf("%d values arrived, want 20", n)
+		}
+	})
+}
+
+func TestSpool_IsNotClearedWhileValuesAreDenied(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newSpoolFixture(t)
+		l.f.admit = func(*dmtv1.Batch) error {
+			return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonLimited, "", ""), "may not write")
+		}
+		c := l.start(t, Options{})
+		rec := c.Recorder("n1", RecorderOptions{})
+		rec.AddInt("m", 1)
+		time.Sleep(time.Minute)
+
+		stop := l.failRewrites(t, syscall.ENOSPC)
+		c.sender.mu.Lock()
+		c.sender.spool.resetChanges(true)
+		c.sender.mu.Unlock()
+		rec.AddInt("bad name", 1) // the cluster accepts the empty batch with this report
+		time.Sleep(time.Minute)
+
+		clienthook.Of(c).Kill()
+		stop()
+		if found := readSpool(t, l.dir); len(found) != 1 || l.f.emptyBatches != 1 {
+			t.Errorf("the spool has %d records after %d empty batches, want 1 and 1", len(found), l.f.emptyBatches)
+		}
+	})
+}
+
+func TestSpool_NewRecorderDoesNotWaitForACommit(t *testing.T) {
+	t.Parallel()
+	l := newSpoolFixture(t)
+	c := l.start(t, Options{})
+	defer closeNow(t, c)
+
+	c.sender.spool.commitMu.Lock()
+	defer c.sender.spool.commitMu.Unlock()
+	if err := c.Recorder("n1", RecorderOptions{Spool: l.dir}).Err(); err != nil {
+		t.Error(err)
+	}
 }

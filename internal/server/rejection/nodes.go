@@ -68,7 +68,9 @@ func (t *Table) makeRoomForNodeRow(name string) {
 	}
 
 	oldest.example.Node = ""
-	t.findOrCreateRow(name, "", oldest.reason, nil).merge(oldest)
+	others := t.findOrCreateRow(name, "", oldest.reason, nil)
+	others.extendLossStreak(oldest.lastAt) // if many nodes report in turn, no row of a node lasts long enough
+	others.merge(oldest)
 }
 
 // addUpNodes returns rows with one row for each reason instead of one for each node. It does not modify its input.

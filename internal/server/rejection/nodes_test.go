@@ -73,3 +73,16 @@ func TestTable_BoundsRejectedBatches(t *testing.T) {
 		}
 	}
 }
+
+func TestTable_LossOfAWholeFleetContinues(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table := NewTable(slog.New(slog.DiscardHandler))
+		for i := range 900 {
+			addNodeLoss(table, "m", fmt.Sprint(i%(2*maxNodesPerName)))
+			time.Sleep(100 * time.Millisecond)
+		}
+		if rows := table.Rows("m", true); len(rows) != 1 || !rows[0].GetContinuing() {
+			t.Errorf("notable rows = %v, want a continuing loss", rows)
+		}
+	})
+}

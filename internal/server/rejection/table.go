@@ -202,12 +202,7 @@ func (t *Table) add(name string, s *outcome.Summary, write *failedWrite) *row {
 	} else if s.Reason.Remedy != "" { // only the first rejections of a batch have a message
 		r.reason.Remedy = truncate(s.Reason.Remedy, maxRemedyBytes)
 	}
-	if now.Sub(r.lastAt) >= MaxLossGap {
-		r.lossStreak = 0
-	}
-	if s.Reason.Effect == outcome.Loss && now.Sub(r.lossStreakAt) >= minLossGap {
-		r.lossStreak, r.lossStreakAt = r.lossStreak+1, now
-	}
+	r.extendLossStreak(now)
 
 	if write != nil {
 		// A real sender repeats its mistake at every interval, and a stray request does not.
@@ -229,6 +224,16 @@ func truncate[T ~string](text T, limit int) T {
 
 func (r *row) hasReason(reason outcome.Reason) bool {
 	return r.reason.Kind == reason.Kind && r.reason.Effect == reason.Effect && r.reason.Code == reason.Code
+}
+
+// extendLossStreak must precede the merge of an outcome that occurred at the given time.
+func (r *row) extendLossStreak(at time.Time) {
+	if at.Sub(r.lastAt) >= MaxLossGap {
+		r.lossStreak = 0
+	}
+	if r.reason.Effect == outcome.Loss && at.Sub(r.lossStreakAt) >= minLossGap {
+		r.lossStreak, r.lossStreakAt = r.lossStreak+1, at
+	}
 }
 
 func (r *row) merge(other *row) {
