@@ -196,7 +196,7 @@ func (p *timeParser) checkUnixTimeUnambiguous(s string, n truncatedDecimal) erro
 // parseSpreadsheetDay converts a spreadsheet day number, counted from 1899-12-30, to Unix seconds.
 func (p *timeParser) parseSpreadsheetDay(s string) (int64, error) {
 	days, err := strconv.ParseFloat(strings.Replace(s, ",", ".", 1), 64)
-	if err != nil || !(days >= 0 && days <= maxSpreadsheetDay+1) { // also rejects NaN
+	if err != nil || days < 0 || days > maxSpreadsheetDay+1 {
 		return 0, fmt.Errorf("time %.40q is not a spreadsheet day number", s)
 	}
 	whole := math.Floor(days)

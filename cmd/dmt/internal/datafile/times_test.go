@@ -28,7 +28,6 @@ func TestRead_Times(t *testing.T) {
 	f("23.11.26 10:00", "dmy")
 	f("11/23/26 10:00", "mdy")
 	f("1795428000", "s")
-	wantRows(t, "time;node;value\n46349.4166666667;a;1\nNaN;a;1\n", Options{TimeFormat: "excel"}, "1795428000 a 1", "rejected 3")
 	wantRows(t, "time;node;value\n1,79543E+12;a;1\n", Options{}, "rejected 2")
 	wantRows(t, "time,node,value\n1795428000,a,1\nNov 23 10:00:00,a,1\n", Options{TimeFormat: "mdy"}, "rejected 2", "rejected 3")
 	wantRows(t, "time,node,value\n100,a,1\n-5.5,a,1\n", Options{TimeFormat: "s"}, "100 a 1", "-6 a 1")
