@@ -10,6 +10,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // handleAcceptedBatch finishes a batch that the cluster has ingested. It records any entries that
@@ -182,6 +183,9 @@ func (s *sender) requeueValidDeltas(b *batch, decision retryDecision, cause erro
 	if len(b.deltas) > 0 && b.deltas[0].sendCount < maxSendsPerDelta {
 		if i, ok := api.IndexInField(decision.invalidField, "entries"); ok && i < len(b.deltas) {
 			rejected = b.deltas[i : i+1]
+			if decision.reason == api.ReasonCorruptSketch {
+				rejected = b.blameUnreadableDeltas(i)
+			}
 		} else if decision.isTooLarge(cause) && len(b.losses) > 0 {
 			rejected = nil // the values may fit without the report
 			s.mu.Lock()
@@ -195,6 +199,19 @@ func (s *sender) requeueValidDeltas(b *batch, decision retryDecision, cause erro
 		}
 	}
 	s.dropOrRequeueDeltas(b, rejected, decision, cause)
+}
+
+// blameUnreadableDeltas returns the delta that the cluster has named, and all other unreadable ones. A spool
+// that release 0.8.0 wrote on a 32-bit processor can hold thousands, so the attempt does not count against the rest.
+func (b *batch) blameUnreadableDeltas(named int) (unreadable []*delta) {
+	for i, d := range b.deltas {
+		if _, err := sketch.Check(d.encodedSketch); err != nil || i == named {
+			unreadable = append(unreadable, d)
+		} else {
+			d.sendCount--
+		}
+	}
+	return unreadable
 }
 
 // The client lowers its batch size limit when the cluster or a proxy rejects a batch as too large.

@@ -189,7 +189,7 @@ func (s *sender) mergeDeltaInto(dst, src *delta) bool {
 	}
 	x, y := &s.queue.mergeScratch[0], &s.queue.mergeScratch[1]
 	if x.UnmarshalBinary(dst.encodedSketch) != nil || y.UnmarshalBinary(src.encodedSketch) != nil {
-		return false // cannot happen, since the client encoded both sketches itself
+		return false // an older release may have spooled an unreadable sketch
 	}
 	x.Merge(y)
 	data := encodeCompactly(x)

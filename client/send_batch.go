@@ -284,7 +284,7 @@ func (d *delta) encodeAtPrecision(precision int) []byte {
 	}
 	var s sketch.Sketch
 	if s.UnmarshalBinary(d.encodedSketch) != nil {
-		return d.encodedSketch // cannot happen, since the client encoded the sketch itself
+		return d.encodedSketch // an older release spooled an unreadable sketch, which the cluster will reject
 	}
 	s.Coarsen(precision)
 	data, _ := s.AppendBinary(nil)

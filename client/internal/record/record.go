@@ -2,8 +2,8 @@
 // consumes the records, and package client/spool stores them in a file. Both import this package
 // rather than each other, so programs without a spool do not link a database.
 //
-// Every record has a checksum over its key and value, and is fully validated when it is read. A
-// record from Decode can be sent without further checks.
+// Every record has a checksum over its key and value, and is validated when it is read, except for
+// the bins of its sketches. A record from Decode can be sent without further checks.
 package record
 
 import (
@@ -257,7 +257,11 @@ func (r *recordReader) readEntry() Entry {
 	if e.Start < window.MinTime || e.Start >= window.MaxTime {
 		r.Fail("start %d is out of range", e.Start)
 	}
-	header, err := sketch.Check(data)
+
+	// On 32-bit processors, releases up to 0.8.0 wrote large sketches with a valid header and
+	// unreadable bins. Such an entry stays, because a batch must be resent with the same bytes and
+	// may have readable entries too. The cluster rejects it, and the client then reports its loss.
+	header, err := sketch.ReadHeader(data)
 	if err != nil || header.Count == 0 || header.Count > sketch.MaxCount {
 		r.Fail("invalid sketch of %d values: %v", header.Count, err)
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/hex"
 	"errors"
+	"hash/crc32"
 	"math/rand/v2"
 	"reflect"
 	"testing"
@@ -122,6 +123,21 @@ func TestDecode_ValidatesContent(t *testing.T) {
 func TestNewStore_FailsWithoutRegisteredStore(t *testing.T) {
 	if _, err := NewStore(t.TempDir()); !errors.Is(err, ErrNoStore) {
 		t.Errorf("NewStore without an implementation = %v, want ErrNoStore", err)
+	}
+}
+
+// A sketch with a valid header and unreadable bins must not take the rest of its batch with it.
+func TestDecode_KeepsUnreadableBins(t *testing.T) {
+	unreadable := entry("m", "n", 10, 1, 10, 100)
+	body := append(unreadable.Sketch[:len(unreadable.Sketch)-crc32.Size], 0)
+	unreadable.Sketch = appendChecksum(body, 0, nil)
+	if _, err := sketch.Check(unreadable.Sketch); err == nil {
+		t.Fatalf("Check(%x) succeeds, want an error", unreadable.Sketch)
+	}
+
+	want := &Batch{Seq: 1, Entries: []Entry{unreadable, entry("m", "o", 10, 7)}}
+	if got, err := Decode(want.Key(), want.AppendValue(nil)); err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("Decode = %+v, %v, want %+v", got, err, want)
 	}
 }
 
