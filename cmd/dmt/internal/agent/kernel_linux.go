@@ -24,6 +24,9 @@ func droppedDatagrams(fd uintptr) (uint32, error) {
 	size := uint32(unsafe.Sizeof(info))
 	_, _, errno := unix.Syscall6(unix.SYS_GETSOCKOPT, fd, unix.SOL_SOCKET, unix.SO_MEMINFO,
 		uintptr(unsafe.Pointer(&info)), uintptr(unsafe.Pointer(&size)), 0)
+	if errno == 0 && size <= 4*unix.SK_MEMINFO_DROPS {
+		errno = unix.ENOPROTOOPT // QEMU passes on only the first field
+	}
 	if errno != 0 {
 		return 0, os.NewSyscallError("getsockopt", errno)
 	}

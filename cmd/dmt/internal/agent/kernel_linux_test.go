@@ -2,11 +2,13 @@ package agent
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
 	"math"
 	"net"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -51,6 +53,9 @@ func TestSocket_CountsEveryDatagramAsReadOrDropped(t *testing.T) {
 	}
 	if err := closeSockets([]*socket{s}); err != nil {
 		t.Fatal(err)
+	}
+	if errors.Is(s.drops.err, syscall.ENOPROTOOPT) {
+		t.Skip("this kernel or emulator has no counter of drops")
 	}
 	dropped := sent - k.packetCount
 	got, err := json.Marshal(summary{udpResult: s.drops.result()})
