@@ -88,7 +88,7 @@ func TestLossReport_DelaysCloseOnlyBriefly(t *testing.T) {
 
 			began := time.Now()
 			err := c.Close(context.Background())
-			if _, ok := err.(*RefusedError); !ok || time.Since(began) != wantDelay { //nolint:errorlint // no other error may be joined
+			if _, ok := err.(*RefusedError); !ok || time.Since(began) != wantDelay { // no other error may be joined
 				t.Errorf("Close = %v after %v, want only the rejection after %v", err, time.Since(began), wantDelay)
 			}
 			checkLosses(t, f, want)

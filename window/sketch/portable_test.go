@@ -92,7 +92,7 @@ func TestExplicit_IsPortable(t *testing.T) {
 			t.Fatal(err)
 		}
 		mean := Mean(finiteNumber(h.Edges[0]), finiteNumber(h.Edges[1]))
-		fmt.Fprintln(digest, encode(s), mean.Float64())
+		fmt.Fprintf(digest, "%d %v\n", encode(s), mean.Float64())
 	}
 	if got, want := fmt.Sprintf("%.8x", digest.Sum(nil)), "dceeb2f712e09c8a"; got != want {
 		t.Errorf("digest of the encodings and means = %s, want %s", got, want)
