@@ -10,12 +10,12 @@ import (
 	"log/slog"
 	"net/http"
 	"runtime/debug"
-	"strings"
 
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/internal/server/hint"
@@ -36,9 +36,10 @@ type Mapper struct {
 
 // Message returns the text of err without package prefixes, which mean nothing to
 // clients.
-func Message(err error) string { return packagePrefixRemover.Replace(err.Error()) }
+func Message(err error) string { return packagePrefixes().ReplaceAllString(err.Error(), "$1") }
 
-var packagePrefixRemover = strings.NewReplacer("raftfsm: ", "", "storage: ", "", "window: ", "", "sketch: ", "", "server: ", "")
+// packagePrefixes does not match the end of a longer name, such as corrupt_sketch or entries[0].sketch.
+var packagePrefixes = lazy.Regexp(`(^|[^\w.])(?:(?:raftfsm|storage|window|sketch|server): )+`)
 
 // Map converts err to a *connect.Error with a code and a detail. It returns nil for
 // nil.

@@ -52,3 +52,10 @@ func TestMap_AssignsCodeAndReason(t *testing.T) {
 		t.Errorf("Map(nil) = %v", err)
 	}
 }
+
+func TestMessage_RemovesOnlyWholePackageNames(t *testing.T) {
+	err := errors.New("storage: window: no values (corrupt_sketch: entries[0].sketch: sketch: too short)")
+	if got, want := Message(err), "no values (corrupt_sketch: entries[0].sketch: too short)"; got != want {
+		t.Errorf("Message(%v) = %q, want %q", err, got, want)
+	}
+}
