@@ -74,7 +74,11 @@ func TestDropMonitor_SurvivesTheWrapOfTheCounter(t *testing.T) {
 	s := floodedSocket(t, 0, new(strings.Builder))
 	s.drops.kernelDropCounter, s.drops.droppedDatagrams = math.MaxUint32-1, math.MaxUint32-1
 	s.drops.checkDrops()
-	if err := closeSockets([]*socket{s}); err != nil || s.drops.droppedDatagrams != 1<<32 {
+	err := closeSockets([]*socket{s})
+	if errors.Is(s.drops.err, syscall.ENOPROTOOPT) {
+		t.Skip("this kernel or emulator has no counter of drops")
+	}
+	if err != nil || s.drops.droppedDatagrams != 1<<32 {
 		t.Errorf("dropped = %d, %v, want 2^32", s.drops.droppedDatagrams, err)
 	}
 }
