@@ -74,7 +74,7 @@ func (r *lossReport) isDue() bool { return r.entries != nil && !time.Now().Befor
 
 // reportLoss adds a loss to the report. The caller holds sender.mu.
 func (s *sender) reportLoss(a *sourceState, reason string, d Dropped, mayBeCounted bool) {
-	// The names may be what is wrong, and protobuf cannot carry invalid UTF-8.
+	// The names may be invalid, and protobuf cannot carry invalid UTF-8.
 	clean := func(text string) string { return strings.ToValidUTF8(text[:min(len(text), window.MaxNodeBytes)], "?") }
 	if len(d.Metric) > window.MaxNodeBytes {
 		d.Metric = window.Metric(d.Metric).Name()
