@@ -15,7 +15,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
-	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
+	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/internal/server/hint"
@@ -36,10 +36,7 @@ type Mapper struct {
 
 // Message returns the text of err without package prefixes, which mean nothing to
 // clients.
-func Message(err error) string { return packagePrefixes().ReplaceAllString(err.Error(), "$1") }
-
-// packagePrefixes does not match the end of a longer name, such as corrupt_sketch or entries[0].sketch.
-var packagePrefixes = lazy.Regexp(`(^|[^\w.])(?:(?:raftfsm|storage|window|sketch|server): )+`)
+func Message(err error) string { return textmatch.WithoutPackageNames(err) }
 
 // Map converts err to a *connect.Error with a code and a detail. It returns nil for
 // nil.
