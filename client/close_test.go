@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"math"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -79,5 +80,31 @@ func TestClose_EveryMethodReturnsErrClosed(t *testing.T) {
 				t.Errorf("%s after Close = %v, want ErrClosed", name, err)
 			}
 		}
+	})
+}
+
+func TestUnsentError_CountsOnlyBatchesWithValues(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, _, w := newTestClient(t, Options{Logger: slog.New(slog.DiscardHandler)})
+		rec := c.Recorder("n", RecorderOptions{})
+		rec.AddInt("m", 1)
+		flush(t, c)
+
+		w.setFaults(func(string, string) fault { return hungRequest })
+		_ = rec.Add("m", math.NaN())
+		time.Sleep(time.Minute) // the loss report leaves in an empty batch
+		rec.AddInt("m", 1)
+
+		f := func(name string, wait func(context.Context) error) {
+			t.Helper()
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			err := wait(ctx)
+			if unsent, _ := errors.AsType[*UnsentError](err); unsent == nil || unsent.Batches != 1 {
+				t.Errorf("%s = %v, want 1 batch in flight", name, err)
+			}
+		}
+		f("Flush", c.Flush)
+		f("Close", c.Close)
 	})
 }

@@ -101,7 +101,7 @@ func (e *RefusedError) Error() string {
 // there is one, and are otherwise abandoned. The cluster may have ingested some of them.
 type UnsentError struct {
 	Values  uint64 // number of unacknowledged values
-	Batches uint64 // number of batches that were sent but not acknowledged
+	Batches uint64 // number of batches of values that were sent but not acknowledged
 	Spooled uint64 // after Close, the number of unacknowledged values that remain in the spool for the next process
 	Err     error  // the context's error, and the error of the last attempt
 }

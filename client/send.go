@@ -66,7 +66,7 @@ type sender struct {
 	spool                 *spoolWriter // nil if no spool is configured
 	clusterInfo           clusterInfo
 	producer              *producer
-	batchesInFlight       int
+	batchesInFlight       map[*batch]struct{}
 	isFetchingClusterInfo bool
 	// set if backpressure has blocked a caller for backpressureTimeout; it disables backpressure
 	// until a batch completes
@@ -96,6 +96,8 @@ func newSender(conn *clusterConn, o Options) *sender {
 		producer:     newProducer(),
 		steps:        stepDetector{origin: time.Now()},
 		batchDone:    make(chan struct{}),
+
+		batchesInFlight: make(map[*batch]struct{}),
 	}
 	s.burst.init()
 	s.recoveredSource = sourceState{sender: s, source: emptyValueSource{}, flushEvery: o.FlushEvery}

@@ -3,6 +3,8 @@ package client
 import (
 	"errors"
 	"fmt"
+	"iter"
+	"slices"
 	"time"
 
 	"connectrpc.com/connect"
@@ -274,6 +276,18 @@ func (s *sender) requeueOnClose(b *batch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.queue.readyDeltas = append(b.deltas, s.queue.readyDeltas...)
+	s.queue.interruptedBatches = append(s.queue.interruptedBatches, b)
+}
+
+// countBatchesWithValues leaves out the empty batches that carry a loss report or probe the cluster.
+// The caller holds sender.mu.
+func countBatchesWithValues(batches iter.Seq[*batch]) (n uint64) {
+	for b := range batches {
+		if len(b.deltas) > 0 {
+			n++
+		}
+	}
+	return n
 }
 
 // abandonUnsent empties the send queue during Close. Values that are not in the spool are recorded
@@ -288,14 +302,11 @@ func (s *sender) abandonUnsent(unsent *UnsentError) (values, batches, spooled ui
 	for a := range s.sources {
 		a.moveDeltasToSendQueue()
 	}
-	batches = s.producer.nextSeq - 1 - s.producer.finishedThroughSeq - uint64(len(s.producer.seqsFinishedOutOfOrder))
+	batches = countBatchesWithValues(slices.Values(slices.Concat(s.queue.interruptedBatches, s.queue.batchesToResend)))
 	for _, b := range s.queue.batchesToResend {
-		if b.producer != s.producer {
-			batches++
-		}
 		s.queue.readyDeltas = append(s.queue.readyDeltas, b.deltas...)
 	}
-	s.queue.batchesToResend = nil
+	s.queue.interruptedBatches, s.queue.batchesToResend = nil, nil
 	for _, d := range s.queue.readyDeltas {
 		values += d.valueCount
 		if d.isInSpool {

@@ -84,11 +84,11 @@ type batch struct {
 // startQueuedBatches starts sending queued batches, up to Options.MaxInFlight at a time. The caller
 // holds sender.mu.
 func (s *sender) startQueuedBatches() {
-	for s.batchesInFlight < s.options.MaxInFlight && s.ctx.Err() == nil {
+	for len(s.batchesInFlight) < s.options.MaxInFlight && s.ctx.Err() == nil {
 		if i := slices.IndexFunc(s.queue.batchesToResend, s.isBatchSendable); i >= 0 {
 			b := s.queue.batchesToResend[i]
 			s.queue.batchesToResend = slices.Delete(s.queue.batchesToResend, i, i+1)
-			s.batchesInFlight++
+			s.batchesInFlight[b] = struct{}{}
 			s.wg.Go(func() { s.deliverBatch(b) })
 			continue
 		}
@@ -119,7 +119,7 @@ func (s *sender) startQueuedBatches() {
 			s.spool.isProbeDue = false
 		}
 
-		s.batchesInFlight++
+		s.batchesInFlight[b] = struct{}{}
 		s.wg.Go(func() { s.deliverBatch(b) })
 	}
 }
@@ -319,7 +319,7 @@ func (s *sender) deliverBatch(b *batch) {
 		s.clock.restart()
 	}
 
-	s.batchesInFlight--
+	delete(s.batchesInFlight, b)
 	s.backpressureTimedOut = false
 	close(s.batchDone)
 	s.batchDone = make(chan struct{})

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"fmt"
+	"maps"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
@@ -322,7 +323,7 @@ func (s *sender) takeAllUnreportedLosses(sources []*sourceState) error {
 func (s *sender) unsentError(sources []*sourceState, cause error) *UnsentError {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	e := &UnsentError{Batches: uint64(s.batchesInFlight), Err: cause}
+	e := &UnsentError{Batches: countBatchesWithValues(maps.Keys(s.batchesInFlight)), Err: cause}
 	for _, a := range sources {
 		for _, p := range a.flushWaitGroups {
 			e.Values += p.pendingValueCount

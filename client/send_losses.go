@@ -94,7 +94,7 @@ func (s *sender) attachLosses(b *batch) {
 	}
 }
 
-// restoreLosses takes back the report of a rejected batch. The caller holds sender.mu.
+// restoreLosses takes back the report of a batch that is given up. The caller holds sender.mu.
 func (s *sender) restoreLosses(b *batch) {
 	for _, l := range b.losses {
 		if b.maybeIngested {
@@ -113,7 +113,7 @@ func (s *sender) awaitLossReport(ctx context.Context) {
 		s.mu.Lock()
 		s.lossReport.dueAt = time.Time{}
 		s.startQueuedBatches()
-		isDone, batchDone := s.lossReport.entries == nil && s.batchesInFlight == 0, s.batchDone
+		isDone, batchDone := s.lossReport.entries == nil && len(s.batchesInFlight) == 0, s.batchDone
 		s.mu.Unlock()
 		if isDone {
 			return

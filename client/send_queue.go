@@ -100,7 +100,9 @@ type sendQueue struct {
 	// batches to send again under their original sequence numbers, mostly from the spool; they go
 	// before readyDeltas
 	batchesToResend []*batch
-	pendingBytes    int64 // memory of all unacknowledged deltas, whether waiting for a flush, queued or in flight
+	// batches that Close has interrupted; their deltas are back in readyDeltas
+	interruptedBatches []*batch
+	pendingBytes       int64 // memory of all unacknowledged deltas, whether waiting for a flush, queued or in flight
 	// lowered batch size limit, set when a batch is rejected as too large; 0 means maxBatchBytes
 	reducedMaxBatchBytes int64
 	mergeScratch         [2]sketch.Sketch // reused by mergeDeltaInto

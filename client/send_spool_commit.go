@@ -264,8 +264,8 @@ func (s *sender) beginCommit() *spoolCommit {
 	return c
 }
 
-// finishCommit records what the file holds after c. Even a failed commit may have changed it. The
-// caller holds sender.mu.
+// finishCommit updates the spool state of the deltas and batches of c. Even a failed commit may have
+// changed the file. The caller holds sender.mu.
 func (s *sender) finishCommit(c *spoolCommit, changed bool, err error) {
 	finish := func(deltas []*delta) {
 		for _, d := range deltas {

@@ -285,6 +285,7 @@ func (s *sender) dropExpiredSpoolData(now time.Time) {
 			continue
 		}
 		s.unspoolBatch(b)
+		s.restoreLosses(b)
 		if b.producer == s.producer {
 			s.startNextProducer() // b would hold up the window of this one for ever
 		}

@@ -114,7 +114,7 @@ func (s *sender) requeueSpooledDeltas(b *batch) {
 // needsProbe reports whether to send an empty batch, because all pending values may be held back.
 // Its acknowledgement lets clearStaleSpool release them. The caller holds sender.mu.
 func (s *sender) needsProbe() bool {
-	return s.isSpoolStale() && s.spool.isProbeDue && s.batchesInFlight == 0 && s.queue.pendingBytes > 0
+	return s.isSpoolStale() && s.spool.isProbeDue && len(s.batchesInFlight) == 0 && s.queue.pendingBytes > 0
 }
 
 // leaveStaleProducer starts a new producer once the current one is seqWindow ahead of a stale file. A

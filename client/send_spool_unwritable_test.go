@@ -273,6 +273,43 @@ func TestSpool_ExpiredBatchDoesNotStopItsProducer(t *testing.T) {
 	})
 }
 
+func TestSpool_ExpiredBatchReturnsItsLossReport(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newSpoolFixture(t)
+		c, _ := holdRejectedBatch(t, l)
+		defer clienthook.Of(c).Kill()
+
+		c.sender.mu.Lock()
+		c.sender.queue.batchesToResend[0].losses = []*dmtv1.LossReport{{Metric: "m", Node: "n1", Reason: ReasonNotFinite, Values: 3}}
+		c.sender.dropExpiredSpoolData(time.Now().Add(2 * defaultSpoolAge))
+		c.sender.mu.Unlock()
+		time.Sleep(time.Minute)
+
+		checkLosses(t, l.f, map[string]uint64{"m n1 not_finite": 3, "rejected held age?": 1})
+	})
+}
+
+// After seqWindow further batches, a held batch belongs to an earlier producer.
+func TestClose_CountsAHeldBatchOnce(t *testing.T) {
+	t.Parallel()
+	for _, laterBatches := range []int{0, 2 * seqWindow} {
+		synctest.Test(t, func(t *testing.T) {
+			c, _ := holdRejectedBatch(t, newSpoolFixture(t))
+			rec := c.Recorder("n1", RecorderOptions{})
+			for range laterBatches {
+				rec.AddInt("m", 1)
+				flush(t, rec)
+			}
+
+			err := c.Close(t.Context())
+			if unsent, _ := errors.AsType[*UnsentError](err); unsent == nil || unsent.Batches != 1 {
+				t.Errorf("Close after %d later batches = %v, want 1 batch", laterBatches, err)
+			}
+		})
+	}
+}
+
 func TestClose_DrainsNewValuesPastAStaleSpool(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
