@@ -318,6 +318,7 @@ func (t *httpTransport) Do(r *http.Request) (*http.Response, error) {
 	if !info.firstAttemptAt.IsZero() {
 		api.SetRepeated(r.Header, time.Since(info.firstAttemptAt))
 	}
+	info.OnDeadConn = t.close // or each idle connection could cost another stall
 	return attempt.Do(t.httpClient, r, info.Options)
 }
 
@@ -331,6 +332,7 @@ func (t *httpTransport) newMember(base string) *member {
 	return m
 }
 
+// close closes the idle connections, unless the caller supplied the HTTP client. The transport remains usable.
 func (t *httpTransport) close() {
 	if t.ownedTransport != nil {
 		t.ownedTransport.CloseIdleConnections()

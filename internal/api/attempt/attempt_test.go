@@ -174,7 +174,8 @@ func TestDo_StallsOnlyWithoutProgress(t *testing.T) {
 	f("old: stale read", http.HandlerFunc(leaderless), StaleRead, small, succeeds)
 }
 
-// Probes share the queue of the link with the upload, so alone they need more than the lowest rate.
+// The link has no sockets whose queue could be read, like other systems than Linux. Probes share the queue of the
+// link with the upload, so alone they need more than the lowest rate.
 func TestDo_ProbesKeepAnUploadAlive(t *testing.T) {
 	for _, server := range []http.Handler{working(0), proxy(Wrap(working(0)))} {
 		synctest.Test(t, func(t *testing.T) {
@@ -197,6 +198,44 @@ func TestDo_DistrustsReadinessOfAnotherPath(t *testing.T) {
 		f.base += "/proxy"
 		f.expect(Call, 1, testLimit)
 	})
+}
+
+func TestDo_ReportsDeadConnections(t *testing.T) {
+	f := func(name string, server http.HandlerFunc, idle time.Duration, want bool) {
+		synctest.Test(t, func(t *testing.T) {
+			f := serve(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if r.ContentLength > 0 {
+					server(w, r)
+				}
+			}))
+			got := false
+			f.options.OnDeadConn = func() { got = true }
+			f.expect(Watch, 0, 0)
+			time.Sleep(idle)
+
+			if res, err := f.send(Watch, 1); err == nil {
+				io.Copy(io.Discard, res.Body)
+				res.Body.Close()
+			}
+			if got != want {
+				t.Errorf("%s: OnDeadConn called = %v, want %v", name, got, want)
+			}
+		})
+	}
+	closing := func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
+	begun := func(next http.HandlerFunc) http.HandlerFunc {
+		return func(w http.ResponseWriter, r *http.Request) {
+			w.(http.Flusher).Flush()
+			next(w, r)
+		}
+	}
+
+	f("success", working(0), time.Minute, false)
+	f("stall", frozen, 0, true)
+	f("stall in the response", begun(frozen), 0, true)
+	f("idle connection is closed", closing, time.Minute, true)
+	f("busy connection is closed", closing, 0, false)
+	f("response is cut", begun(closing), time.Minute, false)
 }
 
 func TestDo_SendsNoNeedlessProbes(t *testing.T) {

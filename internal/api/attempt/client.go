@@ -53,6 +53,13 @@ type Options struct {
 	// BodyLimit replaces a shorter Limit once the response has begun.
 	BodyLimit time.Duration
 
+	// Stalls is the number of earlier attempts at this request that have stalled.
+	Stalls int
+
+	// OnDeadConn, if not nil, is called when the attempt stalls, or fails on a connection that was idle for longer
+	// than Limit. A firewall may then have forgotten other connections too. It is called before the error is returned.
+	OnDeadConn func()
+
 	// OnProgress, if not nil, is called on any goroutine for each sign of progress.
 	OnProgress func()
 
@@ -84,8 +91,9 @@ func Do(client HTTPClient, r *http.Request, o Options) (*http.Response, error) {
 		r.Header.Set(directHeader, directValue)
 	}
 
-	if progress.MinClientRate.TimeFor(r.ContentLength) > o.Limit {
-		defer progress.Every(max(o.Limit/reportsPerLimit, minReportInterval), a.newAckPoller(SendQueueBytes))()
+	pollInterval := max(o.Limit/reportsPerLimit, minReportInterval)
+	if progress.MinClientRate.TimeFor(r.ContentLength) >= pollInterval {
+		defer progress.Every(pollInterval, a.newAckPoller(SendQueueBytes))()
 	}
 
 	res, err := client.Do(r.WithContext(httptrace.WithClientTrace(a.ctx, a.newTrace())))
@@ -97,6 +105,7 @@ func Do(client HTTPClient, r *http.Request, o Options) (*http.Response, error) {
 		if stall := a.stallError(); stall != nil {
 			err = &url.Error{Op: "Post", URL: r.URL.String(), Err: stall}
 		}
+		a.reportDeadConn(err)
 		return nil, err
 	}
 
@@ -150,6 +159,12 @@ func (a *attempt) newTrace() *httptrace.ClientTrace {
 			return nil
 		},
 	}
+}
+
+// SendQueueBytes returns the bytes in a socket that its peer has not acknowledged, or 0 if they are unknown.
+func SendQueueBytes(conn net.Conn) int {
+	sizeBytes, _ := readSendQueue(conn)
+	return sizeBytes
 }
 
 // newAckPoller returns a function that records progress if TCP has delivered more of a large request since the
@@ -236,6 +251,17 @@ func (a *attempt) stallError() error {
 	return nil
 }
 
+// reportDeadConn calls OnDeadConn if err, which may be nil, casts doubt on the connection.
+func (a *attempt) reportDeadConn(err error) {
+	a.mu.Lock()
+	isDead := a.wasConnIdle && !errors.Is(err, context.Canceled) || errors.As(err, new(*progress.StallError))
+	a.mu.Unlock()
+
+	if err != nil && isDead && a.OnDeadConn != nil {
+		a.OnDeadConn()
+	}
+}
+
 // responseBody abandons its attempt if a read gets no bytes in time.
 type responseBody struct {
 	body    io.ReadCloser
@@ -256,6 +282,7 @@ func (b responseBody) Read(p []byte) (int, error) {
 	}
 	if err != nil && !errors.Is(err, io.EOF) {
 		err = cmp.Or(a.stallError(), err)
+		a.reportDeadConn(a.stallError())
 	}
 	return n, err
 }

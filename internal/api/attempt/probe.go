@@ -24,6 +24,11 @@ const (
 	// the time limit of a query.
 	maxUnconfirmedWork = time.Minute
 
+	// maxStallsOnAcks is the number of stalls after which an upload no longer relies on TCP's acknowledgements alone.
+	// A tunnel may acknowledge bytes long before they arrive. With fewer, a retry could reach a frozen server before
+	// a balancer's health check has failed, and stay there.
+	maxStallsOnAcks = 2
+
 	// maxProbeResponseBytes bounds the body that is read in order to reuse the connection.
 	maxProbeResponseBytes = 4 << 10
 )
@@ -50,6 +55,7 @@ func (a *attempt) startProbes(client HTTPClient, r *http.Request) (id string, st
 		for ctx.Err() == nil {
 			a.mu.Lock()
 			hasReports, wasConnIdle := a.hasReports, a.wasConnIdle
+			_, seesAcks := readSendQueue(a.conn)
 			a.mu.Unlock()
 			if hasReports {
 				return
@@ -64,7 +70,8 @@ func (a *attempt) startProbes(client HTTPClient, r *http.Request) (id string, st
 			// firewall may have forgotten the connection.
 			age := time.Since(a.began)
 			mayBeWorking := state == "" && a.Kind != Upload && !hasPathPrefix && age < maxUnconfirmedWork
-			isPlausible := isReady && !wasConnIdle && (mayBeWorking || age < uploadTime)
+			mayBeArriving := age < uploadTime && (!seesAcks || a.Stalls >= maxStallsOnAcks)
+			isPlausible := isReady && !wasConnIdle && (mayBeWorking || mayBeArriving)
 
 			pause := a.Limit / probesPerLimit
 			if state == stateRunning || isPlausible {

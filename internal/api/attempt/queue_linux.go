@@ -6,21 +6,22 @@ import (
 	"unsafe"
 )
 
-// SendQueueBytes returns the bytes in a socket that its peer has not acknowledged, or 0 if they are unknown.
-func SendQueueBytes(conn net.Conn) int {
+// readSendQueue returns the bytes in a socket that its peer has not acknowledged, or 0 and false if they are unknown.
+func readSendQueue(conn net.Conn) (sizeBytes int, ok bool) {
 	socket, ok := conn.(syscall.Conn)
 	if !ok {
-		return 0
+		return 0, false
 	}
 	raw, err := socket.SyscallConn()
 	if err != nil {
-		return 0
+		return 0, false
 	}
 
-	// An error leaves 0. Package unix would add a module to every program that uses the client.
+	// Package unix would add a module to every program that uses the client.
 	var queued int32
-	_ = raw.Control(func(fd uintptr) {
-		_, _, _ = syscall.Syscall(syscall.SYS_IOCTL, fd, syscall.TIOCOUTQ, uintptr(unsafe.Pointer(&queued)))
+	var errno syscall.Errno
+	err = raw.Control(func(fd uintptr) {
+		_, _, errno = syscall.Syscall(syscall.SYS_IOCTL, fd, syscall.TIOCOUTQ, uintptr(unsafe.Pointer(&queued)))
 	})
-	return int(queued)
+	return int(queued), err == nil && errno == 0
 }

@@ -4,5 +4,5 @@ package attempt
 
 import "net"
 
-// SendQueueBytes returns 0, because the queue is unknown on this system.
-func SendQueueBytes(net.Conn) int { return 0 }
+// readSendQueue returns 0 and false, because the queue is unknown on this system.
+func readSendQueue(net.Conn) (sizeBytes int, ok bool) { return 0, false }
