@@ -41,7 +41,7 @@ type localArgs struct {
 	logs         cli.LogFlags
 	timeoutScale float64 // raftfsm.Options.TimeoutScale of a cluster with several members
 
-	addrFlagSet, membersFlagSet, clustersFlagSet bool
+	addrFlagSet, membersFlagSet, clustersFlagSet, retentionFlagSet bool
 }
 
 func newLocalCmd(s cli.Streams, a *localArgs) *cobra.Command {
@@ -68,6 +68,7 @@ writes to a. The gateway listens on --addr and the members on the following port
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			a.addrFlagSet, a.membersFlagSet = cmd.Flags().Changed("addr"), cmd.Flags().Changed("members")
 			a.clustersFlagSet = cmd.Flags().Changed("clusters")
+			a.retentionFlagSet = cmd.Flags().Changed("retention")
 			return runLocal(cmd.Context(), s, a)
 		},
 	}
@@ -130,11 +131,21 @@ func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
 			return o
 		})
 	}
+	checkRetention := func(servers []*server.Server) (stop func()) {
+		if !a.retentionFlagSet {
+			return func() {}
+		}
+		// The default level of the log hides warnings.
+		return member.CheckRetention(ctx, servers[0], a.retention, tiers, func(advice string) {
+			cli.Notef(s.Err, "warning: %s; %s", member.RetentionWarning, advice)
+		})
+	}
 	if a.clusterCount == 0 {
 		servers, err := start(a.dir, logger, listeners)
 		if err != nil {
 			return err
 		}
+		defer checkRetention(servers)()
 		return member.Serve(ctx, s, logger, servers...)
 	}
 
@@ -155,6 +166,8 @@ func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
 		if err != nil {
 			return abort(fmt.Errorf("cluster %s: %w", name, err))
 		}
+		defer checkRetention(servers)()
+
 		clusters = append(clusters, servers)
 		o.Clusters = append(o.Clusters, server.GatewayCluster{Name: name, Addresses: lists.Map(servers, (*server.Server).Addr)})
 	}

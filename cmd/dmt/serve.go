@@ -36,6 +36,7 @@ type serveArgs struct {
 	joinAddrs                           []string
 	bootstrapExpect                     int
 	retention                           string
+	retentionFlagSet                    bool
 	precision                           int
 	unencryptedConnPolicy, memberSecret string
 	snapshotEntries                     uint64
@@ -61,7 +62,8 @@ address once it belongs to a cluster with a leader and can check access tokens.
 With an empty directory and no --join, it creates a one-member cluster. Three servers
 started with the same --join and --bootstrap-expect 3, in any order, bootstrap one
 cluster. A server with only --join joins the existing cluster at those addresses.
---precision and --retention apply only when a cluster is created.
+--precision and --retention apply only when a cluster is created. A member warns if its
+--retention differs from the cluster's, which "dmt retention set" changes.
 
 A directory of 0.4.0 or earlier is migrated. This can need free disk space of about the
 size of its state file, and that release cannot use it afterwards; see docs/upgrading.md.
@@ -82,7 +84,10 @@ docs/settings.md for settings, docs/limits.md for limits, and docs/security.md f
 		Example: `  dmt serve
   dmt serve --dir a --addr 127.0.0.1:7171 --bootstrap-expect 3 --join 127.0.0.1:7171,127.0.0.1:7172,127.0.0.1:7173`,
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return runServe(cmd.Context(), s, a) },
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			a.retentionFlagSet = cmd.Flags().Changed("retention")
+			return runServe(cmd.Context(), s, a)
+		},
 	}
 	a.addFlags(cmd)
 	return cmd
@@ -142,6 +147,12 @@ func runServe(ctx context.Context, s cli.Streams, a *serveArgs) error {
 		}
 		if err != nil {
 			return err
+		}
+
+		if a.retentionFlagSet {
+			defer member.CheckRetention(ctx, srv, a.retention, o.Raft.Tiers, func(advice string) {
+				o.Logger.Warn(member.RetentionWarning, "advice", advice)
+			})()
 		}
 		return member.Serve(ctx, s, o.Logger, srv)
 	})
