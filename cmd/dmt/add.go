@@ -189,9 +189,9 @@ func (a *addArgs) parse(now time.Time) (window.Metric, time.Time, error) {
 	if err := a.ResolveTimes(now); err != nil {
 		return "", time.Time{}, err
 	}
-	unix, err := window.ParseTime(a.at, now)
+	unix, err := api.ParseAt(a.at, now)
 	if err != nil {
-		return "", time.Time{}, window.InField(err, "at")
+		return "", time.Time{}, err
 	}
 	return metric, time.Unix(unix, 0), nil
 }

@@ -85,8 +85,7 @@ func (a *diffArgs) flags(cmd *cobra.Command) {
 	a.PeriodVar(cmd, &r.Period)
 	f.StringVar(&a.offset, "base-offset", "", "use the window this `duration` earlier as the base")
 	a.aliasOffset(cmd)
-	a.TimeVar(cmd, &a.base.From, "base-from", "start of the base window")
-	a.TimeVar(cmd, &a.base.To, "base-to", "end of the base window (exclusive)")
+	a.BaseWindowVars(cmd, &a.base.From, &a.base.To)
 	f.StringArrayVar(&a.base.Nodes, "base-node", nil, "node name or `glob` for the base; may be repeated")
 	a.quantile = 0.5
 	cli.QuantileVar(f, &a.quantile, "quantile", "q", "`quantile` to compare: 0 to 1, or a form like p99 or 99%")

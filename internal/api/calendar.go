@@ -129,17 +129,20 @@ func CalendarWarnings(r *dmtv1.QueryRequest, now time.Time, zone *time.Location)
 	return warnings
 }
 
-// RequestWarnings is CalendarWarnings for a request that QueryFromProto has accepted.
+// RequestWarnings returns the WindowWarnings and CalendarWarnings of a request that QueryFromProto has accepted.
 func RequestWarnings(r *dmtv1.QueryRequest, now time.Time) []string {
-	if len(r.GetHours())+len(r.GetExcept()) == 0 {
-		return nil
+	tz := r.GetTz()
+	if len(r.GetTzOffsets()) > 0 { // the name is then only for display
+		tz = ""
 	}
 
-	zone, err := LoadZone(r.GetTz())
-	if err != nil || len(r.GetTzOffsets()) > 0 { // the name is then only for display
-		zone = time.UTC
+	warnings := WindowWarnings("", r.GetFrom(), r.GetTo(), tz, now)
+	if len(r.GetHours())+len(r.GetExcept()) == 0 {
+		return warnings
 	}
-	return CalendarWarnings(r, now, zone)
+
+	zone, _ := LoadZone(tz) // QueryFromProto has loaded it
+	return append(warnings, CalendarWarnings(r, now, zone)...)
 }
 
 // IsCalendarWarning reports whether a warning of a response comes from CalendarWarnings.

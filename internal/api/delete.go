@@ -66,6 +66,10 @@ func selectionFromProto(r selectionRequest, now time.Time) (d Deletion, all bool
 	if d.Span, err = ParseSpan(r.GetLast(), r.GetFrom(), r.GetTo(), now, time.UTC); err != nil {
 		return Deletion{}, false, err
 	}
+	if slip := FindWindowSlip(r.GetFrom(), r.GetTo(), now, time.UTC); slip != nil {
+		return Deletion{}, false, slip.Err
+	}
+
 	_, relative := d.Span.Relative()
 	switch {
 	case r.GetAlign() != "":

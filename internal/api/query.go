@@ -106,7 +106,7 @@ func ReadFromProto(read, maxStaleness string) (window.Read, time.Duration, error
 }
 
 // ParseSpan parses the three time fields of a query. Times that specify no zone are interpreted
-// in zone.
+// in zone. It rejects a WindowSlip only if no request may have it.
 func ParseSpan(last, from, to string, now time.Time, zone *time.Location) (window.Span, error) {
 	if last != "" && from != "" {
 		return window.Span{}, &window.InputError{Field: "last", Reason: window.ReasonConflict, Message: "cannot be combined with from"}
@@ -118,6 +118,10 @@ func ParseSpan(last, from, to string, now time.Time, zone *time.Location) (windo
 	if from == "" && to == "" {
 		return window.All(), nil
 	}
+	if slip := FindWindowSlip(from, to, now, zone); slip != nil && slip.RejectsReads {
+		return window.Span{}, slip.Err
+	}
+
 	first, end := time.Unix(window.MinTime, 0), time.Unix(now.Unix()+1, 0) // include the current second
 	if from != "" {
 		if first, _, err = window.ReadTime(from, now, zone); err != nil {

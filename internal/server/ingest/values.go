@@ -142,8 +142,8 @@ func (in *Ingester) validateValues(req *dmtv1.AddValuesRequest) (*validatedValue
 	now := in.Node.Now()
 	v.unixSeconds = now.Unix()
 	if at := req.GetAt(); at != "" {
-		if v.unixSeconds, err = window.ParseTime(at, now); err != nil {
-			return nil, window.InField(err, "at")
+		if v.unixSeconds, err = api.ParseAt(at, now); err != nil {
+			return nil, err
 		}
 	}
 	return v, nil

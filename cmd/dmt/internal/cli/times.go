@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -23,11 +24,18 @@ type Times struct {
 	cmd   *cobra.Command
 	zone  *time.Location // of --tz; nil if it is unset
 	times []timeText
+	spans []spanText
 
 	last, from, to, period *string // nil if the command lacks the flag
 
 	hasRelativeCalendar bool     // ReadQuery has read a period or an exception that depends on the present
-	warnings            []string // that ReadQuery has printed
+	warnings            []string // that have been printed
+}
+
+// spanText is a pair of flags that are the ends of a window.
+type spanText struct {
+	prefix   string // of the names "from" and "to"
+	from, to *string
 }
 
 // timeText is a flag or an argument that is a time.
@@ -62,6 +70,14 @@ func (t *Times) WindowVars(cmd *cobra.Command, last, from, to *string) {
 	cmd.Flags().StringVar(last, "last", "", "use the window of this `duration` that ends now, or at --to")
 	t.TimeVar(cmd, from, "from", "start of the window: 2026-11-23T10:00Z, 19:00 for today, or an age such as 1h or now-1h")
 	t.TimeVar(cmd, to, "to", "end of the window (exclusive)")
+	t.spans = append(t.spans, spanText{"", from, to})
+}
+
+// BaseWindowVars declares --base-from and --base-to.
+func (t *Times) BaseWindowVars(cmd *cobra.Command, from, to *string) {
+	t.TimeVar(cmd, from, "base-from", "start of the base window")
+	t.TimeVar(cmd, to, "base-to", "end of the base window (exclusive)")
+	t.spans = append(t.spans, spanText{"base-", from, to})
 }
 
 // PeriodVar declares --period. It must follow WindowVars.
@@ -84,6 +100,15 @@ func (t *Times) ResolveTimes(now time.Time) error {
 	return err
 }
 
+// ResolveRemovalTimes is ResolveTimes for a delete, quarantine or release, where a warning would come too late. It
+// rejects every api.WindowSlip.
+func (t *Times) ResolveRemovalTimes(now time.Time) error {
+	if slip := api.FindWindowSlip(*t.from, *t.to, now, cmp.Or(t.zone, time.UTC)); slip != nil {
+		return slip.Err
+	}
+	return t.ResolveTimes(now)
+}
+
 // ResolveQueryTimes is ResolveTimes for the flags of a query, which may include a calendar.
 func (t *Times) ResolveQueryTimes(r *dmtv1.QueryRequest, now time.Time) error {
 	_, err := t.resolve(now, api.CalendarField(r) != "")
@@ -104,6 +129,17 @@ func (t *Times) resolve(now time.Time, usesCalendar bool) (*time.Location, error
 		zone = time.Local
 	default:
 		t.warnOfUTC(now)
+	}
+
+	// Absolute times no longer show a slip.
+	for _, given := range t.spans {
+		switch slip := api.FindWindowSlip(*given.from, *given.to, now, zone); {
+		case slip == nil:
+		case slip.RejectsReads:
+			return nil, window.InField(slip.Err, "--"+given.prefix+slip.Err.Field)
+		default:
+			t.warnOnce(given.prefix + slip.Err.Field + ": " + slip.Err.Message)
+		}
 	}
 
 	for _, given := range t.times {
@@ -186,12 +222,17 @@ func (t *Times) ReadQuery(r *dmtv1.QueryRequest, now time.Time) (window.Query, e
 	}
 
 	for _, warning := range api.CalendarWarnings(r, now, zone) {
-		if !slices.Contains(t.warnings, warning) { // a command may read several queries
-			t.warnings = append(t.warnings, warning)
-			Notef(t.cmd.ErrOrStderr(), "warning: --%s", warning)
-		}
+		t.warnOnce(warning)
 	}
 	return q, nil
+}
+
+// warnOnce prints a warning that begins with the name of a flag. A command may read several queries.
+func (t *Times) warnOnce(warning string) {
+	if !slices.Contains(t.warnings, warning) {
+		t.warnings = append(t.warnings, warning)
+		Notef(t.cmd.ErrOrStderr(), "warning: --%s", warning)
+	}
 }
 
 // ReadQueryWithLocalDays is ReadQuery for the commands whose days are also local if nothing else gives a

@@ -1,0 +1,124 @@
+package api
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// WindowSlip is a way of writing a window that probably selects far more time than was meant. Reads warn of
+// it, and deletes, quarantines and releases reject it.
+type WindowSlip struct {
+	Err *window.InputError // for the field "from" or "to"; it has the spelling that was probably meant
+
+	// RejectsReads is set if no request may have the window.
+	RejectsReads bool
+}
+
+// endOf1973 is later than every number that reads as a date. A window that ends before it is taken at its word.
+var endOf1973 = time.Date(1974, time.January, 1, 0, 0, 0, 0, time.UTC)
+
+// FindWindowSlip examines the two ends of a window as they were typed. Times without a zone are in zone, and an
+// empty end is now. It returns nil if there is no slip, or if a time is invalid.
+func FindWindowSlip(from, to string, now time.Time, zone *time.Location) *WindowSlip {
+	start, startForm, startErr := window.ReadTime(from, now, zone)
+	end, endForm, endErr := window.ReadTime(cmp.Or(to, "now"), now, zone)
+	if startErr != nil || endErr != nil {
+		return nil
+	}
+
+	hasClock := startForm == window.TimeZoned || startForm == window.TimeLocal
+	hasDate := hasClock || startForm == window.TimeDate
+
+	switch {
+	case hasDate && endForm == window.TimeClock && end.Sub(start) >= 24*time.Hour:
+		return &WindowSlip{Err: endWithoutDateError(to, start, end, startForm), RejectsReads: hasClock}
+
+	case startForm != window.TimeUnix || !end.After(endOf1973):
+		return nil
+
+	case start.Unix() < 0:
+		age, err := window.ParseDuration(from[1:] + "s")
+		if err != nil { // too long for an age
+			age = time.Hour
+		}
+		return &WindowSlip{Err: shortNumberError("from", from, start, "for an age, add a unit, as in -"+window.FormatDuration(age))}
+	}
+
+	if err := numberAsDateError("from", from, start, compactDay, "200601", "2006.1", "2006"); err != nil {
+		return &WindowSlip{Err: err}
+	}
+	return nil
+}
+
+// endWithoutDateError suggests the first time after the start at which the clocks show the text to.
+func endWithoutDateError(to string, start, end time.Time, startForm window.TimeForm) *window.InputError {
+	day := start
+	if end.Format(time.TimeOnly) <= start.Format(time.TimeOnly) {
+		day = time.Date(start.Year(), start.Month(), start.Day()+1, 12, 0, 0, 0, start.Location())
+	}
+
+	meant := day.Format(time.DateOnly) + "T" + to
+	if startForm == window.TimeZoned {
+		meant += start.Format("Z07:00")
+	}
+
+	return &window.InputError{
+		Field: "to", Reason: window.ReasonBadTime,
+		Message: fmt.Sprintf("%q has no date, so it means today, %s, and not the day of the start; write the date too, as in %s",
+			to, end.Format(time.DateOnly), meant),
+	}
+}
+
+// compactDay is the layout of a day without dashes.
+const compactDay = "20060102"
+
+// numberAsDateError returns an error if the text of the Unix time at has one of the layouts, with a year from
+// 1990 to 2099.
+func numberAsDateError(field, text string, at time.Time, layouts ...string) *window.InputError {
+	for _, layout := range layouts {
+		if date, err := time.Parse(layout, text); err == nil && date.Year() >= 1990 && date.Year() <= 2099 {
+			return shortNumberError(field, text, at, "for a date, write "+date.Format(time.DateOnly))
+		}
+	}
+	return nil
+}
+
+func shortNumberError(field, text string, at time.Time, advice string) *window.InputError {
+	return &window.InputError{
+		Field: field, Reason: window.ReasonBadTime,
+		Message: fmt.Sprintf("%q is a Unix time, and means %s; %s", text, window.FormatTime(at.Unix()), advice),
+	}
+}
+
+// ParseAt parses the field "at", the time of a measurement, and returns Unix seconds. It rejects a day without
+// dashes, which would put the value into 1970.
+func ParseAt(text string, now time.Time) (int64, error) {
+	unix, err := window.ParseTime(text, now)
+	if err != nil {
+		return 0, window.InField(err, "at")
+	}
+	if err := numberAsDateError("at", text, time.Unix(unix, 0), compactDay); err != nil {
+		return 0, err
+	}
+	return unix, nil
+}
+
+// WindowWarnings returns the warning of a slip in the fields PREFIXfrom and PREFIXto of a request, whose field "tz"
+// is given. An invalid request has none.
+func WindowWarnings(prefix, from, to, tz string, now time.Time) []string {
+	if from == "" {
+		return nil
+	}
+
+	zone, err := LoadZone(tz)
+	if err != nil {
+		return nil
+	}
+	if slip := FindWindowSlip(from, to, now, zone); slip != nil && !slip.RejectsReads {
+		return []string{prefix + slip.Err.Field + ": " + slip.Err.Message}
+	}
+	return nil
+}
