@@ -4,6 +4,8 @@ import (
 	"context"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -56,17 +58,34 @@ func (c *Client) Release(ctx context.Context, q Quarantine) (*Quarantined, error
 func (c *Client) sendQuarantineRequest(ctx context.Context, q Quarantine, release bool) (*Quarantined, error) {
 	var r *dmtv1.QuarantineResponse
 	done, err := c.sendRemoval(ctx, q.Deletion, func(ctx context.Context, d *dmtv1.DeleteRequest) (_ *Deleted, err error) {
-		r, err = callUnary(ctx, c, (*member).Quarantine, &dmtv1.QuarantineRequest{
-			Metric: d.Metric, Nodes: d.Nodes, NodeSyntax: d.NodeSyntax,
-			Last: d.Last, From: d.From, To: d.To, Align: d.Align,
-			Release: release, Reason: q.Reason, By: q.By,
-		})
+		r, err = callUnary(ctx, c, (*member).Quarantine, q.newRequest(d, release))
 		return deletedFromProto(r), err
 	})
 	if err != nil {
 		return nil, err
 	}
 	return &Quarantined{*done, r.GetUnchanged()}, nil
+}
+
+// newRequest adds the fields of q to the selection d.
+func (q *Quarantine) newRequest(d *dmtv1.DeleteRequest, release bool) *dmtv1.QuarantineRequest {
+	return &dmtv1.QuarantineRequest{
+		Metric: d.Metric, Nodes: d.Nodes, NodeSyntax: d.NodeSyntax,
+		Last: d.Last, From: d.From, To: d.To, Align: d.Align,
+		Release: release, Reason: q.Reason, By: q.By,
+	}
+}
+
+func (c internalClient) PlanRemoval(ctx context.Context, command any, kind clienthook.RemovalKind) (window.Span, error) {
+	q := command.(Quarantine)
+
+	var res *dmtv1.PlanRemovalResponse
+	_, err := c.sendRemoval(ctx, q.Deletion, func(ctx context.Context, d *dmtv1.DeleteRequest) (_ *Deleted, err error) {
+		request := &dmtv1.PlanRemovalRequest{Request: q.newRequest(d, kind == clienthook.Release), Delete: kind == clienthook.Delete}
+		res, err = callUnary(ctx, c.Client, (*member).PlanRemoval, request)
+		return new(Deleted), err
+	})
+	return api.OpenSpanFromProto(res.GetFrom(), res.GetTo()), err
 }
 
 // Quarantines lists the quarantine rules in force and the most recently ended ones, in order of

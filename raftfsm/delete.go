@@ -68,6 +68,19 @@ const minRemovalCountWait = 500 * time.Millisecond
 // another span. Followers return a NotLeaderError. After ErrIndeterminate the delete may or may not
 // be committed. It can be retried, and then also removes values ingested in between.
 func (n *Node) Delete(ctx context.Context, d Delete) (Deleted, error) {
+	return n.runDelete(ctx, d, n.commitRemoval)
+}
+
+// PlanDelete changes nothing. It returns the span that Delete would affect now, or the error of Delete.
+func (n *Node) PlanDelete(ctx context.Context, d Delete) (window.Span, error) {
+	planned, err := n.runDelete(ctx, d, n.planRemoval)
+	return planned.Span, err
+}
+
+// removalAction commits or plans a delete, quarantine or release.
+type removalAction func(context.Context, *storage.Deletion, removalCommand) (Deleted, error)
+
+func (n *Node) runDelete(ctx context.Context, d Delete, act removalAction) (Deleted, error) {
 	deletion, cmd, err := n.beginRemoval(ctx, d)
 	if err == nil {
 		err = deletion.Check()
@@ -80,7 +93,7 @@ func (n *Node) Delete(ctx context.Context, d Delete) (Deleted, error) {
 	cmd.cacheKey = deleteCacheKey(deletion)
 	cmd.deletesWholeMetric = deletion.Whole()
 	cmd.verbForErrors = "deleted"
-	return n.commitRemoval(ctx, deletion, cmd)
+	return act(ctx, deletion, cmd)
 }
 
 // beginRemoval converts a request to the form that log entries store, with an absolute span and only patterns of
@@ -134,11 +147,7 @@ type removalCommand struct {
 // commitRemoval aligns the span of a delete, quarantine or release to whole buckets, commits the
 // command and returns its result.
 func (n *Node) commitRemoval(ctx context.Context, deletion *storage.Deletion, o removalCommand) (Deleted, error) {
-	o.entry.InSteps = n.FormatEnabled(storage.ClusterFormat9)
-	if err := n.checkCanPropose(codec.KindOfRemoval(o.entry)); err != nil {
-		return Deleted{}, err
-	}
-	if err := n.checkSelector(deletion.Metric); err != nil {
+	if err := n.prepareRemovalEntry(o.entry, deletion); err != nil {
 		return Deleted{}, err
 	}
 
@@ -152,6 +161,41 @@ func (n *Node) commitRemoval(ctx context.Context, deletion *storage.Deletion, o 
 		return Deleted{}, err
 	}
 	return n.countRemoved(ctx, outcome.Removal, outcome.Index, o), nil
+}
+
+// planRemoval runs the checks of commitRemoval, and returns a result that has only the span.
+func (n *Node) planRemoval(ctx context.Context, deletion *storage.Deletion, o removalCommand) (planned Deleted, err error) {
+	if err := n.prepareRemovalEntry(o.entry, deletion); err != nil {
+		return Deleted{}, err
+	}
+	if err := n.alignDeleteSpan(ctx, deletion, deletion.Span, o); err != nil {
+		return Deleted{}, err
+	}
+	if err := n.db.CheckRemovalSize(ctx, o.entry); err != nil {
+		return Deleted{}, err
+	}
+
+	switch exceeds, err := n.db.ExceedsMaxQuarantines(ctx, o.entry); {
+	case err != nil:
+		return Deleted{}, err
+	case exceeds:
+		return Deleted{}, tooManyQuarantinesError()
+	case o.deletesWholeMetric:
+		return Deleted{Span: deletion.Span}, nil
+	}
+
+	// The entry keeps an open start, which the state machine replaces by the retention cutoff.
+	planned.Span, err = n.db.DeletableOf(deletion.Metric, deletion.Span)
+	return planned, err
+}
+
+// prepareRemovalEntry chooses the kind of an entry, and returns an error if this member cannot propose it.
+func (n *Node) prepareRemovalEntry(e *storage.Entry, deletion *storage.Deletion) error {
+	e.InSteps = n.FormatEnabled(storage.ClusterFormat9)
+	if err := n.checkCanPropose(codec.KindOfRemoval(e)); err != nil {
+		return err
+	}
+	return n.checkSelector(deletion.Metric)
 }
 
 // submitRemoval commits a command as soon as the earlier ones of its name allow it. It returns an error if
@@ -321,6 +365,16 @@ type Quarantine struct {
 // Repeating a command changes nothing and sets Deleted.Known. Quarantine returns the same errors as
 // Delete, and a *window.InputError if too many quarantines are in effect.
 func (n *Node) Quarantine(ctx context.Context, q Quarantine) (Deleted, error) {
+	return n.runQuarantine(ctx, q, n.commitRemoval)
+}
+
+// PlanQuarantine is PlanDelete for a quarantine or release.
+func (n *Node) PlanQuarantine(ctx context.Context, q Quarantine) (window.Span, error) {
+	planned, err := n.runQuarantine(ctx, q, n.planRemoval)
+	return planned.Span, err
+}
+
+func (n *Node) runQuarantine(ctx context.Context, q Quarantine, act removalAction) (Deleted, error) {
 	deletion, cmd, err := n.beginRemoval(ctx, q.Delete)
 	if err != nil {
 		return Deleted{}, err
@@ -337,7 +391,7 @@ func (n *Node) Quarantine(ctx context.Context, q Quarantine) (Deleted, error) {
 	if q.Release {
 		cmd.verbForErrors = "released"
 	}
-	return n.commitRemoval(ctx, &rule.Deletion, cmd)
+	return act(ctx, &rule.Deletion, cmd)
 }
 
 func tooManyQuarantinesError() error {

@@ -79,6 +79,25 @@ func (db *DB) CheckRemovalSize(ctx context.Context, e *Entry) error {
 	return err
 }
 
+// ExceedsMaxQuarantines reports whether a valid entry would be refused now with Removal.Full.
+func (db *DB) ExceedsMaxQuarantines(ctx context.Context, e *Entry) (exceeds bool, err error) {
+	err = db.readCatalogue(ctx, func(v *view) error {
+		rules := v.snapshotState.quarantineRules
+		if e.Kind != KindQuarantine || rules.countActive() < MaxQuarantines {
+			return nil
+		}
+
+		uses, err := v.findLabelUses(ctx, newRemovalRun(newRemovalCommand(e), nil))
+		if err != nil {
+			return err
+		}
+		_, _, err = rules.withRule(e.Quarantine, newScopeResolver(v.cluster.Format, uses), v.index+1, v.snapshotState.clockMs)
+		exceeds = errors.Is(err, errTooManyRules) // its only error
+		return nil
+	})
+	return exceeds, err
+}
+
 // MatchLabelSets previews a delete, quarantine or release: it counts the label sets of the selector's name, and
 // those that the selector matches. Its memory does not grow with their number.
 func (db *DB) MatchLabelSets(ctx context.Context, sel window.Selector) (window.LabelSetMatch, error) {

@@ -95,14 +95,15 @@ func (sm *stateMachine) deletableSpan(metric string, s window.Span) window.Span 
 // rules. It returns false if the entry is refused.
 func (sm *stateMachine) changeQuarantineRules(e *Entry, result *removalResult) bool {
 	s := &sm.appliedState
+	resolver := newScopeResolver(sm.cluster.Format, sm.removalInput.labelUses)
 	if e.Kind == KindDelete {
 		if e.Deletion.Whole() && s.quarantineRules.countActive() > 0 {
-			sm.setQuarantineRules(s.quarantineRules.withoutMetric(e.Deletion.Metric, sm.newScopeResolver(), e.Index, s.clockMs))
+			sm.setQuarantineRules(s.quarantineRules.withoutMetric(e.Deletion.Metric, resolver, e.Index, s.clockMs))
 		}
 		return true
 	}
 
-	next, known, err := s.quarantineRules.withRule(e.Quarantine, sm.newScopeResolver(), e.Index, s.clockMs)
+	next, known, err := s.quarantineRules.withRule(e.Quarantine, resolver, e.Index, s.clockMs)
 	if err != nil {
 		result.isRefused, result.isFull = true, true
 		return false
@@ -216,9 +217,9 @@ func (sm *stateMachine) setQuarantineRules(l quarantineRuleList) {
 
 // newScopeResolver returns a helper that compares quarantine rules by the metrics that they select.
 // It returns nil before ClusterFormat2.
-func (sm *stateMachine) newScopeResolver() *ruleScopeResolver {
-	if sm.cluster.Format < ClusterFormat2 {
+func newScopeResolver(format ClusterFormat, uses map[string]labelUse) *ruleScopeResolver {
+	if format < ClusterFormat2 {
 		return nil
 	}
-	return &ruleScopeResolver{labelUses: sm.removalInput.labelUses, scopesByText: make(map[string]*ruleScope)}
+	return &ruleScopeResolver{labelUses: uses, scopesByText: make(map[string]*ruleScope)}
 }

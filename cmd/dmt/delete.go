@@ -15,6 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -37,9 +38,12 @@ behave as if those values had never been sent. Values that arrive later are inge
 usual.
 
 --node and the window flags limit the deletion; without them the whole metric is
-deleted. A selector such as 'paths_us{*}' applies it to every matching metric. The prompt
-and --dry-run show how many label sets of the name match, with examples. A missing label
-counts as empty, so env!="prod" matches every metric that has no label env.
+deleted. A selector such as 'paths_us{*}' applies it to every matching metric. A missing
+label counts as empty, so env!="prod" matches every metric that has no label env.
+
+The prompt and --dry-run show the label sets, the window and the number of values that
+will be deleted. They also name the older spans in which the delete of a node permanently
+lowers the resolution of all nodes. Scripts can set a limit with --max-values.
 
 A time without a zone is in UTC, unless --tz names a zone; "dmt load" reads such times as
 local. The prompt and --dry-run show the window in local time too.
@@ -57,6 +61,7 @@ explains the effect on fleet-wide results, and how far back single nodes can be 
 		Example: `  dmt delete latency_us --node web-7 --last 1h
   dmt delete latency_us --node 'canary-*' --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --yes
   dmt delete latency_us --from 2026-11-23T09:00 --to 2026-11-23T10:00 --tz local
+  dmt delete latency_us --node web-7 --last 10m --max-values 5000 --yes
   dmt delete latency_ms --yes
   dmt delete 'paths_us{*}' --yes`,
 		Args: cli.ExactArgs("METRIC"),
@@ -82,7 +87,7 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 	r.WholeMetric = clearNodePatternsIfAllMatch(r) && r.GetLast() == "" && r.GetFrom() == "" && r.GetTo() == ""
 
 	now := time.Now()
-	if err := a.ResolveTimes(now); err != nil {
+	if err := a.resolveWindow(&a.Times, now); err != nil {
 		return err
 	}
 	d, err := api.DeletionFromProto(r, now)
@@ -92,8 +97,7 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 	if !a.canConfirm(s) {
 		return cli.Usagef("no terminal for confirmation: pass --yes to delete")
 	}
-	taken := takenValues{visible: true, quarantined: true}
-	if proceed, err := a.confirm(ctx, s, &a.RequestFlags, d, taken, deletePrompt(&a.Times, d)); !proceed {
+	if proceed, err := a.confirm(ctx, s, &a.RequestFlags, removal{Deletion: d, kind: clienthook.Delete, now: now}); !proceed {
 		return err
 	}
 	deletion := toClientDeletion(d)
@@ -349,12 +353,4 @@ func printAffectedCounts(s cli.Streams, o *cli.Output, verb, metric string, done
 	t := cli.Table{Header: []string{"metric", "from", "to", "nodes", "rows", "values"}}
 	t.Add(append([]string{metric, o.End(done.From), o.End(done.To)}, counts...)...)
 	return o.Write(s.Out, t, m)
-}
-
-// deletePrompt returns the confirmation prompt for d.
-func deletePrompt(t *cli.Times, d api.Deletion) string {
-	if d.Span.IsAll() && len(d.Nodes) == 0 {
-		return "Delete the whole metric " + cli.Printable(string(d.Metric)) + "?"
-	}
-	return "Delete " + describeSelection(t, d) + "?"
 }

@@ -9,13 +9,12 @@ import (
 	"strings"
 	"time"
 
-	"github.com/spf13/cobra"
-
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/suggest"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
@@ -23,44 +22,62 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// confirmFlags holds the flags that control the prompt and the dry run of delete, quarantine and
-// release.
-type confirmFlags struct {
-	yes    bool
-	dryRun bool
+// removal is a delete, quarantine or release whose span is absolute.
+type removal struct {
+	api.Deletion
+	kind       clienthook.RemovalKind
+	reason, by string    // of a quarantine or release
+	now        time.Time // at which the span was resolved
 }
 
-func (c *confirmFlags) addFlags(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&c.yes, "yes", false, "skip the confirmation prompt")
-	cmd.Flags().BoolVar(&c.dryRun, "dry-run", false, "show the selected label sets and nodes without changing anything")
+// takes reports whether the command takes quarantined values, or visible ones.
+func (r *removal) takes(quarantined bool) bool {
+	return r.kind == clienthook.Delete || quarantined == (r.kind == clienthook.Release)
 }
 
-// confirm asks the user whether to proceed with the operation d. It first shows the label sets and
-// nodes that d matches. With --yes it returns true without asking. With --dry-run it prints the
-// matches and returns false.
-func (c *confirmFlags) confirm(
-	ctx context.Context, s cli.Streams, a *cli.RequestFlags, d api.Deletion, taken takenValues, prompt string,
-) (bool, error) {
+func (r *removal) selectsAllNodes() bool {
+	all, _ := r.NodeSyntax.Check(r.Nodes) // the nodes are valid
+	return all
+}
+
+func (r *removal) toClientCommand() client.Quarantine {
+	return client.Quarantine{Deletion: toClientDeletion(r.Deletion), Reason: r.reason, By: r.by}
+}
+
+// prompt returns the question before the command.
+func (r *removal) prompt(t *cli.Times) string {
+	if r.kind == clienthook.Delete && r.Span.IsAll() && len(r.Nodes) == 0 {
+		return "Delete the whole metric " + cli.Printable(string(r.Metric)) + "?"
+	}
+	return strings.ToUpper(string(r.kind[:1])) + string(r.kind[1:]) + " " + describeSelection(t, r.Deletion) + "?"
+}
+
+// confirm asks the user whether to proceed with r. It first shows the label sets, values and nodes that r
+// selects. With --yes it returns true without asking. With --dry-run it prints the selection and returns false.
+func (c *confirmFlags) confirm(ctx context.Context, s cli.Streams, a *cli.RequestFlags, r removal) (bool, error) {
 	err := a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		ctx, cancel := context.WithTimeout(ctx, min(a.Timeout, labelSetCheckTimeout))
 		defer cancel()
-		warnOfOtherLabelSets(ctx, s, c, d.Metric)
-		warnOfPromQLMeaning(ctx, s, c, d.Metric)
+		warnOfOtherLabelSets(ctx, s, c, r.Metric)
+		warnOfPromQLMeaning(ctx, s, c, r.Metric)
 		return nil
 	})
 	if err == nil {
-		err = c.previewLabelSets(ctx, s, a, d.Metric, taken)
+		err = c.previewLabelSets(ctx, s, a, r)
+	}
+	if err == nil && (c.isShown() || c.hasMaxValues()) {
+		r.Span, err = c.previewValues(ctx, s, a, r)
 	}
 
 	switch {
 	case err != nil:
 		return false, err
 	case c.dryRun:
-		return false, showDryRun(ctx, s, a, d)
+		return false, showDryRun(ctx, s, a, r.Deletion)
 	case c.yes:
 		return true, nil
-	case len(d.Nodes) > 0:
-		matches, err := matchNodes(ctx, a, d)
+	case len(r.Nodes) > 0:
+		matches, err := matchNodes(ctx, a, r.Deletion)
 		refused, ok := errors.AsType[*client.RefusedError](err)
 		// An old member cannot list the matching nodes but can still run the command, so only warn.
 		// If the error names a field, a --node argument is ambiguous to that member, and the
@@ -72,9 +89,57 @@ func (c *confirmFlags) confirm(
 		}
 		querycmd.NoteMatches(s.Err, "--node", slices.DeleteFunc(matches, window.NodeMatch.IsFoundName))
 	}
-	err = cli.Confirm(s, prompt)
+	err = cli.Confirm(s, r.prompt(&a.Times))
 	return err == nil, err
 }
+
+// isShown reports whether a prompt or a dry run shows the selection.
+func (c *confirmFlags) isShown() bool { return c.dryRun || !c.yes }
+
+// previewValues prints the effect of r, and returns its span after alignment. It returns an error if the
+// cluster or --max-values would stop the command, which a dry run only prints.
+func (c *confirmFlags) previewValues(ctx context.Context, s cli.Streams, a *cli.RequestFlags, r removal) (window.Span, error) {
+	// With --max-values, the command cannot go on without the count.
+	timeout := a.Timeout
+	if !c.hasMaxValues() {
+		timeout = min(timeout, previewTimeout)
+	}
+
+	var p *removalPreview
+	err := a.WithClient(ctx, func(requestCtx context.Context, cl *client.Client) error {
+		requestCtx, cancel := context.WithTimeout(requestCtx, timeout)
+		defer cancel()
+
+		p = previewRemoval(requestCtx, cl, r)
+		return ctx.Err()
+	})
+	if err != nil {
+		return r.Span, err
+	}
+
+	stop := p.rejection
+	if stop == nil && c.isShown() {
+		p.print(s, &a.Output)
+	}
+	if stop == nil && c.hasMaxValues() {
+		stop = p.checkLimit(c.maxValues)
+	}
+
+	switch {
+	case stop == nil:
+	case c.dryRun:
+		cli.Notef(s.Err, "warning: the real command would be rejected: %v", cli.NameFlag(c.cmd, stop))
+	case p.rejection != nil:
+		return r.Span, stop
+	default:
+		return r.Span, fmt.Errorf("%w; nothing was changed", stop)
+	}
+	return p.aligned, nil
+}
+
+// previewTimeout limits each count before a prompt or a dry run. With a smaller value, the count is
+// unknown for smaller metrics.
+const previewTimeout = 10 * time.Second
 
 // labelSetCheckTimeout limits the delay that a check for a warning adds to a command. With a smaller value,
 // it gives up on names with fewer label sets.

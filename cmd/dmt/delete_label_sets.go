@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
@@ -12,25 +11,18 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// takenValues tells which values a command takes from the label sets that it matches.
-type takenValues struct{ visible, quarantined bool }
-
-// labelSetPreviewTimeout limits the delay before a prompt or a dry run. With a smaller value, the count is
-// unknown for names with fewer label sets.
-const labelSetPreviewTimeout = 10 * time.Second
-
 // previewLabelSets warns of the labels in a selector that no metric of its name has. Unless the command runs
 // without asking, it also prints how many label sets match. A failure only gives a warning: a delete may be the
 // remedy for it.
-func (c *confirmFlags) previewLabelSets(ctx context.Context, s cli.Streams, a *cli.RequestFlags, selector window.Metric, taken takenValues) error {
-	sel, err := window.ParseSelector(string(selector))
+func (c *confirmFlags) previewLabelSets(ctx context.Context, s cli.Streams, a *cli.RequestFlags, r removal) error {
+	sel, err := window.ParseSelector(string(r.Metric))
 	if err != nil {
 		return err
 	}
 	labels := labelsOfSelector(sel)
 
-	showsCount := c.dryRun || !c.yes
-	timeout := labelSetPreviewTimeout
+	showsCount := c.isShown()
+	timeout := previewTimeout
 	if !showsCount {
 		if len(labels) == 0 {
 			return nil
@@ -52,7 +44,7 @@ func (c *confirmFlags) previewLabelSets(ctx context.Context, s cli.Streams, a *c
 		}
 
 		if showsCount {
-			printLabelSetMatch(s, sel.Name(), match, taken)
+			printLabelSetMatch(s, sel.Name(), match, r)
 		}
 		warnOfUnknownLabels(s, sel.Name(), labels, match)
 		return nil
@@ -88,16 +80,16 @@ func labelsOfSelector(sel window.Selector) (names []string) {
 	return slices.Compact(names)
 }
 
-func printLabelSetMatch(s cli.Streams, name string, match window.LabelSetMatch, taken takenValues) {
-	if taken.visible {
+func printLabelSetMatch(s cli.Streams, name string, match window.LabelSetMatch, r removal) {
+	if r.takes(false) {
 		printLabelSetCount(s, match.Visible, "of "+name)
 	}
 
 	switch {
-	case !taken.quarantined:
+	case !r.takes(true):
 	case match.Quarantined == nil:
 		cli.Notef(s.Err, "this server cannot count the label sets with quarantined values, which the selector may match too")
-	case match.Quarantined.Total > 0 || !taken.visible:
+	case match.Quarantined.Total > 0 || !r.takes(false):
 		printLabelSetCount(s, *match.Quarantined, "with quarantined values of "+name)
 	}
 }

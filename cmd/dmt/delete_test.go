@@ -44,7 +44,7 @@ func TestDelete_PromptsForConfirmation(t *testing.T) {
 	}
 	ask("", cli.ExitFailure, "nothing was changed", "m")
 	ask("no\n", cli.ExitFailure, "Delete the whole metric m? [y/N]", "m")
-	ask("no\n", cli.ExitFailure, "matches 1 of 1 label sets of m:\n  m\nDelete the whole", "m")
+	ask("no\n", cli.ExitFailure, "matches 1 of 1 label sets of m:\n  m\nthis deletes 1 of 1 values, at any time\nDelete the whole", "m")
 	ask("\n", cli.ExitFailure, "Delete m on a, b*, ", "m", "--node", "a", "--node", "b*")
 	ask("\n", cli.ExitFailure, "matches 1 node: a\nDelete m on [a-c], ", "m", "--node", "[a-c]")
 	ask("\n", cli.ExitFailure, "matches no node of this metric\nDelete m{*} on b*, ", "m{*}", "--node", "b*")
@@ -61,11 +61,15 @@ func TestDelete_PromptsForConfirmation(t *testing.T) {
 func startMemberWithListing(
 	t *testing.T, list func(context.Context, *dmtv1.MetricsRequest) (*dmtv1.MetricsResponse, error),
 ) string {
+	return startMemberWithMethod(t, dmtv1connect.TrackerMetricsProcedure, list)
+}
+
+// startMemberWithMethod starts a member behind a proxy that replaces one RPC without side effects.
+func startMemberWithMethod[Req, Res any](t *testing.T, procedure string, method func(context.Context, *Req) (*Res, error)) string {
 	addr, _ := startSkewedServer(t)
 	routes := http.NewServeMux()
 	routes.Handle("/", httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: addr}))
-	routes.Handle(dmtv1connect.TrackerMetricsProcedure, connect.NewUnaryHandlerSimple(dmtv1connect.TrackerMetricsProcedure, list,
-		connect.WithIdempotency(connect.IdempotencyNoSideEffects)))
+	routes.Handle(procedure, connect.NewUnaryHandlerSimple(procedure, method, connect.WithIdempotency(connect.IdempotencyNoSideEffects)))
 
 	proxy := httptest.NewUnstartedServer(routes)
 	proxy.Config.Protocols = new(http.Protocols)
@@ -83,7 +87,7 @@ func TestDelete_WarnsAndContinuesIfLabelSetsCannotBeCounted(t *testing.T) {
 	})
 
 	code, _, stderr := runAt(t, addr, cli.Streams{}, "delete", `m{env!="prod"}`, "--dry-run")
-	if code != cli.ExitOK || !strings.Contains(stderr, "may match all of m") || strings.Contains(stderr, "0 of 0") {
+	if code != cli.ExitOK || !strings.Contains(stderr, "may match all of m") || strings.Contains(stderr, "0 of 0 label") {
 		t.Errorf("the dry run exits with %d:\n%s\nwant 0, and a warning instead of a count", code, stderr)
 	}
 }

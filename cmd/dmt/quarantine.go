@@ -15,6 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -35,8 +36,12 @@ func newQuarantineCmd(s cli.Streams) *cobra.Command {
 		Long: `Quarantine excludes values of METRIC from all queries, both stored values and those that
 arrive later, until "dmt release" restores them. To query the excluded values, use "dmt
 query --quarantined". A selector such as 'latency_us{*}' covers every matching label set,
-also those that appear later. The prompt and --dry-run show how many match now, with
-examples.
+also those that appear later.
+
+Give a start with --from. Older values are kept only in wider buckets for single nodes,
+and hiding them permanently lowers the resolution of all nodes to those buckets. A release
+does not undo that. The prompt and --dry-run name such spans, and show the label sets, the
+window and the number of values. Scripts can set a limit with --max-values.
 
 --node and the window flags select the values, as in "dmt delete". Without --to or
 --last, the quarantine stays open-ended. Without METRIC, the command lists the active
@@ -48,8 +53,8 @@ Scripts that pass names should add --node-syntax literal.
 
 Quarantine asks for confirmation on a terminal; scripts must pass --yes. See
 docs/deleting.md for details.`,
-		Example: `  dmt quarantine latency_us --node web-7 --reason dead-fan
-  dmt quarantine 'latency_us{*}' --node web-7
+		Example: `  dmt quarantine latency_us --node web-7 --from 1h --align outward --reason dead-fan
+  dmt quarantine 'latency_us{*}' --node web-7 --from 2026-11-23T10:00Z
   dmt quarantine latency_us --node 'canary-*' --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --yes
   dmt quarantine`,
 		Args: cli.AtMost("METRIC"),
@@ -84,32 +89,31 @@ func (a *quarantineArgs) addFlags(cmd *cobra.Command) {
 func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error {
 	r := &a.request
 	now := time.Now()
-	if err := a.ResolveTimes(now); err != nil {
+	if err := a.resolveWindow(&a.Times, now); err != nil {
 		return err
 	}
 	d, err := api.QuarantineFromProto(r, now)
 	if err != nil {
 		return err
 	}
-	verb, do := "Quarantine", (*client.Client).Quarantine
-	if r.GetRelease() {
-		verb, do = "Release", (*client.Client).Release
-	}
 	if !a.canConfirm(s) {
 		return cli.Usagef("no terminal for confirmation: pass --yes to proceed")
 	}
-	taken := takenValues{visible: !r.GetRelease(), quarantined: r.GetRelease()}
-	if proceed, err := a.confirm(ctx, s, &a.RequestFlags, d, taken, verb+" "+describeSelection(&a.Times, d)+"?"); !proceed {
-		return err
-	}
+
 	// --by defaults to the name of the operating system's user, if that is available
 	if u, err := user.Current(); err == nil {
 		r.By = cmp.Or(r.By, u.Username)
 	}
-	q := client.Quarantine{
-		Deletion: toClientDeletion(d),
-		Reason:   r.GetReason(), By: r.GetBy(),
+	command := removal{Deletion: d, kind: clienthook.Quarantine, reason: r.GetReason(), by: r.GetBy(), now: now}
+	do := (*client.Client).Quarantine
+	if r.GetRelease() {
+		command.kind, do = clienthook.Release, (*client.Client).Release
 	}
+	if proceed, err := a.confirm(ctx, s, &a.RequestFlags, command); !proceed {
+		return err
+	}
+
+	q := command.toClientCommand()
 	request := func(ctx context.Context, c *client.Client) error {
 		ctx, answer := api.WithRawResponse(ctx)
 		done, err := do(c, ctx, q)
@@ -135,7 +139,7 @@ func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error 
 // listQuarantines prints the quarantine rules.
 func listQuarantines(ctx context.Context, s cli.Streams, a *quarantineArgs) error {
 	r := &a.request
-	if len(r.GetNodes()) > 0 || r.GetLast()+r.GetFrom()+r.GetTo()+r.GetReason() != "" || a.dryRun {
+	if len(r.GetNodes()) > 0 || r.GetLast()+r.GetFrom()+r.GetTo()+r.GetReason() != "" || a.dryRun || a.hasMaxValues() {
 		return cli.Usagef("METRIC is missing: without it the command lists quarantines, and accepts no selection flags")
 	}
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {

@@ -16,7 +16,7 @@ func newReleaseCmd(s cli.Streams) *cobra.Command {
 that arrive later. --node and the window flags select the values, as in "dmt delete";
 without them, all are released. The rest of the quarantine stays active. Releasing
 values that are not quarantined has no effect. METRIC may be a selector, such as
-'latency_us{*}'.
+'latency_us{*}'. The prompt, --dry-run and --max-values work as in "dmt quarantine".
 
 "dmt quarantine" lists nodes as patterns. To pass one to --node as listed, add
 --node-syntax pattern.

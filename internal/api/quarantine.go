@@ -26,3 +26,15 @@ func OpenSpanToProto(s window.Span) (from, to *timestamppb.Timestamp) {
 	}
 	return from, to
 }
+
+// OpenSpanFromProto is the inverse of OpenSpanToProto.
+func OpenSpanFromProto(from, to *timestamppb.Timestamp) window.Span {
+	s := window.Span{From: window.MinTime, To: window.MaxTime}
+	if from != nil {
+		s.From = from.GetSeconds()
+	}
+	if to != nil {
+		s.To = to.GetSeconds()
+	}
+	return s
+}

@@ -33,6 +33,29 @@ func (s *Server) Delete(ctx context.Context, req *dmtv1.DeleteRequest) (*dmtv1.D
 	}, dmtv1connect.TrackerClient.Delete)
 }
 
+// PlanRemoval returns the span that a Delete or Quarantine would affect, or the error of that call.
+func (s *Server) PlanRemoval(ctx context.Context, req *dmtv1.PlanRemovalRequest) (*dmtv1.PlanRemovalResponse, error) {
+	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.PlanRemovalRequest) (*dmtv1.PlanRemovalResponse, error) {
+		q, err := s.quarantineFromProto(r.GetRequest())
+		if err != nil {
+			return nil, err
+		}
+
+		var span window.Span
+		if r.GetDelete() {
+			span, err = s.raftNode.PlanDelete(ctx, q.Delete)
+		} else {
+			span, err = s.raftNode.PlanQuarantine(ctx, q)
+		}
+		if err != nil {
+			return nil, err
+		}
+
+		from, to := api.OpenSpanToProto(span)
+		return &dmtv1.PlanRemovalResponse{From: from, To: to}, nil
+	}, dmtv1connect.TrackerClient.PlanRemoval)
+}
+
 // checkRemoval takes the result of decoding a delete or quarantine, and checks that the cluster supports its metric.
 func (s *Server) checkRemoval(d api.Deletion, err error) (raftfsm.Delete, error) {
 	if err == nil {

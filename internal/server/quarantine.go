@@ -21,11 +21,11 @@ func (s *Server) Quarantine(ctx context.Context, req *dmtv1.QuarantineRequest) (
 	req.Nodes, req.NodeSyntax = escapeLiteralNodes(req.GetNodes(), req.NodeSyntax)
 	ctx = forward.WithCommandID(ctx, api.RequestHeader(ctx))
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.QuarantineRequest) (*dmtv1.QuarantineResponse, error) {
-		d, err := s.checkRemoval(api.QuarantineFromProto(r, s.raftNode.Now()))
+		q, err := s.quarantineFromProto(r)
 		if err != nil {
 			return nil, err
 		}
-		done, err := s.raftNode.Quarantine(ctx, raftfsm.Quarantine{Delete: d, Release: r.GetRelease(), Reason: r.GetReason(), By: r.GetBy()})
+		done, err := s.raftNode.Quarantine(ctx, q)
 		if err != nil {
 			return nil, err
 		}
@@ -35,6 +35,11 @@ func (s *Server) Quarantine(ctx context.Context, req *dmtv1.QuarantineRequest) (
 			AppliedIndex: m.AppliedIndex, Uncounted: m.Uncounted, Unchanged: done.Known, Matches: m.Matches,
 		}, nil
 	}, dmtv1connect.TrackerClient.Quarantine)
+}
+
+func (s *Server) quarantineFromProto(r *dmtv1.QuarantineRequest) (raftfsm.Quarantine, error) {
+	d, err := s.checkRemoval(api.QuarantineFromProto(r, s.raftNode.Now()))
+	return raftfsm.Quarantine{Delete: d, Release: r.GetRelease(), Reason: r.GetReason(), By: r.GetBy()}, err
 }
 
 // Quarantines lists the active and recently ended quarantine rules.

@@ -98,6 +98,7 @@ func trackerRoutes(handler dmtv1connect.TrackerHandler, options connect.HandlerO
 		atLeader(dmtv1connect.TrackerTransferProcedure, route.Admin, route.Unary),
 		atLeader(dmtv1connect.TrackerDeleteProcedure, route.Admin, route.Unary),
 		atLeader(dmtv1connect.TrackerQuarantineProcedure, route.Admin, route.Unary),
+		atLeader(dmtv1connect.TrackerPlanRemovalProcedure, route.Admin, route.Unary),
 		atLeader(dmtv1connect.TrackerSetRetentionProcedure, route.Admin, route.Unary),
 		atLeader(dmtv1connect.TrackerSetRetentionRuleProcedure, route.Admin, route.Unary),
 		atLeader(dmtv1connect.TrackerAcceptClockProcedure, route.Admin, route.Unary),

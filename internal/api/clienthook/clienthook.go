@@ -31,6 +31,10 @@ type Client interface {
 	PlanImport(context.Context, *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error)
 	Import(context.Context, *dmtv1.ImportRequest) (*dmtv1.ImportResponse, error)
 
+	// PlanRemoval returns the span that command would affect now, or its error. The command is a client.Quarantine,
+	// of which a delete uses only the Deletion.
+	PlanRemoval(ctx context.Context, command any, kind RemovalKind) (window.Span, error)
+
 	// ReportLoss tells the cluster's table of senders of values that were kept from recorder, a *client.Recorder.
 	// It affects no counter or error of the client.
 	ReportLoss(recorder any, metric, reason string, values uint64)
@@ -48,6 +52,16 @@ type Client interface {
 	// BeginWith lets a test choose the plain-text addresses that are tried first. Call it before the first request.
 	BeginWith(addrs ...string)
 }
+
+// RemovalKind is the name of a command that removes values from a metric or from its quarantine.
+type RemovalKind string
+
+// The kinds of removal.
+const (
+	Delete     RemovalKind = "delete"
+	Quarantine RemovalKind = "quarantine"
+	Release    RemovalKind = "release"
+)
 
 // QueryOptions are the fields of a request that a window.Query lacks.
 type QueryOptions struct {

@@ -223,6 +223,7 @@ func codeOfStatus(status int) connect.Code {
 var commandByProcedure = map[string]string{
 	dmtv1connect.TrackerDeleteProcedure:           "delete",
 	dmtv1connect.TrackerMatchNodesProcedure:       "delete|quarantine",
+	dmtv1connect.TrackerPlanRemovalProcedure:      "delete|quarantine",
 	dmtv1connect.TrackerQuarantineProcedure:       "quarantine|release",
 	dmtv1connect.TrackerHandInStreamsProcedure:    "salvage",
 	dmtv1connect.TrackerPlanImportProcedure:       "import",

@@ -6737,6 +6737,112 @@ func (x *QuarantineResponse) GetMatches() *NodeMatches {
 	return nil
 }
 
+type PlanRemovalRequest struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Request *QuarantineRequest     `protobuf:"bytes,1,opt,name=request,proto3" json:"request,omitempty"`
+	// Plans a delete of the values that the request selects, instead of their quarantine or release.
+	Delete        bool `protobuf:"varint,2,opt,name=delete,proto3" json:"delete,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PlanRemovalRequest) Reset() {
+	*x = PlanRemovalRequest{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PlanRemovalRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PlanRemovalRequest) ProtoMessage() {}
+
+func (x *PlanRemovalRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PlanRemovalRequest.ProtoReflect.Descriptor instead.
+func (*PlanRemovalRequest) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
+}
+
+func (x *PlanRemovalRequest) GetRequest() *QuarantineRequest {
+	if x != nil {
+		return x.Request
+	}
+	return nil
+}
+
+func (x *PlanRemovalRequest) GetDelete() bool {
+	if x != nil {
+		return x.Delete
+	}
+	return false
+}
+
+type PlanRemovalResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in DeleteResponse.
+	From          *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"`
+	To            *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PlanRemovalResponse) Reset() {
+	*x = PlanRemovalResponse{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PlanRemovalResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PlanRemovalResponse) ProtoMessage() {}
+
+func (x *PlanRemovalResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PlanRemovalResponse.ProtoReflect.Descriptor instead.
+func (*PlanRemovalResponse) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
+}
+
+func (x *PlanRemovalResponse) GetFrom() *timestamppb.Timestamp {
+	if x != nil {
+		return x.From
+	}
+	return nil
+}
+
+func (x *PlanRemovalResponse) GetTo() *timestamppb.Timestamp {
+	if x != nil {
+		return x.To
+	}
+	return nil
+}
+
 type QuarantinesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As in QueryRequest.
@@ -6750,7 +6856,7 @@ type QuarantinesRequest struct {
 
 func (x *QuarantinesRequest) Reset() {
 	*x = QuarantinesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6762,7 +6868,7 @@ func (x *QuarantinesRequest) String() string {
 func (*QuarantinesRequest) ProtoMessage() {}
 
 func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6775,7 +6881,7 @@ func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesRequest.ProtoReflect.Descriptor instead.
 func (*QuarantinesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *QuarantinesRequest) GetRead() string {
@@ -6812,7 +6918,7 @@ type QuarantinesResponse struct {
 
 func (x *QuarantinesResponse) Reset() {
 	*x = QuarantinesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6824,7 +6930,7 @@ func (x *QuarantinesResponse) String() string {
 func (*QuarantinesResponse) ProtoMessage() {}
 
 func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6837,7 +6943,7 @@ func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesResponse.ProtoReflect.Descriptor instead.
 func (*QuarantinesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *QuarantinesResponse) GetQuarantines() []*QuarantineInfo {
@@ -6886,7 +6992,7 @@ type QuarantineInfo struct {
 
 func (x *QuarantineInfo) Reset() {
 	*x = QuarantineInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6898,7 +7004,7 @@ func (x *QuarantineInfo) String() string {
 func (*QuarantineInfo) ProtoMessage() {}
 
 func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6911,7 +7017,7 @@ func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineInfo.ProtoReflect.Descriptor instead.
 func (*QuarantineInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *QuarantineInfo) GetMetric() string {
@@ -7023,7 +7129,7 @@ type OutliersRequest struct {
 
 func (x *OutliersRequest) Reset() {
 	*x = OutliersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7035,7 +7141,7 @@ func (x *OutliersRequest) String() string {
 func (*OutliersRequest) ProtoMessage() {}
 
 func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7048,7 +7154,7 @@ func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersRequest.ProtoReflect.Descriptor instead.
 func (*OutliersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *OutliersRequest) GetMetric() string {
@@ -7207,7 +7313,7 @@ type OutliersResponse struct {
 
 func (x *OutliersResponse) Reset() {
 	*x = OutliersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7219,7 +7325,7 @@ func (x *OutliersResponse) String() string {
 func (*OutliersResponse) ProtoMessage() {}
 
 func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7232,7 +7338,7 @@ func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersResponse.ProtoReflect.Descriptor instead.
 func (*OutliersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *OutliersResponse) GetMetric() string {
@@ -7417,7 +7523,7 @@ type Outlier struct {
 
 func (x *Outlier) Reset() {
 	*x = Outlier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7429,7 +7535,7 @@ func (x *Outlier) String() string {
 func (*Outlier) ProtoMessage() {}
 
 func (x *Outlier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7442,7 +7548,7 @@ func (x *Outlier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outlier.ProtoReflect.Descriptor instead.
 func (*Outlier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *Outlier) GetNode() string {
@@ -7511,7 +7617,7 @@ type Interval struct {
 
 func (x *Interval) Reset() {
 	*x = Interval{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7523,7 +7629,7 @@ func (x *Interval) String() string {
 func (*Interval) ProtoMessage() {}
 
 func (x *Interval) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7536,7 +7642,7 @@ func (x *Interval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interval.ProtoReflect.Descriptor instead.
 func (*Interval) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *Interval) GetValue() *structpb.Value {
@@ -7608,7 +7714,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7620,7 +7726,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7633,7 +7739,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ExplainRequest) GetMetric() string {
@@ -7818,7 +7924,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7830,7 +7936,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7843,7 +7949,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *ExplainResponse) GetVerdict() string {
@@ -8002,7 +8108,7 @@ type ComparedWindow struct {
 
 func (x *ComparedWindow) Reset() {
 	*x = ComparedWindow{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8014,7 +8120,7 @@ func (x *ComparedWindow) String() string {
 func (*ComparedWindow) ProtoMessage() {}
 
 func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8027,7 +8133,7 @@ func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ComparedWindow.ProtoReflect.Descriptor instead.
 func (*ComparedWindow) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ComparedWindow) GetMetric() string {
@@ -8102,7 +8208,7 @@ type Cause struct {
 
 func (x *Cause) Reset() {
 	*x = Cause{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8114,7 +8220,7 @@ func (x *Cause) String() string {
 func (*Cause) ProtoMessage() {}
 
 func (x *Cause) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8127,7 +8233,7 @@ func (x *Cause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cause.ProtoReflect.Descriptor instead.
 func (*Cause) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *Cause) GetLabels() map[string]string {
@@ -8206,7 +8312,7 @@ type Mover struct {
 
 func (x *Mover) Reset() {
 	*x = Mover{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8218,7 +8324,7 @@ func (x *Mover) String() string {
 func (*Mover) ProtoMessage() {}
 
 func (x *Mover) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8231,7 +8337,7 @@ func (x *Mover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mover.ProtoReflect.Descriptor instead.
 func (*Mover) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *Mover) GetLabels() map[string]string {
@@ -8301,7 +8407,7 @@ type QuantileChange struct {
 
 func (x *QuantileChange) Reset() {
 	*x = QuantileChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8313,7 +8419,7 @@ func (x *QuantileChange) String() string {
 func (*QuantileChange) ProtoMessage() {}
 
 func (x *QuantileChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8326,7 +8432,7 @@ func (x *QuantileChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileChange.ProtoReflect.Descriptor instead.
 func (*QuantileChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *QuantileChange) GetQ() float64 {
@@ -8354,7 +8460,7 @@ type Comparison struct {
 
 func (x *Comparison) Reset() {
 	*x = Comparison{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8366,7 +8472,7 @@ func (x *Comparison) String() string {
 func (*Comparison) ProtoMessage() {}
 
 func (x *Comparison) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8379,7 +8485,7 @@ func (x *Comparison) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Comparison.ProtoReflect.Descriptor instead.
 func (*Comparison) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *Comparison) GetBase() *Portion {
@@ -8409,7 +8515,7 @@ type Portion struct {
 
 func (x *Portion) Reset() {
 	*x = Portion{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8421,7 +8527,7 @@ func (x *Portion) String() string {
 func (*Portion) ProtoMessage() {}
 
 func (x *Portion) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8434,7 +8540,7 @@ func (x *Portion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Portion.ProtoReflect.Descriptor instead.
 func (*Portion) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Portion) GetCount() uint64 {
@@ -8469,7 +8575,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8481,7 +8587,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8494,7 +8600,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *StatusRequest) GetClusters() string {
@@ -8575,7 +8681,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8587,7 +8693,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8600,7 +8706,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -8837,7 +8943,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8849,7 +8955,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8862,7 +8968,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *GatewayStatus) GetClusters() []*ClusterStatus {
@@ -8892,7 +8998,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8904,7 +9010,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8917,7 +9023,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ClusterStatus) GetName() string {
@@ -8970,7 +9076,7 @@ type SharedSeriesRequest struct {
 
 func (x *SharedSeriesRequest) Reset() {
 	*x = SharedSeriesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8982,7 +9088,7 @@ func (x *SharedSeriesRequest) String() string {
 func (*SharedSeriesRequest) ProtoMessage() {}
 
 func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8995,7 +9101,7 @@ func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesRequest.ProtoReflect.Descriptor instead.
 func (*SharedSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
 }
 
 type SharedSeriesResponse struct {
@@ -9012,7 +9118,7 @@ type SharedSeriesResponse struct {
 
 func (x *SharedSeriesResponse) Reset() {
 	*x = SharedSeriesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9024,7 +9130,7 @@ func (x *SharedSeriesResponse) String() string {
 func (*SharedSeriesResponse) ProtoMessage() {}
 
 func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9037,7 +9143,7 @@ func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesResponse.ProtoReflect.Descriptor instead.
 func (*SharedSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *SharedSeriesResponse) GetSeries() []*SharedSeries {
@@ -9073,7 +9179,7 @@ type SharedSeries struct {
 
 func (x *SharedSeries) Reset() {
 	*x = SharedSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9085,7 +9191,7 @@ func (x *SharedSeries) String() string {
 func (*SharedSeries) ProtoMessage() {}
 
 func (x *SharedSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9098,7 +9204,7 @@ func (x *SharedSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeries.ProtoReflect.Descriptor instead.
 func (*SharedSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *SharedSeries) GetMetric() string {
@@ -9135,7 +9241,7 @@ type LogHold struct {
 
 func (x *LogHold) Reset() {
 	*x = LogHold{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9147,7 +9253,7 @@ func (x *LogHold) String() string {
 func (*LogHold) ProtoMessage() {}
 
 func (x *LogHold) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9160,7 +9266,7 @@ func (x *LogHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogHold.ProtoReflect.Descriptor instead.
 func (*LogHold) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *LogHold) GetMember() string {
@@ -9195,7 +9301,7 @@ type AlarmDetail struct {
 
 func (x *AlarmDetail) Reset() {
 	*x = AlarmDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9207,7 +9313,7 @@ func (x *AlarmDetail) String() string {
 func (*AlarmDetail) ProtoMessage() {}
 
 func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9220,7 +9326,7 @@ func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlarmDetail.ProtoReflect.Descriptor instead.
 func (*AlarmDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *AlarmDetail) GetAlarm() string {
@@ -9249,7 +9355,7 @@ type HeldBack struct {
 
 func (x *HeldBack) Reset() {
 	*x = HeldBack{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9261,7 +9367,7 @@ func (x *HeldBack) String() string {
 func (*HeldBack) ProtoMessage() {}
 
 func (x *HeldBack) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9274,7 +9380,7 @@ func (x *HeldBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldBack.ProtoReflect.Descriptor instead.
 func (*HeldBack) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *HeldBack) GetEntry() string {
@@ -9304,7 +9410,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9316,7 +9422,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9329,7 +9435,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *Limit) GetName() string {
@@ -9365,7 +9471,7 @@ type Tier struct {
 
 func (x *Tier) Reset() {
 	*x = Tier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9377,7 +9483,7 @@ func (x *Tier) String() string {
 func (*Tier) ProtoMessage() {}
 
 func (x *Tier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9390,7 +9496,7 @@ func (x *Tier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tier.ProtoReflect.Descriptor instead.
 func (*Tier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *Tier) GetWidth() string {
@@ -9435,7 +9541,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9447,7 +9553,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9460,7 +9566,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *Member) GetId() string {
@@ -9555,7 +9661,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9567,7 +9673,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9580,7 +9686,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *JoinRequest) GetId() string {
@@ -9652,7 +9758,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9664,7 +9770,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9677,7 +9783,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -9717,7 +9823,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9729,7 +9835,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9742,7 +9848,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *RemoveRequest) GetId() string {
@@ -9760,7 +9866,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9772,7 +9878,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9785,7 +9891,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
 }
 
 type TransferRequest struct {
@@ -9798,7 +9904,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9810,7 +9916,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9823,7 +9929,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *TransferRequest) GetId() string {
@@ -9842,7 +9948,7 @@ type TransferResponse struct {
 
 func (x *TransferResponse) Reset() {
 	*x = TransferResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9854,7 +9960,7 @@ func (x *TransferResponse) String() string {
 func (*TransferResponse) ProtoMessage() {}
 
 func (x *TransferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9867,7 +9973,7 @@ func (x *TransferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferResponse.ProtoReflect.Descriptor instead.
 func (*TransferResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *TransferResponse) GetLeaderId() string {
@@ -9885,7 +9991,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9897,7 +10003,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9910,7 +10016,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
 }
 
 type TokensResponse struct {
@@ -9923,7 +10029,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9935,7 +10041,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9948,7 +10054,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *TokensResponse) GetTokens() []*Token {
@@ -9981,7 +10087,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9993,7 +10099,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10006,7 +10112,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *Token) GetName() string {
@@ -10074,7 +10180,7 @@ type SetTokenRequest struct {
 
 func (x *SetTokenRequest) Reset() {
 	*x = SetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10086,7 +10192,7 @@ func (x *SetTokenRequest) String() string {
 func (*SetTokenRequest) ProtoMessage() {}
 
 func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10099,7 +10205,7 @@ func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTokenRequest.ProtoReflect.Descriptor instead.
 func (*SetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *SetTokenRequest) GetToken() *Token {
@@ -10141,7 +10247,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10153,7 +10259,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10166,7 +10272,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *RevokeTokenRequest) GetName() string {
@@ -10191,7 +10297,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10203,7 +10309,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10216,7 +10322,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
 }
 
 type PeerExportRequest struct {
@@ -10239,7 +10345,7 @@ type PeerExportRequest struct {
 
 func (x *PeerExportRequest) Reset() {
 	*x = PeerExportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10251,7 +10357,7 @@ func (x *PeerExportRequest) String() string {
 func (*PeerExportRequest) ProtoMessage() {}
 
 func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10264,7 +10370,7 @@ func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportRequest.ProtoReflect.Descriptor instead.
 func (*PeerExportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *PeerExportRequest) GetBody() []byte {
@@ -10322,7 +10428,7 @@ type PeerExportResponse struct {
 
 func (x *PeerExportResponse) Reset() {
 	*x = PeerExportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10334,7 +10440,7 @@ func (x *PeerExportResponse) String() string {
 func (*PeerExportResponse) ProtoMessage() {}
 
 func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10347,7 +10453,7 @@ func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportResponse.ProtoReflect.Descriptor instead.
 func (*PeerExportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *PeerExportResponse) GetBody() []byte {
@@ -10378,7 +10484,7 @@ type PeerRefusal struct {
 
 func (x *PeerRefusal) Reset() {
 	*x = PeerRefusal{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10390,7 +10496,7 @@ func (x *PeerRefusal) String() string {
 func (*PeerRefusal) ProtoMessage() {}
 
 func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10403,7 +10509,7 @@ func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerRefusal.ProtoReflect.Descriptor instead.
 func (*PeerRefusal) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *PeerRefusal) GetReason() string {
@@ -10444,7 +10550,7 @@ type PeerResetTokenRequest struct {
 
 func (x *PeerResetTokenRequest) Reset() {
 	*x = PeerResetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10456,7 +10562,7 @@ func (x *PeerResetTokenRequest) String() string {
 func (*PeerResetTokenRequest) ProtoMessage() {}
 
 func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10469,7 +10575,7 @@ func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenRequest.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *PeerResetTokenRequest) GetName() string {
@@ -10494,7 +10600,7 @@ type PeerResetTokenResponse struct {
 
 func (x *PeerResetTokenResponse) Reset() {
 	*x = PeerResetTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10506,7 +10612,7 @@ func (x *PeerResetTokenResponse) String() string {
 func (*PeerResetTokenResponse) ProtoMessage() {}
 
 func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10519,7 +10625,7 @@ func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenResponse.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
 }
 
 type RetentionRequest struct {
@@ -10533,7 +10639,7 @@ type RetentionRequest struct {
 
 func (x *RetentionRequest) Reset() {
 	*x = RetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10545,7 +10651,7 @@ func (x *RetentionRequest) String() string {
 func (*RetentionRequest) ProtoMessage() {}
 
 func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10558,7 +10664,7 @@ func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *RetentionRequest) GetRetention() string {
@@ -10578,7 +10684,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10590,7 +10696,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10603,7 +10709,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *SetRetentionRequest) GetRetention() string {
@@ -10623,7 +10729,7 @@ type RetentionResponse struct {
 
 func (x *RetentionResponse) Reset() {
 	*x = RetentionResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10635,7 +10741,7 @@ func (x *RetentionResponse) String() string {
 func (*RetentionResponse) ProtoMessage() {}
 
 func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10648,7 +10754,7 @@ func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionResponse.ProtoReflect.Descriptor instead.
 func (*RetentionResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *RetentionResponse) GetTiers() []*KeptTier {
@@ -10672,7 +10778,7 @@ type RetentionRule struct {
 
 func (x *RetentionRule) Reset() {
 	*x = RetentionRule{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10684,7 +10790,7 @@ func (x *RetentionRule) String() string {
 func (*RetentionRule) ProtoMessage() {}
 
 func (x *RetentionRule) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10697,7 +10803,7 @@ func (x *RetentionRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRule.ProtoReflect.Descriptor instead.
 func (*RetentionRule) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *RetentionRule) GetPattern() string {
@@ -10724,7 +10830,7 @@ type RetentionRulesRequest struct {
 
 func (x *RetentionRulesRequest) Reset() {
 	*x = RetentionRulesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10736,7 +10842,7 @@ func (x *RetentionRulesRequest) String() string {
 func (*RetentionRulesRequest) ProtoMessage() {}
 
 func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10749,7 +10855,7 @@ func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRulesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *RetentionRulesRequest) GetPreview() *RetentionRule {
@@ -10768,7 +10874,7 @@ type SetRetentionRuleRequest struct {
 
 func (x *SetRetentionRuleRequest) Reset() {
 	*x = SetRetentionRuleRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10780,7 +10886,7 @@ func (x *SetRetentionRuleRequest) String() string {
 func (*SetRetentionRuleRequest) ProtoMessage() {}
 
 func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10793,7 +10899,7 @@ func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRuleRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRuleRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *SetRetentionRuleRequest) GetRule() *RetentionRule {
@@ -10817,7 +10923,7 @@ type RetentionRulesResponse struct {
 
 func (x *RetentionRulesResponse) Reset() {
 	*x = RetentionRulesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10829,7 +10935,7 @@ func (x *RetentionRulesResponse) String() string {
 func (*RetentionRulesResponse) ProtoMessage() {}
 
 func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10842,7 +10948,7 @@ func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesResponse.ProtoReflect.Descriptor instead.
 func (*RetentionRulesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *RetentionRulesResponse) GetRules() []*RetentionRule {
@@ -10883,7 +10989,7 @@ type NameRetention struct {
 
 func (x *NameRetention) Reset() {
 	*x = NameRetention{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10895,7 +11001,7 @@ func (x *NameRetention) String() string {
 func (*NameRetention) ProtoMessage() {}
 
 func (x *NameRetention) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10908,7 +11014,7 @@ func (x *NameRetention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameRetention.ProtoReflect.Descriptor instead.
 func (*NameRetention) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *NameRetention) GetName() string {
@@ -10967,7 +11073,7 @@ type KeptTier struct {
 
 func (x *KeptTier) Reset() {
 	*x = KeptTier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10979,7 +11085,7 @@ func (x *KeptTier) String() string {
 func (*KeptTier) ProtoMessage() {}
 
 func (x *KeptTier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10992,7 +11098,7 @@ func (x *KeptTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptTier.ProtoReflect.Descriptor instead.
 func (*KeptTier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *KeptTier) GetWidth() string {
@@ -11066,7 +11172,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11078,7 +11184,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11091,7 +11197,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
 }
 
 type ClockResponse struct {
@@ -11113,7 +11219,7 @@ type ClockResponse struct {
 
 func (x *ClockResponse) Reset() {
 	*x = ClockResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11125,7 +11231,7 @@ func (x *ClockResponse) String() string {
 func (*ClockResponse) ProtoMessage() {}
 
 func (x *ClockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11138,7 +11244,7 @@ func (x *ClockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockResponse.ProtoReflect.Descriptor instead.
 func (*ClockResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *ClockResponse) GetClock() *timestamppb.Timestamp {
@@ -11184,7 +11290,7 @@ type AcceptClockRequest struct {
 
 func (x *AcceptClockRequest) Reset() {
 	*x = AcceptClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11196,7 +11302,7 @@ func (x *AcceptClockRequest) String() string {
 func (*AcceptClockRequest) ProtoMessage() {}
 
 func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11209,7 +11315,7 @@ func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
 }
 
 type SetClockRequest struct {
@@ -11222,7 +11328,7 @@ type SetClockRequest struct {
 
 func (x *SetClockRequest) Reset() {
 	*x = SetClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11234,7 +11340,7 @@ func (x *SetClockRequest) String() string {
 func (*SetClockRequest) ProtoMessage() {}
 
 func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11247,7 +11353,7 @@ func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClockRequest.ProtoReflect.Descriptor instead.
 func (*SetClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *SetClockRequest) GetTime() string {
@@ -11265,7 +11371,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11277,7 +11383,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11290,7 +11396,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
 }
 
 type VerifyResponse struct {
@@ -11305,7 +11411,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11317,7 +11423,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11330,7 +11436,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *VerifyResponse) GetId() string {
@@ -11356,7 +11462,7 @@ type VerificationRequest struct {
 
 func (x *VerificationRequest) Reset() {
 	*x = VerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11368,7 +11474,7 @@ func (x *VerificationRequest) String() string {
 func (*VerificationRequest) ProtoMessage() {}
 
 func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11381,7 +11487,7 @@ func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationRequest.ProtoReflect.Descriptor instead.
 func (*VerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *VerificationRequest) GetId() string {
@@ -11406,7 +11512,7 @@ type VerificationResponse struct {
 
 func (x *VerificationResponse) Reset() {
 	*x = VerificationResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11418,7 +11524,7 @@ func (x *VerificationResponse) String() string {
 func (*VerificationResponse) ProtoMessage() {}
 
 func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11431,7 +11537,7 @@ func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationResponse.ProtoReflect.Descriptor instead.
 func (*VerificationResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *VerificationResponse) GetId() string {
@@ -11494,7 +11600,7 @@ type MemberVerification struct {
 
 func (x *MemberVerification) Reset() {
 	*x = MemberVerification{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11506,7 +11612,7 @@ func (x *MemberVerification) String() string {
 func (*MemberVerification) ProtoMessage() {}
 
 func (x *MemberVerification) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11519,7 +11625,7 @@ func (x *MemberVerification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberVerification.ProtoReflect.Descriptor instead.
 func (*MemberVerification) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *MemberVerification) GetId() string {
@@ -11632,7 +11738,7 @@ type DamagedRecord struct {
 
 func (x *DamagedRecord) Reset() {
 	*x = DamagedRecord{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11644,7 +11750,7 @@ func (x *DamagedRecord) String() string {
 func (*DamagedRecord) ProtoMessage() {}
 
 func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11657,7 +11763,7 @@ func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRecord.ProtoReflect.Descriptor instead.
 func (*DamagedRecord) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *DamagedRecord) GetTable() string {
@@ -11692,7 +11798,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11704,7 +11810,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11717,7 +11823,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *CompactRequest) GetRun() uint64 {
@@ -11750,7 +11856,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11762,7 +11868,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11775,7 +11881,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *CompactResponse) GetId() string {
@@ -11844,7 +11950,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11856,7 +11962,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11869,7 +11975,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *BackupRequest) GetRead() string {
@@ -11892,7 +11998,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11904,7 +12010,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11917,7 +12023,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *BackupResponse) GetHead() *BackupHead {
@@ -11958,7 +12064,7 @@ type BackupHead struct {
 
 func (x *BackupHead) Reset() {
 	*x = BackupHead{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11970,7 +12076,7 @@ func (x *BackupHead) String() string {
 func (*BackupHead) ProtoMessage() {}
 
 func (x *BackupHead) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11983,7 +12089,7 @@ func (x *BackupHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHead.ProtoReflect.Descriptor instead.
 func (*BackupHead) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *BackupHead) GetId() string {
@@ -12031,7 +12137,7 @@ type BackupEnd struct {
 
 func (x *BackupEnd) Reset() {
 	*x = BackupEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12043,7 +12149,7 @@ func (x *BackupEnd) String() string {
 func (*BackupEnd) ProtoMessage() {}
 
 func (x *BackupEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12056,7 +12162,7 @@ func (x *BackupEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupEnd.ProtoReflect.Descriptor instead.
 func (*BackupEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *BackupEnd) GetSha256() []byte {
@@ -12078,7 +12184,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12090,7 +12196,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12103,7 +12209,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *UsageRequest) GetPattern() string {
@@ -12136,7 +12242,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12148,7 +12254,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12161,7 +12267,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *UsageResponse) GetId() string {
@@ -12215,7 +12321,7 @@ type NameUsage struct {
 
 func (x *NameUsage) Reset() {
 	*x = NameUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12227,7 +12333,7 @@ func (x *NameUsage) String() string {
 func (*NameUsage) ProtoMessage() {}
 
 func (x *NameUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12240,7 +12346,7 @@ func (x *NameUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameUsage.ProtoReflect.Descriptor instead.
 func (*NameUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *NameUsage) GetName() string {
@@ -12332,7 +12438,7 @@ type MemberUsage struct {
 
 func (x *MemberUsage) Reset() {
 	*x = MemberUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12344,7 +12450,7 @@ func (x *MemberUsage) String() string {
 func (*MemberUsage) ProtoMessage() {}
 
 func (x *MemberUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12357,7 +12463,7 @@ func (x *MemberUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberUsage.ProtoReflect.Descriptor instead.
 func (*MemberUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *MemberUsage) GetFileBytes() int64 {
@@ -12445,7 +12551,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12457,7 +12563,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12470,7 +12576,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -12576,7 +12682,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12588,7 +12694,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12601,7 +12707,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -12724,7 +12830,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12736,7 +12842,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12749,7 +12855,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -12797,7 +12903,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12809,7 +12915,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12822,7 +12928,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -12868,7 +12974,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12880,7 +12986,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12893,7 +12999,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -13025,7 +13131,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13037,7 +13143,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13050,7 +13156,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -13181,7 +13287,7 @@ type LaterEpoch struct {
 
 func (x *LaterEpoch) Reset() {
 	*x = LaterEpoch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13193,7 +13299,7 @@ func (x *LaterEpoch) String() string {
 func (*LaterEpoch) ProtoMessage() {}
 
 func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13206,7 +13312,7 @@ func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LaterEpoch.ProtoReflect.Descriptor instead.
 func (*LaterEpoch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *LaterEpoch) GetHistory() string {
@@ -13271,7 +13377,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13283,7 +13389,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13296,7 +13402,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -13335,7 +13441,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13347,7 +13453,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13360,7 +13466,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -13423,7 +13529,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13435,7 +13541,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13448,7 +13554,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -13565,7 +13671,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13577,7 +13683,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13590,7 +13696,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -13614,7 +13720,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13626,7 +13732,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13639,7 +13745,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -13702,7 +13808,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13714,7 +13820,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13727,7 +13833,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -13816,7 +13922,7 @@ type Hint struct {
 
 func (x *Hint) Reset() {
 	*x = Hint{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13828,7 +13934,7 @@ func (x *Hint) String() string {
 func (*Hint) ProtoMessage() {}
 
 func (x *Hint) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13841,7 +13947,7 @@ func (x *Hint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hint.ProtoReflect.Descriptor instead.
 func (*Hint) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *Hint) GetGiven() string {
@@ -13961,7 +14067,7 @@ type HintCondition struct {
 
 func (x *HintCondition) Reset() {
 	*x = HintCondition{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13973,7 +14079,7 @@ func (x *HintCondition) String() string {
 func (*HintCondition) ProtoMessage() {}
 
 func (x *HintCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13986,7 +14092,7 @@ func (x *HintCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintCondition.ProtoReflect.Descriptor instead.
 func (*HintCondition) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *HintCondition) GetLabel() string {
@@ -14022,7 +14128,7 @@ type SendersRequest struct {
 
 func (x *SendersRequest) Reset() {
 	*x = SendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14034,7 +14140,7 @@ func (x *SendersRequest) String() string {
 func (*SendersRequest) ProtoMessage() {}
 
 func (x *SendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14047,7 +14153,7 @@ func (x *SendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersRequest.ProtoReflect.Descriptor instead.
 func (*SendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *SendersRequest) GetName() string {
@@ -14078,7 +14184,7 @@ type SendersResponse struct {
 
 func (x *SendersResponse) Reset() {
 	*x = SendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14090,7 +14196,7 @@ func (x *SendersResponse) String() string {
 func (*SendersResponse) ProtoMessage() {}
 
 func (x *SendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14103,7 +14209,7 @@ func (x *SendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersResponse.ProtoReflect.Descriptor instead.
 func (*SendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{169}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
@@ -14162,7 +14268,7 @@ type SenderOutcome struct {
 
 func (x *SenderOutcome) Reset() {
 	*x = SenderOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14174,7 +14280,7 @@ func (x *SenderOutcome) String() string {
 func (*SenderOutcome) ProtoMessage() {}
 
 func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14187,7 +14293,7 @@ func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SenderOutcome.ProtoReflect.Descriptor instead.
 func (*SenderOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{170}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *SenderOutcome) GetName() string {
@@ -14302,7 +14408,7 @@ type SendersMember struct {
 
 func (x *SendersMember) Reset() {
 	*x = SendersMember{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14314,7 +14420,7 @@ func (x *SendersMember) String() string {
 func (*SendersMember) ProtoMessage() {}
 
 func (x *SendersMember) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14327,7 +14433,7 @@ func (x *SendersMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersMember.ProtoReflect.Descriptor instead.
 func (*SendersMember) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{171}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *SendersMember) GetId() string {
@@ -14364,7 +14470,7 @@ type PeerSendersRequest struct {
 
 func (x *PeerSendersRequest) Reset() {
 	*x = PeerSendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14376,7 +14482,7 @@ func (x *PeerSendersRequest) String() string {
 func (*PeerSendersRequest) ProtoMessage() {}
 
 func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14389,7 +14495,7 @@ func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersRequest.ProtoReflect.Descriptor instead.
 func (*PeerSendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{172}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *PeerSendersRequest) GetClusterId() string {
@@ -14423,7 +14529,7 @@ type PeerSendersResponse struct {
 
 func (x *PeerSendersResponse) Reset() {
 	*x = PeerSendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14435,7 +14541,7 @@ func (x *PeerSendersResponse) String() string {
 func (*PeerSendersResponse) ProtoMessage() {}
 
 func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14448,7 +14554,7 @@ func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersResponse.ProtoReflect.Descriptor instead.
 func (*PeerSendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{173}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *PeerSendersResponse) GetOutcomes() []*SenderOutcome {
@@ -14498,7 +14604,7 @@ type ChangesRequest struct {
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14510,7 +14616,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14523,7 +14629,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{174}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *ChangesRequest) GetNames() []string {
@@ -14653,7 +14759,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14665,7 +14771,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14678,7 +14784,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{175}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *ChangesResponse) GetChanges() []*MetricChange {
@@ -14815,7 +14921,7 @@ type Disruption struct {
 
 func (x *Disruption) Reset() {
 	*x = Disruption{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14827,7 +14933,7 @@ func (x *Disruption) String() string {
 func (*Disruption) ProtoMessage() {}
 
 func (x *Disruption) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14840,7 +14946,7 @@ func (x *Disruption) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disruption.ProtoReflect.Descriptor instead.
 func (*Disruption) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{176}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *Disruption) GetName() string {
@@ -14934,7 +15040,7 @@ type Requests struct {
 
 func (x *Requests) Reset() {
 	*x = Requests{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14946,7 +15052,7 @@ func (x *Requests) String() string {
 func (*Requests) ProtoMessage() {}
 
 func (x *Requests) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14959,7 +15065,7 @@ func (x *Requests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requests.ProtoReflect.Descriptor instead.
 func (*Requests) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{177}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *Requests) GetFrom() *timestamppb.Timestamp {
@@ -15024,7 +15130,7 @@ type MetricChange struct {
 
 func (x *MetricChange) Reset() {
 	*x = MetricChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15036,7 +15142,7 @@ func (x *MetricChange) String() string {
 func (*MetricChange) ProtoMessage() {}
 
 func (x *MetricChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15049,7 +15155,7 @@ func (x *MetricChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricChange.ProtoReflect.Descriptor instead.
 func (*MetricChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{178}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *MetricChange) GetName() string {
@@ -15164,7 +15270,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15176,7 +15282,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15189,7 +15295,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{179}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *Period) GetFrom() *timestamppb.Timestamp {
@@ -15845,7 +15951,13 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\tuncounted\x18\b \x01(\bR\tuncounted\x12\x1c\n" +
 	"\tunchanged\x18\t \x01(\bR\tunchanged\x12-\n" +
 	"\amatches\x18\n" +
-	" \x01(\v2\x13.dmt.v1.NodeMatchesR\amatches\"x\n" +
+	" \x01(\v2\x13.dmt.v1.NodeMatchesR\amatches\"a\n" +
+	"\x12PlanRemovalRequest\x123\n" +
+	"\arequest\x18\x01 \x01(\v2\x19.dmt.v1.QuarantineRequestR\arequest\x12\x16\n" +
+	"\x06delete\x18\x02 \x01(\bR\x06delete\"q\n" +
+	"\x13PlanRemovalResponse\x12.\n" +
+	"\x04from\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
+	"\x02to\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02to\"x\n" +
 	"\x12QuarantinesRequest\x12\x12\n" +
 	"\x04read\x18\x01 \x01(\tR\x04read\x12#\n" +
 	"\rmax_staleness\x18\x02 \x01(\tR\fmaxStaleness\x12\x1d\n" +
@@ -16646,7 +16758,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x02to\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02to\x12\x14\n" +
 	"\x05count\x18\x03 \x01(\x04R\x05count\x120\n" +
 	"\x06median\x18\x04 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x06median\x12*\n" +
-	"\x03p99\x18\x05 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x03p992\x99\x15\n" +
+	"\x03p99\x18\x05 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x03p992\xe6\x15\n" +
 	"\aTracker\x127\n" +
 	"\x06Ingest\x12\x15.dmt.v1.IngestRequest\x1a\x16.dmt.v1.IngestResponse\x12@\n" +
 	"\tAddValues\x12\x18.dmt.v1.AddValuesRequest\x1a\x19.dmt.v1.AddValuesResponse\x129\n" +
@@ -16662,6 +16774,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"Quarantine\x12\x19.dmt.v1.QuarantineRequest\x1a\x1a.dmt.v1.QuarantineResponse\x12H\n" +
 	"\n" +
 	"MatchNodes\x12\x19.dmt.v1.MatchNodesRequest\x1a\x1a.dmt.v1.MatchNodesResponse\"\x03\x90\x02\x01\x12K\n" +
+	"\vPlanRemoval\x12\x1a.dmt.v1.PlanRemovalRequest\x1a\x1b.dmt.v1.PlanRemovalResponse\"\x03\x90\x02\x01\x12K\n" +
 	"\vQuarantines\x12\x1a.dmt.v1.QuarantinesRequest\x1a\x1b.dmt.v1.QuarantinesResponse\"\x03\x90\x02\x01\x12?\n" +
 	"\aSenders\x12\x16.dmt.v1.SendersRequest\x1a\x17.dmt.v1.SendersResponse\"\x03\x90\x02\x01\x12?\n" +
 	"\aSettled\x12\x16.dmt.v1.SettledRequest\x1a\x17.dmt.v1.SettledResponse\"\x03\x90\x02\x01\x12L\n" +
@@ -16718,7 +16831,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 188)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 190)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -16800,119 +16913,121 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*LostResolution)(nil),          // 77: dmt.v1.LostResolution
 	(*QuarantineRequest)(nil),       // 78: dmt.v1.QuarantineRequest
 	(*QuarantineResponse)(nil),      // 79: dmt.v1.QuarantineResponse
-	(*QuarantinesRequest)(nil),      // 80: dmt.v1.QuarantinesRequest
-	(*QuarantinesResponse)(nil),     // 81: dmt.v1.QuarantinesResponse
-	(*QuarantineInfo)(nil),          // 82: dmt.v1.QuarantineInfo
-	(*OutliersRequest)(nil),         // 83: dmt.v1.OutliersRequest
-	(*OutliersResponse)(nil),        // 84: dmt.v1.OutliersResponse
-	(*Outlier)(nil),                 // 85: dmt.v1.Outlier
-	(*Interval)(nil),                // 86: dmt.v1.Interval
-	(*ExplainRequest)(nil),          // 87: dmt.v1.ExplainRequest
-	(*ExplainResponse)(nil),         // 88: dmt.v1.ExplainResponse
-	(*ComparedWindow)(nil),          // 89: dmt.v1.ComparedWindow
-	(*Cause)(nil),                   // 90: dmt.v1.Cause
-	(*Mover)(nil),                   // 91: dmt.v1.Mover
-	(*QuantileChange)(nil),          // 92: dmt.v1.QuantileChange
-	(*Comparison)(nil),              // 93: dmt.v1.Comparison
-	(*Portion)(nil),                 // 94: dmt.v1.Portion
-	(*StatusRequest)(nil),           // 95: dmt.v1.StatusRequest
-	(*StatusResponse)(nil),          // 96: dmt.v1.StatusResponse
-	(*GatewayStatus)(nil),           // 97: dmt.v1.GatewayStatus
-	(*ClusterStatus)(nil),           // 98: dmt.v1.ClusterStatus
-	(*SharedSeriesRequest)(nil),     // 99: dmt.v1.SharedSeriesRequest
-	(*SharedSeriesResponse)(nil),    // 100: dmt.v1.SharedSeriesResponse
-	(*SharedSeries)(nil),            // 101: dmt.v1.SharedSeries
-	(*LogHold)(nil),                 // 102: dmt.v1.LogHold
-	(*AlarmDetail)(nil),             // 103: dmt.v1.AlarmDetail
-	(*HeldBack)(nil),                // 104: dmt.v1.HeldBack
-	(*Limit)(nil),                   // 105: dmt.v1.Limit
-	(*Tier)(nil),                    // 106: dmt.v1.Tier
-	(*Member)(nil),                  // 107: dmt.v1.Member
-	(*JoinRequest)(nil),             // 108: dmt.v1.JoinRequest
-	(*JoinResponse)(nil),            // 109: dmt.v1.JoinResponse
-	(*RemoveRequest)(nil),           // 110: dmt.v1.RemoveRequest
-	(*RemoveResponse)(nil),          // 111: dmt.v1.RemoveResponse
-	(*TransferRequest)(nil),         // 112: dmt.v1.TransferRequest
-	(*TransferResponse)(nil),        // 113: dmt.v1.TransferResponse
-	(*TokensRequest)(nil),           // 114: dmt.v1.TokensRequest
-	(*TokensResponse)(nil),          // 115: dmt.v1.TokensResponse
-	(*Token)(nil),                   // 116: dmt.v1.Token
-	(*SetTokenRequest)(nil),         // 117: dmt.v1.SetTokenRequest
-	(*RevokeTokenRequest)(nil),      // 118: dmt.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),     // 119: dmt.v1.RevokeTokenResponse
-	(*PeerExportRequest)(nil),       // 120: dmt.v1.PeerExportRequest
-	(*PeerExportResponse)(nil),      // 121: dmt.v1.PeerExportResponse
-	(*PeerRefusal)(nil),             // 122: dmt.v1.PeerRefusal
-	(*PeerResetTokenRequest)(nil),   // 123: dmt.v1.PeerResetTokenRequest
-	(*PeerResetTokenResponse)(nil),  // 124: dmt.v1.PeerResetTokenResponse
-	(*RetentionRequest)(nil),        // 125: dmt.v1.RetentionRequest
-	(*SetRetentionRequest)(nil),     // 126: dmt.v1.SetRetentionRequest
-	(*RetentionResponse)(nil),       // 127: dmt.v1.RetentionResponse
-	(*RetentionRule)(nil),           // 128: dmt.v1.RetentionRule
-	(*RetentionRulesRequest)(nil),   // 129: dmt.v1.RetentionRulesRequest
-	(*SetRetentionRuleRequest)(nil), // 130: dmt.v1.SetRetentionRuleRequest
-	(*RetentionRulesResponse)(nil),  // 131: dmt.v1.RetentionRulesResponse
-	(*NameRetention)(nil),           // 132: dmt.v1.NameRetention
-	(*KeptTier)(nil),                // 133: dmt.v1.KeptTier
-	(*ClockRequest)(nil),            // 134: dmt.v1.ClockRequest
-	(*ClockResponse)(nil),           // 135: dmt.v1.ClockResponse
-	(*AcceptClockRequest)(nil),      // 136: dmt.v1.AcceptClockRequest
-	(*SetClockRequest)(nil),         // 137: dmt.v1.SetClockRequest
-	(*VerifyRequest)(nil),           // 138: dmt.v1.VerifyRequest
-	(*VerifyResponse)(nil),          // 139: dmt.v1.VerifyResponse
-	(*VerificationRequest)(nil),     // 140: dmt.v1.VerificationRequest
-	(*VerificationResponse)(nil),    // 141: dmt.v1.VerificationResponse
-	(*MemberVerification)(nil),      // 142: dmt.v1.MemberVerification
-	(*DamagedRecord)(nil),           // 143: dmt.v1.DamagedRecord
-	(*CompactRequest)(nil),          // 144: dmt.v1.CompactRequest
-	(*CompactResponse)(nil),         // 145: dmt.v1.CompactResponse
-	(*BackupRequest)(nil),           // 146: dmt.v1.BackupRequest
-	(*BackupResponse)(nil),          // 147: dmt.v1.BackupResponse
-	(*BackupHead)(nil),              // 148: dmt.v1.BackupHead
-	(*BackupEnd)(nil),               // 149: dmt.v1.BackupEnd
-	(*UsageRequest)(nil),            // 150: dmt.v1.UsageRequest
-	(*UsageResponse)(nil),           // 151: dmt.v1.UsageResponse
-	(*NameUsage)(nil),               // 152: dmt.v1.NameUsage
-	(*MemberUsage)(nil),             // 153: dmt.v1.MemberUsage
-	(*StoredFile)(nil),              // 154: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 155: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 156: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 157: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 158: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 159: dmt.v1.HelloResponse
-	(*LaterEpoch)(nil),              // 160: dmt.v1.LaterEpoch
-	(*EntryMark)(nil),               // 161: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 162: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 163: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 164: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 165: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 166: dmt.v1.ErrorDetail
-	(*Hint)(nil),                    // 167: dmt.v1.Hint
-	(*HintCondition)(nil),           // 168: dmt.v1.HintCondition
-	(*SendersRequest)(nil),          // 169: dmt.v1.SendersRequest
-	(*SendersResponse)(nil),         // 170: dmt.v1.SendersResponse
-	(*SenderOutcome)(nil),           // 171: dmt.v1.SenderOutcome
-	(*SendersMember)(nil),           // 172: dmt.v1.SendersMember
-	(*PeerSendersRequest)(nil),      // 173: dmt.v1.PeerSendersRequest
-	(*PeerSendersResponse)(nil),     // 174: dmt.v1.PeerSendersResponse
-	(*ChangesRequest)(nil),          // 175: dmt.v1.ChangesRequest
-	(*ChangesResponse)(nil),         // 176: dmt.v1.ChangesResponse
-	(*Disruption)(nil),              // 177: dmt.v1.Disruption
-	(*Requests)(nil),                // 178: dmt.v1.Requests
-	(*MetricChange)(nil),            // 179: dmt.v1.MetricChange
-	(*Period)(nil),                  // 180: dmt.v1.Period
-	nil,                             // 181: dmt.v1.PlanImportResponse.KeptFromByWidthEntry
-	nil,                             // 182: dmt.v1.Cause.LabelsEntry
-	nil,                             // 183: dmt.v1.Cause.AliasesEntry
-	nil,                             // 184: dmt.v1.Mover.LabelsEntry
-	nil,                             // 185: dmt.v1.Mover.AliasesEntry
-	nil,                             // 186: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 187: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	nil,                             // 188: dmt.v1.Disruption.FailedLabelsEntry
-	(*timestamppb.Timestamp)(nil),   // 189: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 190: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 191: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 192: google.protobuf.Struct
+	(*PlanRemovalRequest)(nil),      // 80: dmt.v1.PlanRemovalRequest
+	(*PlanRemovalResponse)(nil),     // 81: dmt.v1.PlanRemovalResponse
+	(*QuarantinesRequest)(nil),      // 82: dmt.v1.QuarantinesRequest
+	(*QuarantinesResponse)(nil),     // 83: dmt.v1.QuarantinesResponse
+	(*QuarantineInfo)(nil),          // 84: dmt.v1.QuarantineInfo
+	(*OutliersRequest)(nil),         // 85: dmt.v1.OutliersRequest
+	(*OutliersResponse)(nil),        // 86: dmt.v1.OutliersResponse
+	(*Outlier)(nil),                 // 87: dmt.v1.Outlier
+	(*Interval)(nil),                // 88: dmt.v1.Interval
+	(*ExplainRequest)(nil),          // 89: dmt.v1.ExplainRequest
+	(*ExplainResponse)(nil),         // 90: dmt.v1.ExplainResponse
+	(*ComparedWindow)(nil),          // 91: dmt.v1.ComparedWindow
+	(*Cause)(nil),                   // 92: dmt.v1.Cause
+	(*Mover)(nil),                   // 93: dmt.v1.Mover
+	(*QuantileChange)(nil),          // 94: dmt.v1.QuantileChange
+	(*Comparison)(nil),              // 95: dmt.v1.Comparison
+	(*Portion)(nil),                 // 96: dmt.v1.Portion
+	(*StatusRequest)(nil),           // 97: dmt.v1.StatusRequest
+	(*StatusResponse)(nil),          // 98: dmt.v1.StatusResponse
+	(*GatewayStatus)(nil),           // 99: dmt.v1.GatewayStatus
+	(*ClusterStatus)(nil),           // 100: dmt.v1.ClusterStatus
+	(*SharedSeriesRequest)(nil),     // 101: dmt.v1.SharedSeriesRequest
+	(*SharedSeriesResponse)(nil),    // 102: dmt.v1.SharedSeriesResponse
+	(*SharedSeries)(nil),            // 103: dmt.v1.SharedSeries
+	(*LogHold)(nil),                 // 104: dmt.v1.LogHold
+	(*AlarmDetail)(nil),             // 105: dmt.v1.AlarmDetail
+	(*HeldBack)(nil),                // 106: dmt.v1.HeldBack
+	(*Limit)(nil),                   // 107: dmt.v1.Limit
+	(*Tier)(nil),                    // 108: dmt.v1.Tier
+	(*Member)(nil),                  // 109: dmt.v1.Member
+	(*JoinRequest)(nil),             // 110: dmt.v1.JoinRequest
+	(*JoinResponse)(nil),            // 111: dmt.v1.JoinResponse
+	(*RemoveRequest)(nil),           // 112: dmt.v1.RemoveRequest
+	(*RemoveResponse)(nil),          // 113: dmt.v1.RemoveResponse
+	(*TransferRequest)(nil),         // 114: dmt.v1.TransferRequest
+	(*TransferResponse)(nil),        // 115: dmt.v1.TransferResponse
+	(*TokensRequest)(nil),           // 116: dmt.v1.TokensRequest
+	(*TokensResponse)(nil),          // 117: dmt.v1.TokensResponse
+	(*Token)(nil),                   // 118: dmt.v1.Token
+	(*SetTokenRequest)(nil),         // 119: dmt.v1.SetTokenRequest
+	(*RevokeTokenRequest)(nil),      // 120: dmt.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),     // 121: dmt.v1.RevokeTokenResponse
+	(*PeerExportRequest)(nil),       // 122: dmt.v1.PeerExportRequest
+	(*PeerExportResponse)(nil),      // 123: dmt.v1.PeerExportResponse
+	(*PeerRefusal)(nil),             // 124: dmt.v1.PeerRefusal
+	(*PeerResetTokenRequest)(nil),   // 125: dmt.v1.PeerResetTokenRequest
+	(*PeerResetTokenResponse)(nil),  // 126: dmt.v1.PeerResetTokenResponse
+	(*RetentionRequest)(nil),        // 127: dmt.v1.RetentionRequest
+	(*SetRetentionRequest)(nil),     // 128: dmt.v1.SetRetentionRequest
+	(*RetentionResponse)(nil),       // 129: dmt.v1.RetentionResponse
+	(*RetentionRule)(nil),           // 130: dmt.v1.RetentionRule
+	(*RetentionRulesRequest)(nil),   // 131: dmt.v1.RetentionRulesRequest
+	(*SetRetentionRuleRequest)(nil), // 132: dmt.v1.SetRetentionRuleRequest
+	(*RetentionRulesResponse)(nil),  // 133: dmt.v1.RetentionRulesResponse
+	(*NameRetention)(nil),           // 134: dmt.v1.NameRetention
+	(*KeptTier)(nil),                // 135: dmt.v1.KeptTier
+	(*ClockRequest)(nil),            // 136: dmt.v1.ClockRequest
+	(*ClockResponse)(nil),           // 137: dmt.v1.ClockResponse
+	(*AcceptClockRequest)(nil),      // 138: dmt.v1.AcceptClockRequest
+	(*SetClockRequest)(nil),         // 139: dmt.v1.SetClockRequest
+	(*VerifyRequest)(nil),           // 140: dmt.v1.VerifyRequest
+	(*VerifyResponse)(nil),          // 141: dmt.v1.VerifyResponse
+	(*VerificationRequest)(nil),     // 142: dmt.v1.VerificationRequest
+	(*VerificationResponse)(nil),    // 143: dmt.v1.VerificationResponse
+	(*MemberVerification)(nil),      // 144: dmt.v1.MemberVerification
+	(*DamagedRecord)(nil),           // 145: dmt.v1.DamagedRecord
+	(*CompactRequest)(nil),          // 146: dmt.v1.CompactRequest
+	(*CompactResponse)(nil),         // 147: dmt.v1.CompactResponse
+	(*BackupRequest)(nil),           // 148: dmt.v1.BackupRequest
+	(*BackupResponse)(nil),          // 149: dmt.v1.BackupResponse
+	(*BackupHead)(nil),              // 150: dmt.v1.BackupHead
+	(*BackupEnd)(nil),               // 151: dmt.v1.BackupEnd
+	(*UsageRequest)(nil),            // 152: dmt.v1.UsageRequest
+	(*UsageResponse)(nil),           // 153: dmt.v1.UsageResponse
+	(*NameUsage)(nil),               // 154: dmt.v1.NameUsage
+	(*MemberUsage)(nil),             // 155: dmt.v1.MemberUsage
+	(*StoredFile)(nil),              // 156: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 157: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 158: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 159: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 160: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 161: dmt.v1.HelloResponse
+	(*LaterEpoch)(nil),              // 162: dmt.v1.LaterEpoch
+	(*EntryMark)(nil),               // 163: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 164: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 165: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 166: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 167: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 168: dmt.v1.ErrorDetail
+	(*Hint)(nil),                    // 169: dmt.v1.Hint
+	(*HintCondition)(nil),           // 170: dmt.v1.HintCondition
+	(*SendersRequest)(nil),          // 171: dmt.v1.SendersRequest
+	(*SendersResponse)(nil),         // 172: dmt.v1.SendersResponse
+	(*SenderOutcome)(nil),           // 173: dmt.v1.SenderOutcome
+	(*SendersMember)(nil),           // 174: dmt.v1.SendersMember
+	(*PeerSendersRequest)(nil),      // 175: dmt.v1.PeerSendersRequest
+	(*PeerSendersResponse)(nil),     // 176: dmt.v1.PeerSendersResponse
+	(*ChangesRequest)(nil),          // 177: dmt.v1.ChangesRequest
+	(*ChangesResponse)(nil),         // 178: dmt.v1.ChangesResponse
+	(*Disruption)(nil),              // 179: dmt.v1.Disruption
+	(*Requests)(nil),                // 180: dmt.v1.Requests
+	(*MetricChange)(nil),            // 181: dmt.v1.MetricChange
+	(*Period)(nil),                  // 182: dmt.v1.Period
+	nil,                             // 183: dmt.v1.PlanImportResponse.KeptFromByWidthEntry
+	nil,                             // 184: dmt.v1.Cause.LabelsEntry
+	nil,                             // 185: dmt.v1.Cause.AliasesEntry
+	nil,                             // 186: dmt.v1.Mover.LabelsEntry
+	nil,                             // 187: dmt.v1.Mover.AliasesEntry
+	nil,                             // 188: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 189: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	nil,                             // 190: dmt.v1.Disruption.FailedLabelsEntry
+	(*timestamppb.Timestamp)(nil),   // 191: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 192: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 193: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 194: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	7,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
@@ -16920,7 +17035,7 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	2,   // 2: dmt.v1.IngestRequest.losses:type_name -> dmt.v1.LossReport
 	1,   // 3: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	6,   // 4: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	166, // 5: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	168, // 5: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	11,  // 6: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	10,  // 7: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	9,   // 8: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -16943,50 +17058,50 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	29,  // 25: dmt.v1.ImportSeries.layouts:type_name -> dmt.v1.ImportLayout
 	34,  // 26: dmt.v1.PlanImportResponse.skipped:type_name -> dmt.v1.ImportOutcome
 	27,  // 27: dmt.v1.PlanImportResponse.runs:type_name -> dmt.v1.StoredRun
-	181, // 28: dmt.v1.PlanImportResponse.kept_from_by_width:type_name -> dmt.v1.PlanImportResponse.KeptFromByWidthEntry
+	183, // 28: dmt.v1.PlanImportResponse.kept_from_by_width:type_name -> dmt.v1.PlanImportResponse.KeptFromByWidthEntry
 	30,  // 29: dmt.v1.ImportRequest.series:type_name -> dmt.v1.ImportSeries
 	34,  // 30: dmt.v1.ImportResponse.outcomes:type_name -> dmt.v1.ImportOutcome
 	28,  // 31: dmt.v1.ImportResponse.span:type_name -> dmt.v1.ImportSpan
 	38,  // 32: dmt.v1.QueryRequest.only_series:type_name -> dmt.v1.ResultSeries
-	189, // 33: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	189, // 34: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	189, // 35: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	189, // 36: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	191, // 33: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	191, // 34: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	191, // 35: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	191, // 36: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
 	50,  // 37: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
 	47,  // 38: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
 	40,  // 39: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
-	189, // 40: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	190, // 41: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	191, // 40: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	192, // 41: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
 	41,  // 42: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	190, // 43: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	190, // 44: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	189, // 45: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
-	167, // 46: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
+	192, // 43: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	192, // 44: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	191, // 45: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
+	169, // 46: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
 	42,  // 47: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
 	41,  // 48: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
 	39,  // 49: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
 	50,  // 50: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
 	46,  // 51: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	189, // 52: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	189, // 53: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	191, // 52: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	191, // 53: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
 	49,  // 54: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	191, // 55: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	191, // 56: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	191, // 57: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	193, // 55: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	193, // 56: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	193, // 57: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
 	48,  // 58: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
 	49,  // 59: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
-	189, // 60: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	189, // 61: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	189, // 62: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	191, // 63: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	191, // 64: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	191, // 60: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	191, // 61: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	191, // 62: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	193, // 63: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	193, // 64: dmt.v1.Result.max:type_name -> google.protobuf.Value
 	60,  // 65: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	192, // 66: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	194, // 66: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
 	55,  // 67: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
 	54,  // 68: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
 	51,  // 69: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
 	52,  // 70: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	190, // 71: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
+	192, // 71: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
 	60,  // 72: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
 	60,  // 73: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
 	53,  // 74: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
@@ -16994,305 +17109,310 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	56,  // 76: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
 	57,  // 77: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
 	58,  // 78: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	191, // 79: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	191, // 80: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	191, // 81: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	191, // 82: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	191, // 83: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	193, // 79: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	193, // 80: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	193, // 81: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	193, // 82: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	193, // 83: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
 	59,  // 84: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
 	59,  // 85: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	191, // 86: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	191, // 87: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	191, // 88: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	191, // 89: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	193, // 86: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	193, // 87: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	193, // 88: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	193, // 89: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
 	37,  // 90: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
 	39,  // 91: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
 	68,  // 92: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	190, // 93: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	167, // 94: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
+	192, // 93: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	169, // 94: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
 	66,  // 95: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
 	65,  // 96: dmt.v1.MetricsResponse.label_names:type_name -> dmt.v1.LabelNames
 	67,  // 97: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
 	67,  // 98: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
-	189, // 99: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	189, // 100: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	191, // 99: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	191, // 100: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
 	71,  // 101: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	190, // 102: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
-	190, // 103: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	189, // 104: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	189, // 105: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	192, // 102: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
+	192, // 103: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	191, // 104: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	191, // 105: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
 	74,  // 106: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
 	41,  // 107: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	190, // 108: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	167, // 109: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
-	189, // 110: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
-	189, // 111: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	189, // 112: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	192, // 108: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	169, // 109: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
+	191, // 110: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
+	191, // 111: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	191, // 112: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
 	77,  // 113: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
 	41,  // 114: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	189, // 115: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	189, // 116: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	189, // 117: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	189, // 118: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	191, // 115: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	191, // 116: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	191, // 117: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	191, // 118: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
 	77,  // 119: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
 	41,  // 120: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
-	82,  // 121: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	190, // 122: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	189, // 123: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	189, // 124: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	189, // 125: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	189, // 126: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	189, // 127: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	189, // 128: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	189, // 129: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	189, // 130: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	60,  // 131: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	86,  // 132: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	86,  // 133: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	85,  // 134: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	52,  // 135: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	41,  // 136: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	190, // 137: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	190, // 138: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	190, // 139: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	189, // 140: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
-	190, // 141: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
-	167, // 142: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
-	60,  // 143: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	60,  // 144: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	86,  // 145: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	191, // 146: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	191, // 147: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	191, // 148: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	191, // 149: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	90,  // 150: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
-	89,  // 151: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
-	89,  // 152: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
-	93,  // 153: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
-	93,  // 154: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	190, // 155: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	190, // 156: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
-	190, // 157: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	91,  // 158: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
-	92,  // 159: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	190, // 160: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
-	167, // 161: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
-	189, // 162: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	189, // 163: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	189, // 164: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	189, // 165: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
-	41,  // 166: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	189, // 167: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
-	182, // 168: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	183, // 169: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
-	93,  // 170: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
-	93,  // 171: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	184, // 172: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	185, // 173: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
-	93,  // 174: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
-	93,  // 175: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
-	94,  // 176: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
-	94,  // 177: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
-	60,  // 178: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	189, // 179: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	106, // 180: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	107, // 181: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	104, // 182: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	105, // 183: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	103, // 184: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	189, // 185: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	102, // 186: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	97,  // 187: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	98,  // 188: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	96,  // 189: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	101, // 190: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	189, // 191: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	186, // 192: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	107, // 193: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	116, // 194: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	189, // 195: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	189, // 196: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	189, // 197: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	116, // 198: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	122, // 199: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	133, // 200: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	128, // 201: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	128, // 202: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	128, // 203: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	132, // 204: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	189, // 205: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	189, // 206: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	189, // 207: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	189, // 208: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	189, // 209: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	189, // 210: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	189, // 211: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	189, // 212: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	107, // 213: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	142, // 214: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	143, // 215: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	148, // 216: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	149, // 217: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	189, // 218: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	152, // 219: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	153, // 220: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	189, // 221: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	106, // 222: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	68,  // 223: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	189, // 224: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	189, // 225: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	191, // 226: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	191, // 227: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	156, // 228: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	51,  // 229: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	52,  // 230: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	191, // 231: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	191, // 232: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	161, // 233: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	160, // 234: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	161, // 235: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	160, // 236: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	187, // 237: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	161, // 238: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	103, // 239: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	161, // 240: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	167, // 241: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
-	168, // 242: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
-	171, // 243: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	172, // 244: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	190, // 245: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	189, // 246: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	189, // 247: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	171, // 248: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	189, // 249: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	179, // 250: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	189, // 251: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	189, // 252: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	190, // 253: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	190, // 254: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	190, // 255: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
-	177, // 256: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
-	190, // 257: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
-	189, // 258: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
-	178, // 259: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
-	178, // 260: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
-	188, // 261: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
-	189, // 262: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
-	189, // 263: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
-	189, // 264: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	180, // 265: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	180, // 266: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	90,  // 267: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	91,  // 268: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	189, // 269: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	189, // 270: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	60,  // 271: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	60,  // 272: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 273: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	23,  // 274: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	37,  // 275: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	37,  // 276: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	61,  // 277: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	63,  // 278: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	69,  // 279: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	69,  // 280: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	72,  // 281: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	75,  // 282: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	78,  // 283: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	43,  // 284: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	80,  // 285: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	169, // 286: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	14,  // 287: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	19,  // 288: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	25,  // 289: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
-	32,  // 290: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
-	83,  // 291: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	87,  // 292: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	175, // 293: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	95,  // 294: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	108, // 295: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	110, // 296: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	112, // 297: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	125, // 298: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	126, // 299: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	129, // 300: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	130, // 301: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	134, // 302: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	136, // 303: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	137, // 304: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	114, // 305: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	117, // 306: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	118, // 307: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	138, // 308: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	140, // 309: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	99,  // 310: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	150, // 311: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	144, // 312: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	146, // 313: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	158, // 314: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	162, // 315: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	164, // 316: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	4,   // 317: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	157, // 318: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	120, // 319: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	123, // 320: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	173, // 321: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	35,  // 322: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
-	11,  // 323: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	24,  // 324: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	39,  // 325: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	45,  // 326: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	62,  // 327: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	64,  // 328: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	70,  // 329: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	70,  // 330: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	73,  // 331: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	76,  // 332: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	79,  // 333: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	44,  // 334: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	81,  // 335: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	170, // 336: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	17,  // 337: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	21,  // 338: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	31,  // 339: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
-	33,  // 340: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
-	84,  // 341: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	88,  // 342: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	176, // 343: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	96,  // 344: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	109, // 345: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	111, // 346: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	113, // 347: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	127, // 348: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	127, // 349: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	131, // 350: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	131, // 351: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	135, // 352: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	135, // 353: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	135, // 354: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	115, // 355: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	116, // 356: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	119, // 357: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	139, // 358: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	141, // 359: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	100, // 360: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	151, // 361: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	145, // 362: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	147, // 363: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	159, // 364: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	163, // 365: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	165, // 366: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	5,   // 367: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	142, // 368: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	121, // 369: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	124, // 370: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	174, // 371: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	36,  // 372: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
-	323, // [323:373] is the sub-list for method output_type
-	273, // [273:323] is the sub-list for method input_type
-	273, // [273:273] is the sub-list for extension type_name
-	273, // [273:273] is the sub-list for extension extendee
-	0,   // [0:273] is the sub-list for field type_name
+	78,  // 121: dmt.v1.PlanRemovalRequest.request:type_name -> dmt.v1.QuarantineRequest
+	191, // 122: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
+	191, // 123: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
+	84,  // 124: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	192, // 125: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	191, // 126: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	191, // 127: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	191, // 128: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	191, // 129: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	191, // 130: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	191, // 131: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	191, // 132: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	191, // 133: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	60,  // 134: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	88,  // 135: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	88,  // 136: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	87,  // 137: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	52,  // 138: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	41,  // 139: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	192, // 140: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	192, // 141: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	192, // 142: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	191, // 143: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	192, // 144: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	169, // 145: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
+	60,  // 146: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	60,  // 147: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	88,  // 148: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	193, // 149: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	193, // 150: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	193, // 151: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	193, // 152: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	92,  // 153: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
+	91,  // 154: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
+	91,  // 155: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
+	95,  // 156: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	95,  // 157: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	192, // 158: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	192, // 159: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
+	192, // 160: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	93,  // 161: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
+	94,  // 162: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
+	192, // 163: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	169, // 164: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
+	191, // 165: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	191, // 166: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	191, // 167: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	191, // 168: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	41,  // 169: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	191, // 170: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	184, // 171: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	185, // 172: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	95,  // 173: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	95,  // 174: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	186, // 175: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	187, // 176: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	95,  // 177: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
+	95,  // 178: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
+	96,  // 179: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	96,  // 180: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	60,  // 181: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	191, // 182: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	108, // 183: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	109, // 184: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	106, // 185: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	107, // 186: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	105, // 187: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	191, // 188: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	104, // 189: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	99,  // 190: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	100, // 191: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	98,  // 192: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	103, // 193: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	191, // 194: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	188, // 195: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	109, // 196: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	118, // 197: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	191, // 198: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	191, // 199: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	191, // 200: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	118, // 201: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	124, // 202: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	135, // 203: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	130, // 204: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	130, // 205: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	130, // 206: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	134, // 207: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	191, // 208: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	191, // 209: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	191, // 210: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	191, // 211: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	191, // 212: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	191, // 213: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	191, // 214: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	191, // 215: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	109, // 216: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	144, // 217: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	145, // 218: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	150, // 219: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	151, // 220: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	191, // 221: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	154, // 222: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	155, // 223: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	191, // 224: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	108, // 225: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	68,  // 226: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	191, // 227: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	191, // 228: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	193, // 229: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	193, // 230: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	158, // 231: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	51,  // 232: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	52,  // 233: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	193, // 234: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	193, // 235: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	163, // 236: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	162, // 237: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	163, // 238: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	162, // 239: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	189, // 240: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	163, // 241: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	105, // 242: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	163, // 243: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	169, // 244: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
+	170, // 245: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
+	173, // 246: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	174, // 247: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	192, // 248: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	191, // 249: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	191, // 250: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	173, // 251: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	191, // 252: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	181, // 253: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	191, // 254: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	191, // 255: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	192, // 256: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	192, // 257: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	192, // 258: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
+	179, // 259: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
+	192, // 260: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
+	191, // 261: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
+	180, // 262: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
+	180, // 263: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
+	190, // 264: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
+	191, // 265: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
+	191, // 266: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
+	191, // 267: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	182, // 268: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	182, // 269: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	92,  // 270: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	93,  // 271: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	191, // 272: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	191, // 273: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	60,  // 274: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	60,  // 275: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 276: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	23,  // 277: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	37,  // 278: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	37,  // 279: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	61,  // 280: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	63,  // 281: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	69,  // 282: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	69,  // 283: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	72,  // 284: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	75,  // 285: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	78,  // 286: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	43,  // 287: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	80,  // 288: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
+	82,  // 289: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	171, // 290: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	14,  // 291: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	19,  // 292: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	25,  // 293: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
+	32,  // 294: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
+	85,  // 295: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	89,  // 296: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	177, // 297: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	97,  // 298: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	110, // 299: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	112, // 300: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	114, // 301: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	127, // 302: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	128, // 303: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	131, // 304: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	132, // 305: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	136, // 306: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	138, // 307: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	139, // 308: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	116, // 309: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	119, // 310: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	120, // 311: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	140, // 312: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	142, // 313: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	101, // 314: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	152, // 315: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	146, // 316: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	148, // 317: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	160, // 318: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	164, // 319: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	166, // 320: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	4,   // 321: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	159, // 322: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	122, // 323: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	125, // 324: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	175, // 325: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	35,  // 326: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
+	11,  // 327: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	24,  // 328: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	39,  // 329: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	45,  // 330: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	62,  // 331: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	64,  // 332: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	70,  // 333: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	70,  // 334: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	73,  // 335: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	76,  // 336: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	79,  // 337: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	44,  // 338: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	81,  // 339: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
+	83,  // 340: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	172, // 341: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	17,  // 342: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	21,  // 343: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	31,  // 344: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
+	33,  // 345: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
+	86,  // 346: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	90,  // 347: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	178, // 348: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	98,  // 349: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	111, // 350: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	113, // 351: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	115, // 352: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	129, // 353: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	129, // 354: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	133, // 355: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	133, // 356: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	137, // 357: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	137, // 358: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	137, // 359: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	117, // 360: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	118, // 361: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	121, // 362: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	141, // 363: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	143, // 364: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	102, // 365: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	153, // 366: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	147, // 367: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	149, // 368: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	161, // 369: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	165, // 370: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	167, // 371: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	5,   // 372: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	144, // 373: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	123, // 374: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	126, // 375: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	176, // 376: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	36,  // 377: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
+	327, // [327:378] is the sub-list for method output_type
+	276, // [276:327] is the sub-list for method input_type
+	276, // [276:276] is the sub-list for extension type_name
+	276, // [276:276] is the sub-list for extension extendee
+	0,   // [0:276] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -17321,39 +17441,39 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[74].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[75].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[77].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[79].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[81].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[82].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[85].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[86].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[83].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[84].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[87].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[88].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[89].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[90].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[94].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[95].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[141].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[144].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[151].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[152].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[91].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[92].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[96].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[97].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[143].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[146].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[153].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[154].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[155].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[161].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[162].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[165].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[166].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[156].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[157].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[163].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[164].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[167].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[168].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[170].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[174].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[175].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[172].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[176].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[177].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[178].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[179].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[180].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   188,
+			NumMessages:   190,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -67,6 +67,8 @@ const (
 	TrackerQuarantineProcedure = "/dmt.v1.Tracker/Quarantine"
 	// TrackerMatchNodesProcedure is the fully-qualified name of the Tracker's MatchNodes RPC.
 	TrackerMatchNodesProcedure = "/dmt.v1.Tracker/MatchNodes"
+	// TrackerPlanRemovalProcedure is the fully-qualified name of the Tracker's PlanRemoval RPC.
+	TrackerPlanRemovalProcedure = "/dmt.v1.Tracker/PlanRemoval"
 	// TrackerQuarantinesProcedure is the fully-qualified name of the Tracker's Quarantines RPC.
 	TrackerQuarantinesProcedure = "/dmt.v1.Tracker/Quarantines"
 	// TrackerSendersProcedure is the fully-qualified name of the Tracker's Senders RPC.
@@ -179,6 +181,9 @@ type TrackerClient interface {
 	// MatchNodes returns the nodes that a Delete or Quarantine would select, and changes nothing. It
 	// is not an option of those calls, because an older member would ignore the option.
 	MatchNodes(context.Context, *v1.MatchNodesRequest) (*v1.MatchNodesResponse, error)
+	// PlanRemoval changes nothing. It returns the span that a Delete or Quarantine would affect now, or the
+	// error of that call.
+	PlanRemoval(context.Context, *v1.PlanRemovalRequest) (*v1.PlanRemovalResponse, error)
 	// Quarantines lists the active and the recently ended quarantines.
 	Quarantines(context.Context, *v1.QuarantinesRequest) (*v1.QuarantinesResponse, error)
 	// Senders lists the outcomes of histogram points and the rejected writes, summed over the members.
@@ -335,6 +340,13 @@ func NewTrackerClient(httpClient connect.HTTPClient, baseURL string, opts ...con
 			httpClient,
 			baseURL+TrackerMatchNodesProcedure,
 			connect.WithSchema(trackerMethods.ByName("MatchNodes")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
+		planRemoval: connect.NewClient[v1.PlanRemovalRequest, v1.PlanRemovalResponse](
+			httpClient,
+			baseURL+TrackerPlanRemovalProcedure,
+			connect.WithSchema(trackerMethods.ByName("PlanRemoval")),
 			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 			connect.WithClientOptions(opts...),
 		),
@@ -544,6 +556,7 @@ type trackerClient struct {
 	delete           *connect.Client[v1.DeleteRequest, v1.DeleteResponse]
 	quarantine       *connect.Client[v1.QuarantineRequest, v1.QuarantineResponse]
 	matchNodes       *connect.Client[v1.MatchNodesRequest, v1.MatchNodesResponse]
+	planRemoval      *connect.Client[v1.PlanRemovalRequest, v1.PlanRemovalResponse]
 	quarantines      *connect.Client[v1.QuarantinesRequest, v1.QuarantinesResponse]
 	senders          *connect.Client[v1.SendersRequest, v1.SendersResponse]
 	settled          *connect.Client[v1.SettledRequest, v1.SettledResponse]
@@ -661,6 +674,15 @@ func (c *trackerClient) Quarantine(ctx context.Context, req *v1.QuarantineReques
 // MatchNodes calls dmt.v1.Tracker.MatchNodes.
 func (c *trackerClient) MatchNodes(ctx context.Context, req *v1.MatchNodesRequest) (*v1.MatchNodesResponse, error) {
 	response, err := c.matchNodes.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// PlanRemoval calls dmt.v1.Tracker.PlanRemoval.
+func (c *trackerClient) PlanRemoval(ctx context.Context, req *v1.PlanRemovalRequest) (*v1.PlanRemovalResponse, error) {
+	response, err := c.planRemoval.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -957,6 +979,9 @@ type TrackerHandler interface {
 	// MatchNodes returns the nodes that a Delete or Quarantine would select, and changes nothing. It
 	// is not an option of those calls, because an older member would ignore the option.
 	MatchNodes(context.Context, *v1.MatchNodesRequest) (*v1.MatchNodesResponse, error)
+	// PlanRemoval changes nothing. It returns the span that a Delete or Quarantine would affect now, or the
+	// error of that call.
+	PlanRemoval(context.Context, *v1.PlanRemovalRequest) (*v1.PlanRemovalResponse, error)
 	// Quarantines lists the active and the recently ended quarantines.
 	Quarantines(context.Context, *v1.QuarantinesRequest) (*v1.QuarantinesResponse, error)
 	// Senders lists the outcomes of histogram points and the rejected writes, summed over the members.
@@ -1109,6 +1134,13 @@ func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (strin
 		TrackerMatchNodesProcedure,
 		svc.MatchNodes,
 		connect.WithSchema(trackerMethods.ByName("MatchNodes")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
+	trackerPlanRemovalHandler := connect.NewUnaryHandlerSimple(
+		TrackerPlanRemovalProcedure,
+		svc.PlanRemoval,
+		connect.WithSchema(trackerMethods.ByName("PlanRemoval")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
@@ -1327,6 +1359,8 @@ func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (strin
 			trackerQuarantineHandler.ServeHTTP(w, r)
 		case TrackerMatchNodesProcedure:
 			trackerMatchNodesHandler.ServeHTTP(w, r)
+		case TrackerPlanRemovalProcedure:
+			trackerPlanRemovalHandler.ServeHTTP(w, r)
 		case TrackerQuarantinesProcedure:
 			trackerQuarantinesHandler.ServeHTTP(w, r)
 		case TrackerSendersProcedure:
@@ -1440,6 +1474,10 @@ func (UnimplementedTrackerHandler) Quarantine(context.Context, *v1.QuarantineReq
 
 func (UnimplementedTrackerHandler) MatchNodes(context.Context, *v1.MatchNodesRequest) (*v1.MatchNodesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.MatchNodes is not implemented"))
+}
+
+func (UnimplementedTrackerHandler) PlanRemoval(context.Context, *v1.PlanRemovalRequest) (*v1.PlanRemovalResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.PlanRemoval is not implemented"))
 }
 
 func (UnimplementedTrackerHandler) Quarantines(context.Context, *v1.QuarantinesRequest) (*v1.QuarantinesResponse, error) {

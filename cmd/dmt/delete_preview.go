@@ -1,0 +1,249 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// removalPreview describes the effect of a delete, quarantine or release before it is sent.
+type removalPreview struct {
+	removal
+
+	// aligned is the span that the command will affect. It is the requested span unless isAligned is set.
+	aligned   window.Span
+	isAligned bool
+
+	rejection error // of the command, if the cluster would reject it; nothing is counted then
+	planErr   error // the reason why that is unknown
+
+	selected valueCount
+	countErr error
+	total    valueCount // of the selector, on all nodes and at all times
+	totalErr error
+
+	coarsened  []client.LostResolution // oldest first
+	coarsenErr error
+}
+
+// valueCount is a number of values, and the part of it that is quarantined.
+type valueCount struct{ all, quarantined uint64 }
+
+// previewRemoval keeps each failure in the result, because a delete may be the remedy for it.
+func previewRemoval(ctx context.Context, c *client.Client, r removal) *removalPreview {
+	p := &removalPreview{removal: r, aligned: r.Span}
+
+	span, err := clienthook.Of(c).PlanRemoval(ctx, r.toClientCommand(), r.kind)
+	switch {
+	case err == nil:
+		p.aligned, p.isAligned = span, true
+	case isRejectionOfCommand(err):
+		p.rejection = err
+		return p
+	default:
+		p.planErr = err
+	}
+
+	// The least important part comes last, because it may run out of time.
+	p.selected, p.countErr = p.countSelected(ctx, c)
+	p.coarsened, p.coarsenErr = p.findCoarsenedSpans(ctx, c)
+	p.total, _, p.totalErr = p.count(ctx, c, window.Query{Metric: p.Metric})
+	return p
+}
+
+// isRejectionOfCommand reports whether an error of PlanRemoval concerns the command, and not the age of a member.
+func isRejectionOfCommand(err error) bool {
+	refused, ok := errors.AsType[*client.RefusedError](err)
+	return ok && !slices.Contains([]string{api.ReasonUnknownMethod, api.ReasonMemberTooOld, "unimplemented"}, refused.Reason)
+}
+
+// selectedQuery returns a query of the selected nodes' values in a span.
+func (p *removalPreview) selectedQuery(span window.Span) window.Query {
+	return window.Query{Metric: p.Metric, Nodes: p.Nodes, NodeSyntax: p.NodeSyntax, Span: span}
+}
+
+// queryOrNothing runs a query for which the lack of values is no error.
+func queryOrNothing(ctx context.Context, c *client.Client, q window.Query, o clienthook.QueryOptions) (window.Answer, error) {
+	answer, err := clienthook.Of(c).Query(ctx, q, o)
+	if errors.Is(err, client.ErrNoData) || errors.Is(err, client.ErrUnknownMetric) {
+		return answer, nil
+	}
+	return answer, err
+}
+
+// countSelected counts the values that the command takes. If the cluster has not aligned the span, a query by
+// node does, because it has the buckets of single nodes too.
+func (p *removalPreview) countSelected(ctx context.Context, c *client.Client) (valueCount, error) {
+	q := p.selectedQuery(p.aligned)
+	q.ByNode = !p.isAligned && !q.Span.IsAll()
+
+	n, span, err := p.count(ctx, c, q)
+	if q.ByNode && !span.Empty() {
+		p.aligned, p.isAligned = span, true
+	}
+	return n, err
+}
+
+// count runs q for each kind of values that the command takes. It also returns the span of the results.
+func (p *removalPreview) count(ctx context.Context, c *client.Client, q window.Query) (n valueCount, span window.Span, _ error) {
+	for _, q.Quarantined = range []bool{false, true} {
+		if !p.takes(q.Quarantined) {
+			continue
+		}
+		answer, err := queryOrNothing(ctx, c, q, clienthook.QueryOptions{})
+		if err != nil {
+			return valueCount{}, span, err
+		}
+
+		span = cmp.Or(span, answer.Span)
+		for _, result := range answer.Results {
+			n.all += result.Count
+			if q.Quarantined {
+				n.quarantined += result.Count
+			}
+		}
+	}
+	return n, span, nil
+}
+
+// findCoarsenedSpans returns the spans in which the fleet rows must be rebuilt from wider node rows. In each
+// tier, the span reaches from the first to the last of the selected values, as in the storage. It may be wider at a
+// merged backlog, and may have lost its resolution before.
+func (p *removalPreview) findCoarsenedSpans(ctx context.Context, c *client.Client) (spans []client.LostResolution, _ error) {
+	if p.kind == clienthook.Delete && p.selectsAllNodes() { // no fleet row is left
+		return nil, nil
+	}
+	tiers, err := c.Retention(ctx, "")
+	if err != nil {
+		return nil, err
+	}
+
+	for i := len(tiers) - 1; i > 0; i-- {
+		// Here this tier has the finest node rows, but the one before it still has fleet rows. The zero time of a
+		// tier that has lost nothing is window.MinTime.
+		tier, finer := tiers[i], tiers[i-1]
+		exposed := p.aligned.Intersect(window.Span{From: max(tier.NodeFrom.Unix(), finer.FleetFrom.Unix()), To: finer.NodeFrom.Unix()})
+		if exposed.Empty() {
+			continue
+		}
+
+		width, err := window.ParseDuration(tier.Width)
+		if err != nil {
+			return nil, err
+		}
+		q := p.selectedQuery(exposed)
+		q.Quarantined = p.kind == clienthook.Release
+
+		// A step is one bucket, unless that would exceed the limit of a query.
+		q.Step = width * time.Duration(1+exposed.Seconds()/int64(width.Seconds())/(window.MaxPoints/2))
+
+		answer, err := queryOrNothing(ctx, c, q, clienthook.QueryOptions{PresenceOnly: true})
+		if err != nil {
+			return nil, err
+		}
+		if results := answer.Results; len(results) > 0 {
+			lost := exposed.Intersect(window.Span{From: results[0].Span.From, To: results[len(results)-1].Span.To})
+			spans = append(spans, client.LostResolution{From: time.Unix(lost.From, 0), To: time.Unix(lost.To, 0), Width: tier.Width})
+		}
+	}
+	return spans, nil
+}
+
+// print writes the preview, apart from a rejection.
+func (p *removalPreview) print(s cli.Streams, o *cli.Output) {
+	if p.planErr != nil {
+		cli.Notef(s.Err, "warning: cannot check whether the cluster accepts the window: %v", p.planErr)
+	}
+
+	p.printCoarsened(s, o)
+
+	if p.isAligned && (p.aligned.From < p.Span.From || p.aligned.To > p.Span.To) {
+		cli.Notef(s.Err, "the window is widened to whole buckets; requested was %s", o.DescribeSpan(p.Span))
+	}
+	if p.countErr != nil {
+		cli.Notef(s.Err, "warning: cannot count the values that this %ss %s: %v", p.kind, p.describeLength(), p.countErr)
+	} else {
+		cli.Notef(s.Err, "this %ss %s, %s", p.kind, p.describeCount(), p.describeLength())
+	}
+}
+
+func (p *removalPreview) printCoarsened(s cli.Streams, o *cli.Output) {
+	if p.coarsenErr != nil {
+		cli.Notef(s.Err, "warning: cannot check whether older data of all nodes loses resolution: %v", p.coarsenErr)
+	}
+	for _, l := range p.coarsened {
+		cli.Notef(s.Err, "warning: from %s to %s, the data of all nodes permanently keeps only a resolution of %s",
+			o.Time(l.From.Unix()), o.Time(l.To.Unix()), l.Width)
+	}
+
+	// A later start would keep the values of a release hidden.
+	if len(p.coarsened) == 0 || p.kind == clienthook.Release {
+		return
+	}
+	if end := p.coarsened[len(p.coarsened)-1].To.Unix(); end < p.aligned.To {
+		cli.Notef(s.Err, "to keep that resolution, leave out the older values with --from %s", window.FormatTime(end))
+	} else {
+		cli.Notef(s.Err, "only a window with a later --from keeps that resolution")
+	}
+}
+
+// describeCount returns a text such as "288 of 1,728 values".
+func (p *removalPreview) describeCount() string {
+	total := cli.WithThousands(p.total.all)
+	if p.totalErr != nil {
+		total = "an unknown number of"
+	}
+	counts := cli.WithThousands(p.selected.all) + " of " + total
+
+	switch {
+	case p.kind == clienthook.Release:
+		return counts + " quarantined values"
+	case p.selected.quarantined > 0:
+		return fmt.Sprintf("%s values (%s of them quarantined)", counts, cli.WithThousands(p.selected.quarantined))
+	}
+	return counts + " values"
+}
+
+// describeLength returns a text such as "in a window of 1d".
+func (p *removalPreview) describeLength() string {
+	switch span := p.aligned; {
+	case span.IsAll():
+		return "at any time"
+	case span.From == window.MinTime:
+		return "in a window without a start"
+	case span.To != window.MaxTime:
+		return "in a window of " + formatSeconds(span.Seconds())
+	case span.From < p.now.Unix():
+		return "in a window of " + formatSeconds(p.now.Unix()-span.From) + " until now, and without an end"
+	}
+	return "in a window without an end"
+}
+
+// formatSeconds is window.FormatDuration for any length of a span.
+func formatSeconds(seconds int64) string {
+	const year = 365 * int64(window.Day)
+	if seconds >= 100*year { // a time.Duration ends at 292 years
+		return fmt.Sprintf("over %d years", seconds/(year+int64(window.Day)))
+	}
+	return window.FormatDuration(time.Duration(seconds) * time.Second)
+}
+
+// checkLimit returns an error unless the command is known to take at most limit values.
+func (p *removalPreview) checkLimit(limit uint64) error {
+	switch {
+	case p.countErr != nil:
+		return cli.Failuref("--max-values: cannot count the values: %v", p.countErr)
+	case p.selected.all > limit:
+		return cli.Failuref("--max-values is %d, but this %ss %s, %s", limit, p.kind, p.describeCount(), p.describeLength())
+	}
+	return nil
+}
