@@ -152,6 +152,8 @@ func (n logOwner) AfterAppend() error {
 	return n.memberFile.ForbidShortLog()
 }
 
+func (n logOwner) OnStallChange() { n.stateChanged.fire() }
+
 // BeforeDelete checks that the log entries lo to hi may be deleted. A committed entry may be
 // deleted only as part of a prefix that the state file contains. Any other attempt to delete a
 // committed entry means that the leader has lost it.

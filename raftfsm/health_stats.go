@@ -12,8 +12,8 @@ import (
 // Stats holds a member's monitoring counters and gauges. The counters, Elections to Repairs,
 // start at zero in Open.
 type Stats struct {
-	// SinceLeader is the time since the last contact with a leader. It is 0 on the leader, and
-	// negative if there has been no contact.
+	// SinceLeader is the time since the last contact with a leader. It is 0 on a leader that a quorum
+	// follows, and negative if there has been no contact.
 	SinceLeader   time.Duration
 	EntriesFlying int   // entries proposed but not yet applied
 	BytesQueued   int64 // payload bytes of pending calls to Ingest

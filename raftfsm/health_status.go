@@ -21,7 +21,7 @@ type Status struct {
 	ID, UUID, Address string
 	LeaderID          string // empty while no leader is known
 	LeaderAddress     string
-	State             string // Raft role: leader, follower, candidate or shutdown
+	State             string // leader, follower, candidate or shutdown; a leader whose disk hangs is a follower
 	Ready             bool
 	WaitingFor        string // description of why the member is not ready
 
@@ -60,7 +60,7 @@ func (n *Node) Status() Status {
 	leaderID, leaderAddr := n.Leader()
 	s := Status{
 		ClusterID: n.ClusterID(), History: n.Identity().History, ID: n.id, UUID: n.uuid, Address: n.o.Address,
-		LeaderID: leaderID, LeaderAddress: leaderAddr, State: strings.ToLower(n.raft.State().String()),
+		LeaderID: leaderID, LeaderAddress: leaderAddr, State: strings.ToLower(n.role().String()),
 		// Raft's commit index is 0 after a restart, so report at least the applied index.
 		Term: n.raft.CurrentTerm(), AppliedIndex: applied, CommitIndex: max(applied, n.raft.CommitIndex()),
 		LastIndex: n.raft.LastIndex(), FlushedIndex: flushed.Index, ClockMs: n.db.ClockMs(),
@@ -101,18 +101,13 @@ func (n *Node) Status() Status {
 func (n *Node) Stats() Stats {
 	t := &n.counters
 	s := Stats{
-		SinceLeader: -1,
+		SinceLeader: n.sinceContact(),
 		Elections:   t.elections.Load(), ElectionsWon: t.electionsWon.Load(), LeaderChanges: t.leaderChanges.Load(),
 		Entries: t.committedEntryCount.Load(), Batches: t.committedBatchCount.Load(), EntryBytes: t.committedBytes.Load(),
 		Snapshots: t.snapshotsTaken.Load(), Installs: t.snapshotsInstalled.Load(), SnapshotsSent: n.snapshots.SentCount(),
 		Repairs: n.repairer.repairCount.Load(), Storage: n.db.Stats(),
 	}
 	s.EntriesFlying, s.BytesQueued = n.proposer.Backlog()
-	if n.raft.State() == raft.Leader {
-		s.SinceLeader = 0
-	} else if last := n.raft.LastContact(); !last.IsZero() {
-		s.SinceLeader = max(0, time.Since(last))
-	}
 	return s
 }
 
@@ -226,6 +221,8 @@ func (n *Node) explainNoLeader(s Status) string {
 	switch quorum := voters/2 + 1; {
 	case voters == 0:
 		return fmt.Sprintf("%s at %s belongs to no cluster yet: %s", s.ID, s.Address, s.WaitingFor)
+	case n.isHungLeader():
+		return fmt.Sprintf("%s has stopped leading, because its disk hangs: ask another member for the status", s.ID)
 	case reached < quorum:
 		return fmt.Sprintf("no quorum: %s reaches %d of %d voters, itself included, and %d are needed; start the others, or if they are lost for good, see \"dmt recover --help\"", s.ID, reached, voters, quorum)
 	default:

@@ -61,7 +61,7 @@ func (n *Node) HandleJoin(ctx context.Context, j Join) (JoinReply, error) {
 	switch {
 	case n.closing.Load():
 		return JoinReply{}, ErrClosed
-	case n.raft.State() != raft.Leader:
+	case n.role() != raft.Leader:
 		return JoinReply{}, n.notLeaderError()
 	case !ok:
 		return JoinReply{}, fmt.Errorf("%w: the cluster is not initialised yet", ErrNoLeader)
@@ -373,7 +373,7 @@ func (n *Node) commitMemberAddress(ctx context.Context, member raft.ServerID, ad
 // If the member was restored or recovered, Remove undoes that: this cluster accepts values again, and
 // the restored one rejects them.
 func (n *Node) Remove(ctx context.Context, id string) error {
-	if n.raft.State() != raft.Leader {
+	if n.role() != raft.Leader {
 		return n.notLeaderError()
 	}
 	servers := n.currentServers()

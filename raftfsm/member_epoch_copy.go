@@ -102,7 +102,7 @@ func (n *Node) isCopy(r Hello, member, address string) bool {
 // undoDepartedCopies makes a leader undo each epoch that has counted as a departed copy in all rounds
 // of replies for minCopyAbsence. It returns since when each epoch counts as such, for the next call.
 func (n *Node) undoDepartedCopies(replies map[string]Hello, previous map[string]time.Time) map[string]time.Time {
-	if n.raft.State() != raft.Leader {
+	if n.role() != raft.Leader {
 		return nil
 	}
 

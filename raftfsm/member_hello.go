@@ -46,7 +46,7 @@ func (n *Node) HandleHello(h Hello) Hello {
 
 // newHello returns the Hello that describes this member.
 func (n *Node) newHello() Hello {
-	addr, _ := n.raft.LeaderWithID()
+	addr, _ := n.knownLeader()
 	return Hello{
 		History: n.Identity().History, Life: n.incarnation, Committed: n.divergence.fingerprintAt(math.MaxUint64),
 		ID: n.id, UUID: n.uuid, Address: n.o.Address, HoldsData: appliedIndex(n.db) > 0 || n.raft.LastIndex() > 0,
@@ -202,7 +202,7 @@ func (n *Node) isUnreachable(s raft.Server) bool {
 
 // Members returns the members in the latest configuration, sorted by ID.
 func (n *Node) Members() []Member {
-	_, leader := n.raft.LeaderWithID()
+	_, leader := n.knownLeader()
 	var list []Member
 	for _, s := range n.currentServers() {
 		m := describeMember(s)

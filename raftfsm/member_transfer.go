@@ -17,7 +17,7 @@ import (
 // enough disk space, the most up to date first. Followers return a NotLeaderError. On success, the
 // next leader is known to this member.
 func (n *Node) Transfer(ctx context.Context, id string) error {
-	if n.raft.State() != raft.Leader {
+	if n.role() != raft.Leader {
 		return n.notLeaderError()
 	}
 	targets, err := n.leadershipTransferTargets(id)

@@ -117,7 +117,7 @@ type Node struct {
 	lastWithoutSuccessorAt time.Time
 
 	// stateChanged fires when the leader, the configuration, the applied term, the file's health or the known
-	// epochs change, and when a delete or quarantine needs steps.
+	// epochs change, when an append stalls or resumes, and when a delete or quarantine needs steps.
 	stateChanged broadcast
 }
 
@@ -186,10 +186,34 @@ func (n *Node) clockSkewMsOf(server raft.ServerID) (ms int64, known bool) {
 	return n.clock.skewMsOf(string(server), n.otherVoterIDs())
 }
 
-// Leader returns the ID and address of the leader, or empty strings if it is unknown.
+// Leader returns the ID and address of the leader, or empty strings if it is unknown. A leader whose
+// disk is stalled knows none, unless it is the only voter.
 func (n *Node) Leader() (id, address string) {
-	addr, server := n.raft.LeaderWithID()
+	addr, server := n.knownLeader()
 	return roster.MemberID(server), string(addr)
+}
+
+// knownLeader is Raft's LeaderWithID, except that a hung leader does not name itself.
+func (n *Node) knownLeader() (raft.ServerAddress, raft.ServerID) {
+	if n.isHungLeader() {
+		return "", ""
+	}
+	return n.raft.LeaderWithID()
+}
+
+// isHungLeader reports whether Raft still calls this member the leader, although the others may have
+// replaced it. Raft's main loop cannot step down while it hangs in an append. No other member can
+// replace a sole voter.
+func (n *Node) isHungLeader() bool {
+	return n.logStore.IsAppendStalled() && n.raft.State() == raft.Leader && len(n.otherVoters()) > 0
+}
+
+// role is Raft's state, except that a hung leader counts as a follower.
+func (n *Node) role() raft.RaftState {
+	if n.isHungLeader() {
+		return raft.Follower
+	}
+	return n.raft.State()
 }
 
 // Changed returns a channel that is closed at the next change of the leader, the membership or this

@@ -60,7 +60,7 @@ func (n *Node) waitFirstEntryOfTerm(ctx context.Context, term uint64) error {
 	for {
 		changed := n.stateChanged.wait()
 		switch _, applied := n.db.Applied(); {
-		case n.raft.State() != raft.Leader || n.raft.CurrentTerm() != term || n.fsm.suspended.Load():
+		case n.role() != raft.Leader || n.raft.CurrentTerm() != term || n.fsm.suspended.Load():
 			return n.notLeaderError()
 		case applied == term:
 			return nil
@@ -147,7 +147,7 @@ func (n *Node) fetchReadIndex(ctx context.Context, read window.Read) (uint64, er
 }
 
 func (n *Node) tryReadIndex(ctx context.Context, read window.Read) (uint64, error) {
-	addr, id := n.raft.LeaderWithID()
+	addr, id := n.knownLeader()
 	switch {
 	case id == n.localID && read == window.Leader:
 		// The read level "leader" skips the quorum check, so a leader that was paused may return
@@ -180,16 +180,39 @@ func (n *Node) CheckAge(limit time.Duration) error {
 	return nil
 }
 
-// staleness estimates how far this member lags: the time since the last contact with the leader, or
-// the age of the last applied entry, whichever is larger.
-func (n *Node) staleness() time.Duration {
+// sinceContact returns the time since this member last heard from a leader, or -1 if it never has. A leader
+// returns 0 while its lease lasts, and after that the time since a quorum last followed it.
+func (n *Node) sinceContact() time.Duration {
+	last := n.raft.LastContact()
+
+	// Raft's state outlasts the lease if its main loop hangs, or the process was paused.
 	if n.raft.State() == raft.Leader {
-		return 0
+		if followed := n.shim.QuorumFollowedAt(n.otherVoters()); followed.After(last) {
+			last = followed
+		}
+		if time.Since(last) < n.raft.ReloadableConfig().HeartbeatTimeout {
+			return 0
+		}
 	}
-	lastContact := n.raft.LastContact()
-	if lastContact.IsZero() {
+
+	if last.IsZero() {
+		return -1
+	}
+	return max(0, time.Since(last))
+}
+
+// staleness estimates how far this member lags: the result of sinceContact, or on a follower the age of
+// the last applied entry, if that is larger.
+func (n *Node) staleness() time.Duration {
+	isLeader := n.raft.State() == raft.Leader
+	silence := n.sinceContact()
+	if silence < 0 {
 		return 1 << 62
 	}
+	if isLeader {
+		return silence
+	}
+
 	// Recent contact does not prove that this member is up to date, because heartbeats carry
 	// neither entries nor the commit index. So also measure the lag of the local log clock, which
 	// the leader advances at least every tickInterval.
@@ -202,7 +225,7 @@ func (n *Node) staleness() time.Duration {
 	if applied, _ := n.db.Applied(); applied >= n.raft.CommitIndex() {
 		behind -= tickInterval
 	}
-	return max(time.Since(lastContact), behind)
+	return max(silence, behind)
 }
 
 // Query runs a validated query on the local state, once that is as fresh as q.Read requires. It

@@ -109,7 +109,7 @@ func (n *Node) checkCanPropose(kind byte) error {
 	switch {
 	case n.closing.Load():
 		return ErrClosed
-	case n.raft.State() != raft.Leader || !n.isInitialised() || n.fsm.suspended.Load():
+	case n.role() != raft.Leader || !n.isInitialised() || n.fsm.suspended.Load():
 		return n.notLeaderError()
 	}
 	return n.checkEntryKindAllowed(kind)

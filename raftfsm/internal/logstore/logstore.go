@@ -26,6 +26,8 @@ type Member interface {
 	FlushedIndex() uint64
 	// AfterAppend is called before an append is acknowledged. An error is fatal.
 	AfterAppend() error
+	// OnStallChange is called when the result of IsAppendStalled has changed. It must not block.
+	OnStallChange()
 	// BeforeDelete may reject the deletion of the entries lo to hi.
 	BeforeDelete(lo, hi uint64) error
 }
@@ -465,9 +467,22 @@ const StallThreshold = 2 * time.Second
 func (l *Store) beginAppend() (ended func()) {
 	began := max(1, time.Since(l.openedAt))
 	l.appendStartNanos.Store(int64(began))
+	stallTimer := time.AfterFunc(StallThreshold+time.Millisecond, l.reportStallChange)
 	return func() {
+		stallTimer.Stop()
 		l.appendStartNanos.Store(0)
-		l.appendLatency.observe(began, time.Since(l.openedAt))
+
+		now := time.Since(l.openedAt)
+		l.appendLatency.observe(began, now)
+		if now-began > StallThreshold {
+			l.reportStallChange()
+		}
+	}
+}
+
+func (l *Store) reportStallChange() {
+	if l.member != nil {
+		l.member.OnStallChange()
 	}
 }
 

@@ -283,6 +283,7 @@ type recordingMember struct{ deleted [][2]uint64 }
 
 func (*recordingMember) FlushedIndex() uint64 { return math.MaxUint64 }
 func (*recordingMember) AfterAppend() error   { return nil }
+func (*recordingMember) OnStallChange()       {}
 
 func (m *recordingMember) BeforeDelete(lo, hi uint64) error {
 	m.deleted = append(m.deleted, [2]uint64{lo, hi})

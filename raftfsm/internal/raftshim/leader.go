@@ -20,6 +20,7 @@ import (
 // followerState is the leader's record of its requests to one follower.
 type followerState struct {
 	lastHeartbeatAt     time.Time
+	followedAt          time.Time // when the latest request was sent that the follower has answered in the request's term
 	lastHeartbeatFailed bool
 	lastAppendFailed    bool   // Raft's last request other than a heartbeat failed; see TakeAppendFailure
 	term                uint64 // term in which matchIndex was recorded
@@ -101,7 +102,27 @@ func (t *Transport) send(id raft.ServerID, to raft.ServerAddress, req *raft.Appe
 		return errEntriesFromLaterTerm
 	}
 	transport.LimitRequest(req)
-	return t.Network.AppendEntries(id, to, req, resp)
+
+	// A response may have waited out a pause of this process, so it proves only the time of its request.
+	sentAt := time.Now()
+	err := t.Network.AppendEntries(id, to, req, resp)
+	t.updateFollower(id, func(p *followerState) {
+		if err == nil && resp.Term <= req.Term && sentAt.After(p.followedAt) {
+			p.followedAt = sentAt
+		}
+	})
+	return err
+}
+
+// QuorumFollowedAt returns the latest time at which a majority of the voters is known to have accepted this
+// member as its leader, or the zero time. The argument others lists the other voters.
+func (t *Transport) QuorumFollowedAt(others []raft.Server) time.Time {
+	times := []time.Time{time.Now()} // this member's own vote
+	for _, s := range others {
+		times = append(times, t.follower(s.ID).followedAt)
+	}
+	slices.SortFunc(times, time.Time.Compare)
+	return times[(len(times)-1)/2]
 }
 
 // AppendEntriesPipeline disables pipelining, so that Raft waits for each response before the next

@@ -188,3 +188,37 @@ func TestTransport_SendsLargeEntriesOnlyToAMatchingLog(t *testing.T) {
 		}
 	})
 }
+
+func TestQuorumFollowedAt_IsTheSendTimeOfTheDecidingRequest(t *testing.T) {
+	withFake(t, raft.Leader, func(t *testing.T, f *fake, shim *Transport) {
+		f.respond = func(id raft.ServerID, _ *request) (bool, error) {
+			time.Sleep(time.Minute) // as if the leader were paused
+			if id == "down" {
+				return false, errDown
+			}
+			return true, nil
+		}
+		sentAt := make(map[raft.ServerID]time.Time)
+		for _, id := range []raft.ServerID{"early", "late", "down"} {
+			sentAt[id] = time.Now()
+			_ = shim.send(id, "", &request{Term: term}, new(response)) // fails for "down"
+		}
+
+		check := func(want time.Time, others ...raft.ServerID) {
+			t.Helper()
+			var servers []raft.Server
+			for _, id := range others {
+				servers = append(servers, raft.Server{ID: id})
+			}
+			if got := shim.QuorumFollowedAt(servers); !got.Equal(want) {
+				t.Errorf("QuorumFollowedAt(%v) = %v, want %v", others, got, want)
+			}
+		}
+		check(time.Now())
+		check(time.Time{}, "down")
+		check(sentAt["late"], "early", "late")
+		check(sentAt["early"], "early", "down")
+		check(sentAt["early"], "early", "late", "down")
+		check(sentAt["early"], "early", "late", "down", "unknown")
+	})
+}
