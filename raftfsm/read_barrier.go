@@ -141,7 +141,8 @@ func (n *Node) fetchReadIndex(ctx context.Context, read window.Read) (uint64, er
 			if errors.Is(err, ErrNoLeader) {
 				return 0, err
 			}
-			return 0, fmt.Errorf("%w: none responded before the deadline: %w", ErrNoLeader, err)
+			// If the error of the call were wrapped, the client would get its code and not the leader's address.
+			return 0, fmt.Errorf("%w: none responded before the deadline: %s", ErrNoLeader, err.Error())
 		}
 	}
 }

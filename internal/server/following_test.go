@@ -6,12 +6,16 @@ import (
 	"math"
 	"math/rand/v2"
 	"net"
+	"net/http"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
@@ -22,6 +26,7 @@ import (
 type narrowConn struct {
 	net.Conn
 	isNarrow func() bool
+	delay    *atomic.Int64
 	hangs    atomic.Bool
 }
 
@@ -32,6 +37,7 @@ func (c *narrowConn) Write(p []byte) (int, error) {
 	if c.hangs.Load() {
 		return len(p), nil
 	}
+	time.Sleep(time.Duration(c.delay.Load()))
 	return c.Conn.Write(p)
 }
 
@@ -40,6 +46,7 @@ type narrowCluster struct {
 	servers  [3]*server.Server
 	clients  [3]*testClient
 	isNarrow [3]atomic.Bool // the member receives no large packets from the others
+	delay    atomic.Int64   // of each write from one member to another, in nanoseconds
 }
 
 func startNarrowCluster(t *testing.T) *narrowCluster {
@@ -60,7 +67,7 @@ func startNarrowCluster(t *testing.T) *narrowCluster {
 		if err != nil {
 			return nil, err
 		}
-		return &narrowConn{Conn: conn, isNarrow: c.isNarrow[slices.Index(addrs, addr)].Load}, nil
+		return &narrowConn{Conn: conn, isNarrow: c.isNarrow[slices.Index(addrs, addr)].Load, delay: &c.delay}, nil
 	}
 	for i, l := range listeners {
 		srv, err := startServer(t, server.Options{Listener: l, Dial: dialMember, Raft: raftfsm.Options{
@@ -116,6 +123,26 @@ func TestReadiness_NeedsToFollowTheLeader(t *testing.T) {
 		c.isNarrow[2].Store(false)
 		time.Sleep(16 * time.Second)
 		c.wantStatus(t, "/readyz", 200, 200, 200)
+	})
+}
+
+// The last try of a read has so little time left that it ends in the call to the leader. Without the leader's
+// address, a client that knows only this follower would wait there again.
+func TestRead_StuckFollowerNamesTheLeader(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := startNarrowCluster(t)
+		c.isNarrow[2].Store(true)
+		c.writeLarge()
+		c.delay.Store(int64(30 * time.Millisecond))
+
+		for limitMs := 1000; limitMs <= 5000; limitMs += 250 {
+			ctx := api.WithHeader(t.Context(), http.Header{"Dmt-Attempt": {fmt.Sprint(limitMs)}})
+			_, err := c.clients[2].tracker().Query(ctx, &dmtv1.QueryRequest{Metric: "size"})
+			if d, _ := api.FromError(err); connect.CodeOf(err) != connect.CodeUnavailable || d.GetLeader() != c.servers[0].Addr() {
+				t.Errorf("Query with a stall limit of %d ms = %v, naming %q; want unavailable, naming the leader", limitMs, err, d.GetLeader())
+			}
+		}
 	})
 }
 
