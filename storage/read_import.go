@@ -86,10 +86,16 @@ func extendSeam(seam *pastdata.Seam, values window.Span) {
 func (s *scanner) readRuns(series pastdata.Series, seam pastdata.Seam) (runs []pastdata.Run, err error) {
 	s.restrictToName(series.Metric.Name())
 	grid := s.newRowGrid(nodeRows, nil)
-	for i, span := range seam.Stored {
+	grid.coarseSpans = s.snapshotState.coarseSpans.forName(series.Metric.Name())
+	stored, err := s.coverCoarseValues(series, seam.Stored, grid)
+	if err != nil {
+		return nil, err
+	}
+
+	for i, span := range stored {
 		// Values without a live span may lie between two.
 		if i > 0 {
-			hole := window.Span{From: seam.Stored[i-1].To, To: span.From}
+			hole := window.Span{From: stored[i-1].To, To: span.From}
 			n, _, err := s.countValues(series, grid.cover(grid.alignInward(hole, grid.alignOutward(hole))))
 			if err != nil {
 				return nil, err
@@ -102,7 +108,7 @@ func (s *scanner) readRuns(series pastdata.Series, seam pastdata.Seam) (runs []p
 
 		// The first points after a silence may be incomplete or held, and leave their values to a later one.
 		first := grid.alignOutward(window.Span{From: span.From, To: min(span.To, span.From+maxLiveGapSeconds)})
-		run := pastdata.Run{Span: span, FirstRows: slices.Collect(spanset.Within(seam.Stored[i:], first))}
+		run := pastdata.Run{Span: span, FirstRows: slices.Collect(spanset.Within(stored[i:], first))}
 		if i > 0 || seam.HasValues {
 			if run.FirstValues, _, err = s.countValues(series, grid.cover(first)); err != nil {
 				return nil, err
@@ -116,8 +122,46 @@ func (s *scanner) readRuns(series pastdata.Series, seam pastdata.Seam) (runs []p
 		if _, runs[i].MayContinue, err = s.countValues(series, grid.cover(last)); err != nil {
 			return nil, err
 		}
+		for span := range spanset.Within(seam.Stored, r.Span) {
+			runs[i].SignalsTo = span.To
+		}
 	}
 	return runs, nil
+}
+
+// coverCoarseValues extends the stored time of a series over the wide buckets in which its spans may end.
+//
+// Coarse values, such as those of an export, are stored in the first base bucket of their wide one. Their width is
+// recorded only until the finer tiers expire. So any last value in such a place counts as coarse, with the largest
+// width that begins there and fits in its row.
+func (s *scanner) coverCoarseValues(series pastdata.Series, stored spanset.Set, grid *rowGrid) (covered spanset.Set, _ error) {
+	live, err := s.readLiveSpans(s.ctx, map[int]Series{0: Series(series)})
+	if err != nil {
+		return nil, err
+	}
+
+	for _, span := range stored {
+		last := span.To - int64(s.cluster.Tiers.Base())
+		covered = spanset.Add(covered, span)
+
+		// Only streams send reports and end markers.
+		if slices.ContainsFunc(live[0], func(l rows.LiveSpan) bool { return l.Last == last && l.Signal != rows.SignalValue }) {
+			continue
+		}
+
+		row := grid.alignOutward(window.Span{From: last, To: span.To})
+		if row.From == last {
+			covered = spanset.Add(covered, row)
+		}
+
+		// The values may have aged into a wider row since.
+		for _, tier := range s.cluster.Tiers {
+			if bucket := (window.Span{From: last, To: span.To}).Outward(tier.Width); bucket.From == last && bucket.To <= row.To {
+				covered = spanset.Add(covered, bucket)
+			}
+		}
+	}
+	return covered, nil
 }
 
 // countValues returns the number of a series' values in some buckets, including the quarantined ones.

@@ -28,6 +28,8 @@ type Seam struct {
 // Run is a time in which a series has data.
 type Run struct {
 	window.Span
+	// SignalsTo is the end of the last base bucket with a value or report. It is before To if those values may be coarse.
+	SignalsTo int64
 	// FirstValues is the number of values in the run's first rows, including quarantined ones.
 	// It is 0 if the series begins here with a baseline.
 	FirstValues uint64

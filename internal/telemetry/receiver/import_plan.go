@@ -258,7 +258,7 @@ func (im *Importer) awaitSilentStreams(ctx context.Context, name, epoch string, 
 	for _, runs := range runsBySeries {
 		if n := len(runs); n > 0 && runs[n-1].To <= storage.AliveFrom(now.Unix()) {
 			lastRuns = append(lastRuns, &runs[n-1])
-			ends = spanset.Add(ends, nearTime(runs[n-1].To))
+			ends = spanset.Add(ends, nearTime(runs[n-1].SignalsTo))
 		}
 	}
 	if len(lastRuns) == 0 {
@@ -286,7 +286,7 @@ func (im *Importer) awaitSilentStreams(ctx context.Context, name, epoch string, 
 
 	forgotten := im.forgottenUntil(epoch)
 	for _, r := range lastRuns {
-		if r.To <= forgotten || spanset.Contains(silences, r.To) {
+		if r.SignalsTo <= forgotten || spanset.Contains(silences, r.SignalsTo) {
 			r.MayContinue = true
 		}
 	}

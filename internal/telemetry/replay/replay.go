@@ -72,6 +72,8 @@ type Series struct {
 
 	// Events must be committed atomically. LeadIn holds earlier events, which only show the gaps.
 	LeadIn, Events []Event
+	// GoesOn is true if the slice ends between the last event and a further scrape.
+	GoesOn bool
 
 	wanted spanset.Set // the time that the slice fills
 	points []*intake.Point
@@ -216,6 +218,7 @@ func (s *Slice) selectEvents(series *Series) {
 			continue
 		}
 		if e.Start >= s.span.To {
+			series.GoesOn = followsKept
 			return
 		}
 

@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -26,17 +27,59 @@ import (
 
 // site is a source and a real member, which can also get the scrapes by remote write.
 type site struct {
-	t       *testing.T
-	cluster *clustertest.Cluster
-	source  *fakeSource
+	t        *testing.T
+	cluster  *clustertest.Cluster
+	source   *fakeSource
+	rowWidth time.Duration // of the tests' time; not set by withSite
 }
 
 // With these tiers, the rows of the tests' time are ten minutes wide.
 func withSite(t *testing.T, test func(*site)) {
-	testenv.InFakeTime(t, func(t *testing.T) {
-		c := clustertest.Start(t, 1, clustertest.Options{Synctest: true, Raft: raftfsm.Options{Tiers: window.StandardTiers()}})
-		test(&site{t, c, new(fakeSource)})
-	})
+	testenv.InFakeTime(t, func(t *testing.T) { test(startSite(t, window.StandardTiers())) })
+}
+
+func startSite(t *testing.T, tiers window.Tiers) *site {
+	c := clustertest.Start(t, 1, clustertest.Options{Synctest: true, Raft: raftfsm.Options{Tiers: tiers}})
+	return &site{t: t, cluster: c, source: new(fakeSource)}
+}
+
+// startSiteOfEachTier returns a site for each standard width, in which the rows of the tests' time have that width.
+func startSiteOfEachTier(t *testing.T) (sites []*site) {
+	for finest, tier := range window.ForeverTiers() {
+		tiers := window.ForeverTiers()
+		for i := range finest {
+			tiers[i].KeepNode = int64(window.Day)
+		}
+		s := startSite(t, tiers)
+		s.rowWidth = time.Duration(tier.Width) * time.Second
+		sites = append(sites, s)
+	}
+	return sites
+}
+
+// moveFrom does what "dmt export" and "dmt load" do, and renames the metric from name+"_old" to name.
+func (s *site) moveFrom(old *site, name string) {
+	s.t.Helper()
+	ctx := s.t.Context()
+	var id [16]byte
+	copy(id[:], name)
+	load, err := s.cluster.Client().Load(ctx, id, client.LoadOptions{})
+	if err != nil {
+		s.t.Fatal(err)
+	}
+
+	for part, err := range old.cluster.Client().Sketches(ctx, window.Query{Metric: window.Metric(name + "_old{*}")}) {
+		for _, x := range part {
+			metric := strings.Replace(string(x.Metric), "_old", "", 1)
+			err = errors.Join(err, load.AddSketch(ctx, metric, x.Node, x.Start, x.Width, x.Sketch))
+		}
+		if err != nil {
+			s.t.Fatal(err)
+		}
+	}
+	if err := load.Finish(ctx); err != nil {
+		s.t.Fatal(err)
+	}
 }
 
 // scrape is the total of a histogram at a time, or its end if that is negative.
@@ -99,17 +142,24 @@ func (s *site) count(selector string) int {
 
 func TestRun_MatchesTheTruthInAnyOrder(t *testing.T) {
 	random := rand.New(rand.NewPCG(testenv.Seed(t), 0))
-	withSite(t, func(s *site) {
-		for round := range testenv.Rounds(12, 40) {
+	testenv.InFakeTime(t, func(t *testing.T) {
+		sites := startSiteOfEachTier(t)
+		for round := range testenv.Rounds(20, 100) {
+			// Every other round has a move, from each tier in turn.
+			s, old := sites[2], (*site)(nil)
+			if round%2 == 1 {
+				s, old = sites[random.IntN(len(sites))], sites[round/2%len(sites)]
+			}
 			s.source = new(fakeSource)
-			checkDrawnHistory(s, fmt.Sprintf("%c%d", 'a'+random.IntN(26), round), random)
+			checkDrawnHistory(s, old, fmt.Sprintf("%c%d", 'a'+random.IntN(26), round), random)
 		}
 	})
 }
 
 // checkDrawnHistory draws a target whose errors begin later, how remote write delivers it, and imports of it.
 // A restore leaves the state of a cluster that has never received the time since the backup.
-func checkDrawnHistory(s *site, name string, random *rand.Rand) {
+// If old is not nil, it gets the live data first, and an export moves that to s.
+func checkDrawnHistory(s, old *site, name string, random *rand.Rand) {
 	const end, mostPerScrape = 5 * hour, 9
 	draw := func(from, to time.Duration) time.Duration {
 		return from + time.Duration(random.Int64N(int64(to-from))).Truncate(time.Second)
@@ -121,11 +171,29 @@ func checkDrawnHistory(s *site, name string, random *rand.Rand) {
 	restore := draw(backup, end-10*minute)
 	extra := []string{"container", "zone", "app"}[random.IntN(3)]
 	dropsLabel := random.IntN(2) == 0
-	story := fmt.Sprint(name, ": every ", every, ", restart ", restart, ", birth ", birth, ", live ", liveFrom, ", lost ", backup, " to ", restore, ", drops ", dropsLabel)
+	story := fmt.Sprint(name, ": every ", every, ", restart ", restart, ", birth ", birth, ", live ", liveFrom, ", lost ", backup, " to ", restore, ", drops ", dropsLabel, ", rows of ", s.rowWidth)
+
+	// A wide bucket does not tell which part of its time it has, so the rest stays empty.
+	var unclear []time.Duration
+	width, importsUntil := s.rowWidth, liveFrom
+
+	// Remote write may turn to s at the restore, but would count a first point just before a restart in full.
+	movesAll := random.IntN(2) == 0 || (restart-restore).Abs() < 15*minute
+	if old != nil {
+		width = max(width, old.rowWidth)
+		unclear = []time.Duration{liveFrom, backup, restore}
+		importsUntil = liveFrom.Truncate(old.rowWidth) - every
+		story += fmt.Sprint(", moved in buckets of ", old.rowWidth, ", also after the loss: ", movesAll)
+	} else if last := backup - (backup-first)%every - 1; last%minute < 10*time.Second {
+		unclear = []time.Duration{last}
+	}
+	isUnclear := func(at time.Duration) bool {
+		return slices.ContainsFunc(unclear, func(t time.Duration) bool { return (at - 1).Truncate(width) == t.Truncate(width) })
+	}
 
 	codes := []string{"200", "500"}
 	var lists [2][]scrape
-	var truth [2]int
+	var truth, inUnclearRows [2]int
 	for i, code := range codes {
 		total := 5000 * (1 - i)
 		for at := first; at < end; at += every {
@@ -136,16 +204,26 @@ func checkDrawnHistory(s *site, name string, random *rand.Rand) {
 				gain := random.IntN(mostPerScrape+1) * min(1, int(at-first))
 				total += gain
 				truth[i] += gain
+				if isUnclear(at) {
+					inUnclearRows[i] += gain
+				}
 				lists[i] = append(lists[i], scrape{at, total})
 			}
 		}
 		s.scraped(name, lists[i], "instance", name, "code", code, extra, "x")
 	}
 
+	options := func(from, to time.Duration) Options {
+		o := s.options(name, from, to)
+		if old != nil { // the first bucket of a moved series may begin before the source has it
+			o.OnOverlap = func(*NameResult) {}
+		}
+		return o
+	}
 	importSome := func(until time.Duration) (runs int) {
-		for ; random.IntN(3) > 0 && runs < 3; runs++ {
+		for ; until > 2*minute && random.IntN(3) > 0 && runs < 3; runs++ {
 			from := draw(0, until-minute)
-			o := s.options(name, from, draw(from+minute/2, until))
+			o := options(from, draw(from+minute/2, until))
 			o.Resolution = time.Duration(random.IntN(3)) * minute
 			o.sliceBytes, o.requestWeight = 1<<(12+random.IntN(12)), 1<<(10+random.IntN(14))
 			killed, requests := errors.New("killed"), random.IntN(8)
@@ -163,25 +241,33 @@ func checkDrawnHistory(s *site, name string, random *rand.Rand) {
 		return runs
 	}
 
-	runs := importSome(liveFrom)
-	for _, span := range [][2]time.Duration{{liveFrom, backup}, {restore, end}} {
+	runs := importSome(importsUntil)
+	for k, span := range [][2]time.Duration{{liveFrom, backup}, {restore, end}} {
 		for i, code := range codes {
 			pairs := []string{"instance", name, "code", code, extra, "x"}
 			if dropsLabel {
 				pairs = pairs[:4]
 			}
-			s.sendLive(name, slices.DeleteFunc(slices.Clone(lists[i]), func(x scrape) bool { return x.at <= span[0] || x.at > span[1] }), pairs...)
+			scrapes := slices.DeleteFunc(slices.Clone(lists[i]), func(x scrape) bool { return x.at <= span[0] || x.at > span[1] })
+			if old != nil && (k == 0 || movesAll) {
+				old.sendLive(name+"_old", scrapes, pairs...)
+			} else {
+				s.sendLive(name, scrapes, pairs...)
+			}
 		}
+	}
+	if old != nil {
+		s.moveFrom(old, name)
 	}
 	runs += importSome(end)
 
 	// Each stored run loses a scrape, and a hole of up to 150 s is not seen.
 	mayLose := (runs + 2) * mostPerScrape * int(2+150*time.Second/every)
 	for range 2 {
-		mustRun(s.t, s.options(name, 0, end))
+		mustRun(s.t, options(0, end))
 		for i, code := range codes {
-			if got := s.count(fmt.Sprintf("%s{code=%q,*}", name, code)); got > truth[i] || got < truth[i]-mayLose {
-				s.t.Errorf("code %s has %d of %d values, and may lose %d\n%s", code, got, truth[i], mayLose, story)
+			if got := s.count(fmt.Sprintf("%s{code=%q,*}", name, code)); got > truth[i] || got < truth[i]-mayLose-inUnclearRows[i] {
+				s.t.Errorf("code %s has %d of %d values, and may lose %d + %d\n%s", code, got, truth[i], mayLose, inUnclearRows[i], story)
 			}
 		}
 	}
