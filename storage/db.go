@@ -53,6 +53,7 @@ type DB struct {
 	queryBatching        queryBatching // batch sizes of queries; tests lower them
 	queryLimits          queryLimits
 	dayMergePolicy       dayMergePolicy
+	subtractionPolicy    subtractionPolicy
 
 	totalsPolicy         totalsPolicy
 	totalsBuilderTxCount atomic.Int64 // number of transactions that the totals builder has started

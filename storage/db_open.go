@@ -152,7 +152,8 @@ func newDBWithoutFile(path string, o Options, open boltfile.OpenFunc) *DB {
 		archivePolicy: defaultArchivePolicy, holdsLayout: o.HoldUpgrade, archiveMemoryBytes: o.ArchiveMemoryBytes,
 		hasUntimedConsumers: o.UntimedConsumers,
 		queryBatching:       defaultQueryBatching, queryLimits: defaultQueryLimits, dayMergePolicy: defaultDayMergePolicy,
-		writeLock: make(chan struct{}, 1), flushRequests: make(chan struct{}, 1),
+		subtractionPolicy: defaultSubtractionPolicy,
+		writeLock:         make(chan struct{}, 1), flushRequests: make(chan struct{}, 1),
 		stopSignal: stopSignal{stopped: make(chan struct{})}, stopFlushLoop: make(chan struct{}),
 	}
 	db.shares = shareIndex{&db.mu, &db.stateMachine}

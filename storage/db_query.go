@@ -83,7 +83,7 @@ func (db *DB) withPlanner(ctx context.Context, req queryRequest, limits queryLim
 // runQuery plans a request, calls run, and returns the results that run has left in the evaluator.
 func (db *DB) runQuery(ctx context.Context, req queryRequest, run func(*queryRun) error) (a evaluate.Parts, err error) {
 	err = db.withPlanner(ctx, req, db.queryLimits, func(p *planner) error {
-		r, err := p.beginRun(db.queryBatching, db.dayMergePolicy)
+		r, err := p.beginRun(db.queryBatching, db.dayMergePolicy, db.subtractionPolicy)
 		if err != nil {
 			return err
 		}

@@ -20,16 +20,17 @@ type queryRun struct {
 	completeness   *window.Completeness
 	absence        *federation.Absence // replaces completeness in QueryPartials
 	warnings       []string
+	subtraction    subtractionPolicy
 }
 
 // beginRun plans the request. The caller must close the evaluator of the result.
-func (p *planner) beginRun(batching queryBatching, days dayMergePolicy) (*queryRun, error) {
+func (p *planner) beginRun(batching queryBatching, days dayMergePolicy, subtraction subtractionPolicy) (*queryRun, error) {
 	plan, err := p.plan(batching.maxSubwindows)
 	if err != nil {
 		return nil, err
 	}
 
-	r := &queryRun{plan: plan, scanner: p.scanner, probe: p.probe, nodeFilter: p.nodeFilter}
+	r := &queryRun{plan: plan, scanner: p.scanner, probe: p.probe, nodeFilter: p.nodeFilter, subtraction: subtraction}
 	r.days = p.newDayReader(plan, days)
 	r.coverage = evaluate.NewCoverage(&plan.query, plan.selectedTime, plan.resultSpan)
 	r.evaluator = evaluate.New(r.scanner, evaluate.Options{
@@ -86,8 +87,7 @@ func (r *queryRun) seriesNodes(nodes []uint32) []string {
 
 func (r *queryRun) evaluateBatch(g metricGroup, nodes []uint32, done func() error) error {
 	first := r.evaluator.Count()
-	scan, evaluation := r.scanner.newSketchScan(g.metrics, r.plan.rowKind, nodes), r.evaluator.Start(g.labels, r.seriesNodes(nodes))
-	scan.days = r.days
+	scan, evaluation := r.newEvaluationScan(g.metrics, nodes), r.evaluator.Start(g.labels, r.seriesNodes(nodes))
 	if err := runPasses(scan, evaluation, r.plan.passes...); err != nil {
 		return err
 	}

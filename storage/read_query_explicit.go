@@ -210,7 +210,7 @@ func (r *numbersRun) planPasses() {
 }
 
 func (r *numbersRun) mergeSketches(g metricGroup) error {
-	scan, ids := r.scanner.newSketchScan(g.metrics, r.plan.rowKind, g.nodes), r.seriesNodes(g.nodes)
+	scan, ids := r.newEvaluationScan(g.metrics, g.nodes), r.seriesNodes(g.nodes)
 	if err := r.table.Begin(g.labels, ids); err != nil {
 		return err
 	}

@@ -36,11 +36,6 @@ type dayReader struct {
 	width    window.Width
 	minDays  int64
 	rowsLeft int // of dayMergePolicy.maxRowsPerQuery
-
-	// sum has the days of all metrics since the last yieldSum, or is nil. As separate rows, the merges would
-	// enlarge the evaluator's buffer, and stay in memory after their eviction.
-	sum    *sketch.Accumulator
-	sumRow evaluate.Row // names one of its rows
 }
 
 // newDayReader returns nil if a query does not use the cache. Only a single window of all time does, because
@@ -77,7 +72,7 @@ func (r *dayReader) spanAt(c *bucketCursor) (_ window.Span, ok bool) {
 	return span, span.To-span.From >= r.minDays*int64(r.width)
 }
 
-// read adds some leading days of a span to r.sum, yields the head's deltas in them, and moves the cursor past
+// read adds some leading days of a span to the scan's sum, yields the head's deltas in them, and moves the cursor past
 // them. It counts rows and nodes exactly as the scan would.
 func (r *dayReader) read(scan *sketchScan, c *bucketCursor, span window.Span, yield func(int, evaluate.Row) error) error {
 	merge, err := r.findMerge(c.snapshot, span)
@@ -85,11 +80,7 @@ func (r *dayReader) read(scan *sketchScan, c *bucketCursor, span window.Span, yi
 		return err
 	}
 
-	if r.sum == nil {
-		r.sum = accpool.Get(r.cluster.Precision)
-		r.sumRow = c.storedFleetRow()
-	}
-	if err := r.addRow(r.sum, &scan.seenNodes, rows.FleetRow{Set: merge.Nodes, Sketch: merge.Sketch}); err != nil {
+	if err := r.addRow(scan.sumFor(&c.bucketRows), &scan.seenNodes, rows.FleetRow{Set: merge.Nodes, Sketch: merge.Sketch}); err != nil {
 		return r.RowError(c.storedFleetRow(), err)
 	}
 
@@ -179,16 +170,4 @@ func (r *dayReader) findMerge(t *metricSnapshot, span window.Span) (mergecache.M
 
 func (r *dayReader) addRow(acc *sketch.Accumulator, nodes *rows.NodeSet, row rows.FleetRow) error {
 	return cmp.Or(nodes.Union(row.Set, r.nodes.Len()), acc.MergeCompact(row.Sketch))
-}
-
-// yieldSum yields the days that have been read as one row, if there are any. r may be nil.
-func (r *dayReader) yieldSum(yield func(int, evaluate.Row) error) error {
-	if r == nil || r.sum == nil {
-		return nil
-	}
-
-	r.sumRow.Sketch = r.sum.AppendCompact(nil)
-	accpool.Put(r.sum)
-	r.sum = nil
-	return yield(0, r.sumRow)
 }

@@ -23,6 +23,7 @@ type nodeRowReader struct {
 	*scanner
 	selectedNodes []uint32 // ascending
 	kind          rowKind
+	subtractor    *subtractor // may be nil; the stored rows that it merges are counted, but not yielded
 
 	storedNodes         []uint32
 	selectedNodeIndexes []int
@@ -67,10 +68,17 @@ func (r *nodeRowReader) readStoredRows(b *bucketRows, yield func(int, evaluate.R
 	if err != nil {
 		return r.RowError(b.storedFleetRow(), err)
 	}
+	isMerged := false
+	if r.subtractor != nil {
+		outcome := r.subtractor.subtract(b, positions)
+		r.subtractionOutcomes[outcome]++
+		isMerged = outcome == bucketSubtracted
+	}
+
 	table, row := r.rowReader.Nodes(b.Width), evaluate.Row{Metric: b.metric.name, Bucket: b.Bucket}
 	for _, at := range positions {
 		row.Node = r.selectedNodes[at]
-		if r.kind == nodeRows {
+		if r.kind == nodeRows && !isMerged {
 			if row.Sketch, err = b.fleetRow.NodeRow(table, rows.Key{Start: b.Start, Metric: b.metric.number, Node: row.Node}); err != nil {
 				return r.RowError(row, err)
 			}
@@ -80,6 +88,9 @@ func (r *nodeRowReader) readStoredRows(b *bucketRows, yield func(int, evaluate.R
 		}
 		if err := r.countNodeRow(at); err != nil {
 			return err
+		}
+		if isMerged {
+			continue
 		}
 		if err := yield(at, row); err != nil {
 			return err

@@ -18,6 +18,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // queryLimits bound the cost of one query. Tests make them small.
@@ -68,6 +69,8 @@ type scanner struct {
 
 	loadedLabelSets, archivedSources int // see needLabelSets
 	keptRuns                         int // see coverOf
+
+	subtractionOutcomes [subtractionOutcomeCount]int // numbers of buckets
 }
 
 func newScanner(ctx context.Context, v *view, limits queryLimits) *scanner {
@@ -216,6 +219,11 @@ type sketchScan struct {
 	unloaded  []uint32
 	cover     []window.Run
 	seenNodes rows.NodeSet // in the last call of ReadUntil
+
+	// sum has the finished days and the subtracted buckets since the last yieldSum, or is nil. As separate rows,
+	// they would enlarge the evaluator's buffer, and cached days would stay in memory after their eviction.
+	sum    *sketch.Accumulator
+	sumRow evaluate.Row // names one of its rows
 }
 
 // newSketchScan returns a scan that is empty until seek is called. For node rows, nodes must ascend.
@@ -347,7 +355,29 @@ func (s *sketchScan) ReadUntil(end int64, yield func(int, evaluate.Row) error) e
 			s.active = append(s.active, c)
 		}
 	}
-	return cmp.Or(s.days.yieldSum(yield), s.loadUntilNextStartIsKnown(), s.Aborted())
+	return cmp.Or(s.yieldSum(yield), s.loadUntilNextStartIsKnown(), s.Aborted())
+}
+
+// sumFor returns the accumulator for values that stand in for the rows of a bucket.
+func (s *sketchScan) sumFor(b *bucketRows) *sketch.Accumulator {
+	if s.sum == nil {
+		s.sum = accpool.Get(s.cluster.Precision)
+		s.sumRow = b.storedFleetRow()
+	}
+	return s.sum
+}
+
+// yieldSum yields the sum as one row, if it has values, and empties it.
+func (s *sketchScan) yieldSum(yield func(int, evaluate.Row) error) error {
+	sum := s.sum
+	if sum == nil || sum.Count() == 0 {
+		return nil
+	}
+
+	s.sumRow.Sketch = sum.AppendCompact(nil)
+	accpool.Put(sum)
+	s.sum = nil
+	return yield(0, s.sumRow)
 }
 
 func (s *sketchScan) readCursorUntil(c *bucketCursor, end int64, yield func(int, evaluate.Row) error) error {

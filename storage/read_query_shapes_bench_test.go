@@ -2,6 +2,7 @@ package storage
 
 import (
 	"fmt"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -84,7 +85,16 @@ func benchShape(b *testing.B, db *DB, q window.Query) {
 // base bucket of the first and last hour has values, and a sample of the buckets in between.
 func sparseDB(b *testing.B, nodes int, span window.Span, every int) *DB {
 	b.Helper()
-	db := newDB(b)
+	return sparseDBWithTiers(b, window.ForeverTiers(), nodes, span, every)
+}
+
+func sparseDBWithTiers(b *testing.B, tiers window.Tiers, nodes int, span window.Span, every int) *DB {
+	b.Helper()
+	db := mustOpen(b, filepath.Join(b.TempDir(), "state.db"), manualFlush(b))
+	first := initEntry()
+	first.Cluster.Tiers = tiers
+	mustApply(b, db, first)
+
 	f := newFeed(nodes)
 	tick := func(clockMs int64) {
 		f.index++

@@ -10,7 +10,10 @@ import (
 	"testing"
 	"time"
 
+	"go.etcd.io/bbolt"
+
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -208,17 +211,46 @@ func BenchmarkVotes(b *testing.B) {
 	}
 }
 
-// BenchmarkEveryNode measures the queries that read the rows of each node, over 24 hourly buckets.
+// BenchmarkEveryNode measures the queries that read the rows of each node, over 24 hourly buckets. It repeats
+// them with a tier of six hours, and reports the size of the wide tiers.
 func BenchmarkEveryNode(b *testing.B) {
-	const hour = int64(window.Hour)
+	const hour, sixHours = int64(window.Hour), 6 * window.Hour
 	day := window.Query{Metric: "latency_us", Span: window.Span{From: hour, To: 25 * hour}}
-	db := sparseDB(b, 1000, day.Span, 360)
 
 	exclude, byNode, vote := day, day, day
 	exclude.Exclude = []string{"node-000007"}
 	byNode.ByNode = true
 	vote.Vote = window.PerNode
-	for _, shape := range []queryShape{{"all", day}, {"exclude", exclude}, {"bynode", byNode}, {"vote", vote}} {
-		b.Run(shape.name, func(b *testing.B) { benchShape(b, db, shape.query) })
+
+	standard := window.ForeverTiers()
+	for _, tiers := range []window.Tiers{standard, slices.Insert(slices.Clone(standard), len(standard)-1, window.Tier{Width: sixHours})} {
+		b.Run(fmt.Sprintf("tiers=%d", len(tiers)), func(b *testing.B) {
+			db := sparseDBWithTiers(b, tiers, 1000, day.Span, 360)
+			for _, shape := range []queryShape{{"all", day}, {"exclude", exclude}, {"bynode", byNode}, {"vote", vote}} {
+				b.Run(shape.name, func(b *testing.B) { benchShape(b, db, shape.query) })
+			}
+
+			b.Run("exclude-plain", func(b *testing.B) {
+				db.subtractionPolicy = neverSubtract
+				benchShape(b, db, exclude)
+			})
+			b.Run("size", func(b *testing.B) {
+				for _, tier := range tiers[3:] {
+					b.ReportMetric(float64(nodeTableBytes(b, db, tier.Width))/1000, "bytes/node/"+tier.Width.String())
+				}
+				b.ReportMetric(0, "ns/op")
+			})
+		})
 	}
+}
+
+func nodeTableBytes(b *testing.B, db *DB, width window.Width) (sizeBytes int) {
+	err := db.file.Read(func(tx *bbolt.Tx) error {
+		sizeBytes = tx.Bucket([]byte(rows.NodeTable(width))).Stats().LeafAlloc
+		return nil
+	})
+	if err != nil {
+		b.Fatal(err)
+	}
+	return sizeBytes
 }

@@ -220,7 +220,11 @@ func (m *tierMachine) query() {
 		{evaluate.Batching{NodeRows: 1, MergedRows: 1, BytesPerWorker: 1}, 1, 1, 1},
 		{evaluate.Batching{NodeRows: 5, MergedRows: 3, BytesPerWorker: 40}, 6, 2, 7},
 	}).Draw(m.t, "pace")
+	m.db.subtractionPolicy = rapid.SampledFrom([]subtractionPolicy{{}, neverSubtract}).Draw(m.t, "subtraction")
 	m.outliers(q)
+	if _, counts, _ := runWithPolicy(ctx, m.db, queryRequest{query: q}, false, subtractionPolicy{}); counts[rowsUnusable] > 0 {
+		m.t.Fatalf("Query(%+v): %d fleet rows contradict their node rows, want none", q, counts[rowsUnusable])
+	}
 	got, err := m.db.Query(withAccount(ctx), q)
 	want, wantErr := m.expectedResult(q)
 	var tooMany *window.InputError
