@@ -88,6 +88,9 @@ func (p *removalPreview) countSelected(ctx context.Context, c *client.Client) (v
 
 	n, span, err := p.count(ctx, c, q)
 	if q.ByNode && !span.Empty() {
+		if p.aligned.To == window.MaxTime { // a query cannot express an open end
+			span.To = window.MaxTime
+		}
 		p.aligned, p.isAligned = span, true
 	}
 	return n, err

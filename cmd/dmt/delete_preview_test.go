@@ -351,6 +351,9 @@ func TestRemoval_PreviewsByQueriesOnAnOlderMember(t *testing.T) {
 		!strings.Contains(stderr, "cannot check whether the cluster accepts") {
 		t.Errorf("the dry run exits with %d:\n%s\nwant the whole day, and a warning", code, stderr)
 	}
+	if _, _, stderr := runAt(t, addr, cli.Streams{}, "delete", "m", "--from", "today", "--dry-run"); !strings.Contains(stderr, "without an end") {
+		t.Errorf("the dry run without --to prints:\n%s\nwant an open end", stderr)
+	}
 	if code, _, stderr := runAt(t, addr, cli.Streams{}, append(args, "--yes", "--max-values", "1")...); code != cli.ExitFailure {
 		t.Errorf("with --max-values 1, the delete of 2 values exits with %d:\n%s", code, stderr)
 	}
