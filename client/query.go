@@ -106,7 +106,8 @@ func calendarUnsupportedError(field string) error {
 // It returns other errors unchanged.
 func explainRejectedStep(q *dmtv1.QueryRequest, err error) error {
 	if api.RejectsCalendarStep(q, err) {
-		return calendarUnsupportedError("step")
+		return api.FieldError(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "step"},
+			"the responding member or gateway does not support steps of a calendar %s: upgrade it", q.GetStep())
 	}
 	if api.RejectsWeekParts(q, err) {
 		return api.FieldError(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "by"},

@@ -112,7 +112,7 @@ func (p *queryPlan) findUTCUntil() int64 {
 	return max(until, ofPeriod)
 }
 
-// joinsCalendarSteps reports whether a boundary of a period, week or month splits a bucket even at midnight UTC.
+// joinsCalendarSteps reports whether a boundary of a period or a calendar step splits a bucket even at midnight UTC.
 func (p *queryPlan) joinsCalendarSteps() bool {
 	for _, steps := range p.calendarSteps() {
 		for t := steps.At(p.span.From).To; t < p.span.To; t = steps.At(t).To {

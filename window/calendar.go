@@ -21,7 +21,7 @@ type Calendar struct {
 	// CoveredSeconds is the length of the time in Answer.Span that Hours and Except leave. Like Span, it
 	// may include the future.
 	CoveredSeconds int64
-	// Widened is true if buckets of more than a day have joined weeks or months, or widened the period.
+	// Widened is true if buckets of more than a day have joined calendar steps, or widened the period.
 	Widened bool
 }
 

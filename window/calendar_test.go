@@ -59,11 +59,14 @@ func TestCalendarPeriod_SpanAndPrevious(t *testing.T) {
 	f("yesterday", "Europe/Berlin", "[2026-12-30T23:00:00Z, 2026-12-31T23:00:00Z)", "2026-12-30")
 }
 
-func TestParseCalendarStep_RejectsUnitsOfPeriods(t *testing.T) {
-	for _, unit := range []CalendarStep{Daily, Quarterly, Yearly} {
-		if step, err := ParseCalendarStep(unit.String()); err == nil {
-			t.Errorf("ParseCalendarStep(%q) = %v, want an error", unit, step)
+func TestParseCalendarStep_AcceptsAllUnitsButTheDay(t *testing.T) {
+	for _, want := range []CalendarStep{0, Weekly, Monthly, Quarterly, Yearly} {
+		if got, err := ParseCalendarStep(want.String()); got != want || err != nil {
+			t.Errorf("ParseCalendarStep(%q) = %v, %v, want %[1]v", want, got, err)
 		}
+	}
+	if got, err := ParseCalendarStep("day"); err == nil {
+		t.Errorf(`ParseCalendarStep("day") = %v, want an error`, got)
 	}
 }
 
@@ -118,7 +121,8 @@ func TestQueryCheck_RejectsInvalidCalendars(t *testing.T) {
 	f(Query{Period: "2026-11", Offset: time.Hour}, "offset conflict")
 	f(Query{Period: "2026-11", Align: Strict, Zone: ZoneOf(time.FixedZone("odd", 5))}, "period not_aligned")
 	f(Query{CalendarStep: Weekly, Step: time.Hour}, "step conflict")
-	f(Query{CalendarStep: Monthly + 1}, "step unknown")
+	f(Query{CalendarStep: Daily}, "step unknown")
+	f(Query{CalendarStep: Yearly + 1}, "step unknown")
 
 	for _, h := range []string{"", "Mo-Fr", "Mon-Fri 9-17", "Mon 09:00", "Mon 09:60-11:00", "24:00-01:00", "Mon 1:00-24:01", "Mon,", "9:00-10:00,11:00-12:00"} {
 		f(Query{Hours: []string{h}}, "hours bad_time")
@@ -261,7 +265,7 @@ func FuzzParseHours(f *testing.F) {
 }
 
 func TestStepsFit_CalendarStepsFitPartsOfADay(t *testing.T) {
-	for _, unit := range []CalendarStep{Weekly, Monthly} {
+	for _, unit := range []CalendarStep{Weekly, Monthly, Quarterly, Yearly} {
 		steps := Query{CalendarStep: unit}.Steps(nil)
 		for width, want := range map[Width]bool{Hour: true, Day: true, 2 * Day: false, 7 * Day: false} {
 			if got := steps.Fit(width, Span{From: 0, To: int64(100 * Day)}); got != want {

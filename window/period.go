@@ -2,12 +2,13 @@ package window
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 )
 
-// CalendarStep divides time into calendar weeks or months. The zero value does not divide it.
+// CalendarStep divides time into calendar weeks, months, quarters or years. The zero value does not divide it.
 type CalendarStep uint8
 
 const (
@@ -17,9 +18,9 @@ const (
 	Monthly
 	// Daily is only the unit of a CalendarPeriod. A query rejects it as its steps.
 	Daily
-	// Quarterly is, like Daily, only the unit of a CalendarPeriod.
+	// Quarterly steps begin on the first of January, April, July and October. Servers up to version 0.8.0 reject them.
 	Quarterly
-	// Yearly is, like Daily, only the unit of a CalendarPeriod.
+	// Yearly steps begin on the first of January. Servers up to version 0.8.0 reject them.
 	Yearly
 )
 
@@ -30,9 +31,15 @@ func (c CalendarStep) String() string { return enumName(calendarStepNames[:], in
 
 // ParseCalendarStep is the inverse of CalendarStep.String for the steps of a query.
 func ParseCalendarStep(s string) (CalendarStep, error) {
-	i, err := parseEnum("step", s, calendarStepNames[:Monthly+1])
-	return CalendarStep(i), err
+	i := slices.IndexFunc(querySteps, func(c CalendarStep) bool { return c.String() == s })
+	if i < 0 {
+		return 0, inputErrorf("step", ReasonUnknown, "%.40q is not one of %q", s, querySteps[1:])
+	}
+	return querySteps[i], nil
 }
+
+// querySteps are the valid values of Query.CalendarStep.
+var querySteps = []CalendarStep{0, Weekly, Monthly, Quarterly, Yearly}
 
 const (
 	weekWidth = 7 * Day

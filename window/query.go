@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -132,7 +133,7 @@ type Query struct {
 	// multiples of Step in UTC, unless they follow Zone. Zero requests one result for the whole
 	// span.
 	Step time.Duration
-	// CalendarStep requests one result per calendar week or month, instead of Step.
+	// CalendarStep requests one result per calendar week, month, quarter or year, instead of Step.
 	CalendarStep CalendarStep
 	// Zone is the time zone of Period and Hours, in which steps of a day or more begin at midnight. Old
 	// buckets may be too wide for that, and their steps then begin at midnight UTC. Answer.UTCUntil reports
@@ -272,8 +273,8 @@ func checkQuantiles(qs []float64) ([]float64, error) {
 
 func (q Query) checkCalendarStep() error {
 	switch {
-	case q.CalendarStep > Monthly:
-		return inputErrorf("step", ReasonUnknown, "%v is not one of %q", q.CalendarStep, calendarStepNames[1:Monthly+1])
+	case !slices.Contains(querySteps, q.CalendarStep):
+		return inputErrorf("step", ReasonUnknown, "%v is not one of %q", q.CalendarStep, querySteps[1:])
 	case q.CalendarStep != 0 && q.Step != 0:
 		return inputErrorf("step", ReasonConflict, "cannot be both a %s and %s", q.CalendarStep, FormatDuration(q.Step))
 	}

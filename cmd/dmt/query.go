@@ -45,9 +45,11 @@ shown as, for example, "above 10".
 --sort and --top rank the results of --group-by or --by. With --step, they rank
 them over the whole window, and show all steps of the first --top groups.
 
---period, --step week, --step month, --hours, --except, --by hour and --by weekday follow
-the calendar of --tz, or else of the local zone. With one of them, all times without a
-zone are in that zone. If the flags do not show which time the result covers, as with
+--period, --hours, --except, --by hour, --by weekday, and the steps week, month, quarter
+and year follow the calendar of --tz, or else of the local zone. With one of them, all
+times without a zone are in that zone.
+
+If the flags do not show which time the result covers, as with
 --period last-month, a note states it. --utc changes only how times are shown.
 
 docs/querying.md describes results, selectors such as 'name{*}', steps, counts and
@@ -84,7 +86,7 @@ func (a *queryArgs) addFlags(cmd *cobra.Command) {
 	f.StringSliceVarP(&a.quantiles, "quantile", "q", []string{"0.5"}, "`quantiles`: 0 to 1, or forms like p99 or 99%")
 	cli.AliasFlag(cmd, "quantiles", "quantile")
 	f.StringSliceVar(&a.request.GroupBy, "group-by", nil, "return one result per combination of values of these `labels`")
-	f.StringVar(&a.request.Step, "step", "", "return one result per step of this `duration`, or per calendar week or month")
+	f.StringVar(&a.request.Step, "step", "", "return one result per step of this `duration`, or per calendar week, month, quarter or year")
 	f.StringVar(&a.request.Range, "range", "", "with --step: compute each result over this `duration`, ending with the step")
 	f.BoolVar(&a.request.Quarantined, "quarantined", false, `query only the values excluded by "dmt quarantine"`)
 	querycmd.ShapeFlags(cmd, &a.request)

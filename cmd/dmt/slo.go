@@ -84,7 +84,7 @@ docs/querying.md describes the JSON output.`,
 	f.BoolVar(&a.hasBudgetColumns, "budget", false, "add the error budget of each result to the columns of the table or CSV")
 	f.BoolVar(&a.isSpreadsheet, "spreadsheet", false,
 		"print a CSV for people: local dates, percentages, the budget, the days with values, and a row for the whole window")
-	f.StringVar(&a.request.Step, "step", "", "return one verdict per step of this `duration`, or per calendar week or month")
+	f.StringVar(&a.request.Step, "step", "", "return one verdict per step of this `duration`, or per calendar week, month, quarter or year")
 	a.RequestFlags.Flags(cmd)
 	a.PartialFlag(cmd, &a.Output)
 	return cmd

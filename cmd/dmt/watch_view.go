@@ -57,7 +57,7 @@ func newWatchView(s cli.Streams, a *watchArgs, q window.Query) *watchView {
 	return v
 }
 
-// plotFits reports whether the terminal has a column for every step of the query. Calendar weeks and months
+// plotFits reports whether the terminal has a column for every step of the query. Calendar steps
 // are never drawn.
 func (v *watchView) plotFits() bool {
 	span, err := v.query.Span.At(v.now())

@@ -12,7 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// parseStep parses the field "step", which is a duration, "week" or "month".
+// parseStep parses the field "step", which is a duration, "week", "month", "quarter" or "year".
 func parseStep(text string) (time.Duration, window.CalendarStep, error) {
 	if calendar, err := window.ParseCalendarStep(text); err == nil {
 		return 0, calendar, nil
@@ -20,7 +20,7 @@ func parseStep(text string) (time.Duration, window.CalendarStep, error) {
 
 	step, err := parsePositiveDuration("step", text)
 	if in, ok := errors.AsType[*window.InputError](err); ok && in.Reason == window.ReasonBadTime {
-		in.Message += ", or week or month"
+		in.Message += ", or week, month, quarter or year"
 	}
 	return step, 0, err
 }
@@ -100,11 +100,17 @@ func rejectAgesAsLengths(texts []string, q window.Query, now time.Time, zone *ti
 const (
 	exceptWarningPrefix = "except: "
 	hoursWarningPrefix  = "hours: "
+	stepWarningPrefix   = "step: "
 )
 
-// CalendarWarnings describes probable mistakes in the hours and exceptions of a valid request. It gives at most
-// one warning for each field.
+// CalendarWarnings describes probable mistakes in the step, hours and exceptions of a valid request. It gives at
+// most one warning for each field.
 func CalendarWarnings(r *dmtv1.QueryRequest, now time.Time, zone *time.Location) (warnings []string) {
+	if years, ok := strings.CutSuffix(r.GetStep(), "y"); ok && strings.Trim(years, "0123456789") == "" {
+		warnings = append(warnings, fmt.Sprintf(`%s%q counts years of 365 days from 1970, so the steps begin in December; `+
+			`the steps "year" and "quarter" follow the calendar`, stepWarningPrefix, r.GetStep()))
+	}
+
 	for _, text := range r.GetExcept() {
 		if written, _ := ReadSpan(text, now, zone); !written.meant.Empty() {
 			warnings = append(warnings, exceptWarningPrefix+written.describeAge(window.ZoneOf(zone), "and leaves out everything until then"))
@@ -136,18 +142,17 @@ func RequestWarnings(r *dmtv1.QueryRequest, now time.Time) []string {
 		tz = ""
 	}
 
-	warnings := WindowWarnings("", r.GetFrom(), r.GetTo(), tz, now)
-	if len(r.GetHours())+len(r.GetExcept()) == 0 {
-		return warnings
+	zone := time.UTC
+	if len(r.GetExcept()) > 0 { // nothing else needs the file of the zone
+		zone, _ = LoadZone(tz) // QueryFromProto has loaded it
 	}
-
-	zone, _ := LoadZone(tz) // QueryFromProto has loaded it
-	return append(warnings, CalendarWarnings(r, now, zone)...)
+	return append(WindowWarnings("", r.GetFrom(), r.GetTo(), tz, now), CalendarWarnings(r, now, zone)...)
 }
 
 // IsCalendarWarning reports whether a warning of a response comes from CalendarWarnings.
 func IsCalendarWarning(warning string) bool {
-	return strings.HasPrefix(warning, exceptWarningPrefix) || strings.HasPrefix(warning, hoursWarningPrefix)
+	return strings.HasPrefix(warning, exceptWarningPrefix) || strings.HasPrefix(warning, hoursWarningPrefix) ||
+		strings.HasPrefix(warning, stepWarningPrefix)
 }
 
 func formatExcept(s window.Span) string {
@@ -185,8 +190,8 @@ func CalendarField(r *dmtv1.QueryRequest) string {
 	return ""
 }
 
-// RejectsCalendarStep reports whether err is the response of version 0.5.0 or older to steps of a week or
-// a month, which it takes for an invalid duration.
+// RejectsCalendarStep reports whether err is the response of an older version to calendar steps, which it
+// takes for an invalid duration.
 func RejectsCalendarStep(r *dmtv1.QueryRequest, err error) bool {
 	detail, _ := FromError(err) // nil if there is none
 	return isCalendarStep(r.GetStep()) && detail.GetField() == "step" && detail.GetReason() == window.ReasonBadTime

@@ -27,18 +27,18 @@ var calendarZones = []string{
 	"Asia/Kolkata", "Asia/Kathmandu", "Australia/Lord_Howe", "Pacific/Chatham",
 }
 
-var calendarNow = time.Date(2026, time.December, 5, 12, 0, 0, 0, time.UTC)
+var calendarNow = time.Date(2027, time.January, 5, 12, 0, 0, 0, time.UTC)
 
-const calendarDays = 130
+const calendarDays = 161
 
 // calendarOutcomes is the number of kinds of result that a run must have met.
-const calendarOutcomes = 8
+const calendarOutcomes = 12
 
 // calendarTiers retain all widths for the time since some of the clock changes, and only days before September.
 func calendarTiers(scale int64) window.Tiers {
 	var tiers window.Tiers
 	for i, width := range []window.Width{window.TenSeconds, window.Minute, window.TenMinutes, window.Hour} {
-		days := scale * []int64{10, 68, 80, 95}[i]
+		days := scale * []int64{10, 99, 111, 126}[i]
 		tiers = append(tiers, window.Tier{Width: width, KeepNode: days * 3 / 4 * 86400, KeepFleet: days * 86400})
 	}
 	return append(tiers, window.Tier{Width: window.Day})
@@ -144,11 +144,16 @@ func (c referenceCalendar) selects(t int64) bool {
 	})
 }
 
-// periodAt names the week or month that the clocks of a zone show.
+// periodAt names the week, month, quarter or year that the clocks of a zone show.
 func periodAt(t int64, unit window.CalendarStep, zone *time.Location) window.CalendarPeriod {
 	clock := time.Unix(t, 0).In(zone)
-	if unit == window.Monthly {
+	switch unit {
+	case window.Monthly:
 		return window.CalendarPeriod(clock.Format("2006-01"))
+	case window.Quarterly:
+		return window.CalendarPeriod(clock.Format("2006-Q") + string("111222333444"[clock.Month()-1]))
+	case window.Yearly:
+		return window.CalendarPeriod(clock.Format("2006"))
 	}
 	year, week := clock.ISOWeek()
 	return window.CalendarPeriod(fmt.Sprintf("%d-W%02d", year, week))
@@ -156,7 +161,7 @@ func periodAt(t int64, unit window.CalendarStep, zone *time.Location) window.Cal
 
 // randomTime returns a time with values, on a minute, an hour or a day.
 func (m *calendarModel) randomTime() int64 {
-	days := oneOf[int64](m.random, 65, calendarDays)
+	days := oneOf[int64](m.random, 96, calendarDays)
 	return oneOf(m.random, window.Minute, window.Hour, window.Day).Floor(calendarNow.Unix() - m.random.Int64N(days*86400))
 }
 
@@ -177,9 +182,9 @@ func (m *calendarModel) randomQuery() (window.Query, referenceCalendar) {
 	case 2, 3, 4:
 		q.Span = window.Span{From: from, To: from + 60 + 60*r.Int64N(70*1440)}
 	default:
-		q.Period = periodAt(from, oneOf(r, window.Weekly, window.Monthly), zone)
+		q.Period = periodAt(from, oneOf(r, window.Weekly, window.Monthly, window.Quarterly), zone)
 	}
-	q.CalendarStep = oneOf(r, 0, window.Weekly, window.Monthly)
+	q.CalendarStep = oneOf(r, 0, 0, window.Weekly, window.Monthly, window.Quarterly, window.Yearly)
 	if q.CalendarStep == 0 && q.Span.From != window.MinTime {
 		q.Step = oneOf(r, 0, 0, 6*time.Hour, 24*time.Hour)
 	}
@@ -394,6 +399,7 @@ func (m *calendarModel) checkStep(q window.Query, c referenceCalendar, a window.
 	for _, t := range []int64{step.From, step.To} {
 		if t != a.Span.From && t != a.Span.To {
 			m.checkBoundary(q, c, a, q.CalendarStep, t)
+			m.outcomes["boundary of a "+q.CalendarStep.String()]++
 		}
 	}
 	if step.Seconds() > 2*86400 {
@@ -408,7 +414,7 @@ func (m *calendarModel) checkLength(c referenceCalendar, unit window.CalendarSte
 	}
 }
 
-// checkBoundary wants the start of a local week or month at t. That of UTC is allowed if the result says so, and
+// checkBoundary wants the start of a local step at t. That of UTC is allowed if the result says so, and
 // the local one splits a bucket.
 func (m *calendarModel) checkBoundary(q window.Query, c referenceCalendar, a window.Answer, unit window.CalendarStep, t int64) {
 	beginsIn := func(zone *time.Location) bool { return periodAt(t, unit, zone) != periodAt(t-1, unit, zone) }

@@ -57,7 +57,10 @@ func TestCalendar_OverHTTP(t *testing.T) {
 		f("Query", `"period":"2026-Q1","tz":"utc","except":["2026-02-16","2026-01-15T10:00/PT1H"]`, 200, `"count":"1"`, `"period":"2026-Q1"`)
 		f("Query", `"period":"2026-02","except":["2026-02-16T10:00/2h"]`, 400, "2026-02-16T10:00:00Z/2026-02-16T12:00:00Z")
 		f("Query", `"except":["2026-02-16T10:00/2h"],"hours":["Thu","09:00-17:00"]`, 200, `"warnings":["except: `, `"hours: `)
-		f("Query", `"step":"year"`, 400, "or week or month")
+		f("Query", `"step":"day"`, 400, "or week, month, quarter or year")
+		f("Query", `"step":"quarter","from":"2025-01-01","tz":"+01:00"`, 200, `"count":"3"`, `"from":"2025-12-31T23:00:00Z"`, `"step":"quarter"`)
+		f("Query", `"step":"year","from":"2025-01-01"`, 200, `"count":"3"`, `"from":"2026-01-01T00:00:00Z"`, `"step":"year"`)
+		f("Query", `"step":"1y","from":"2025-01-01"`, 200, `"from":"2025-12-18T00:00:00Z"`, `"warnings":["step: `)
 		f("Query", `"from":"0002-01-01","step":"week"`, 400, "more than 11000 points")
 		f("Query", `"from":"0002-01-01","hours":["Mon"]`, 400, "more than 100000 spans")
 
@@ -279,7 +282,11 @@ func TestCalendar_IsNotIgnoredByAnOlderCluster(t *testing.T) {
 
 		for field, q := range calendarQueries {
 			_, err := outdated.tracker().Query(t.Context(), api.QueryToProto(q))
-			wantReason(t, err, api.ReasonClusterOutdated, "does not support calendar windows ("+field+")")
+			lacks := "calendar windows (" + field + ")"
+			if field == "step" {
+				lacks = "steps of a calendar month"
+			}
+			wantReason(t, err, api.ReasonClusterOutdated, "does not support "+lacks)
 
 			res, err := halfUpgraded.tracker().Query(t.Context(), api.QueryToProto(q))
 			if err != nil || res.GetResults()[0].GetNodes() != 2 {

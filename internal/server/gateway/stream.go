@@ -187,7 +187,10 @@ func (st *stream) checkCalendarApplied(q *dmtv1.QueryRequest, openErr error) err
 			text := st.member.address + " does not support this kind of period: upgrade its members, or give the window's start and end"
 			return &clusterError{name: st.name, state: api.ClusterOutdated, text: text}
 		}
-		isTooOld = api.RejectsCalendarStep(q, e.wire)
+		if api.RejectsCalendarStep(q, e.wire) {
+			text := st.member.address + " does not support steps of a calendar " + q.GetStep() + ": upgrade its members"
+			return &clusterError{name: st.name, state: api.ClusterOutdated, text: text}
+		}
 	}
 	if !isTooOld {
 		return openErr

@@ -2730,7 +2730,7 @@ type QueryRequest struct {
 	// "node" for one result per node. "hour", "weekday" or "weekday,hour" for one per part of the week, by the clocks of
 	// tz; these exclude step, vote and max_share.
 	By string `protobuf:"bytes,7,opt,name=by,proto3" json:"by,omitempty"`
-	// One result per step: a duration, "week" for weeks from Monday, or "month".
+	// One result per step: a duration, "week" for weeks from Monday, "month", "quarter" or "year".
 	Step string `protobuf:"bytes,8,opt,name=step,proto3" json:"step,omitempty"`
 	// "linearizable" (default), "leader" or "stale".
 	Read string `protobuf:"bytes,9,opt,name=read,proto3" json:"read,omitempty"`
@@ -3189,7 +3189,7 @@ type QueryResponse struct {
 	// The zone of the calendar, or whose days the steps follow. Without calendar, it is absent for UTC,
 	// and for steps shorter than a day.
 	Tz *string `protobuf:"bytes,45,opt,name=tz,proto3,oneof" json:"tz,omitempty"`
-	// Absent unless the query has period, hours, except, or steps of a week or month. Releases up to
+	// Absent unless the query has period, hours, except, or calendar steps. Releases up to
 	// 0.5.0 ignore the first three in binary requests, so a client must check that this is present.
 	Calendar *Calendar `protobuf:"bytes,47,opt,name=calendar,proto3" json:"calendar,omitempty"`
 	// Before this time, steps and periods follow UTC days instead, because the remaining buckets are too wide to
@@ -3410,14 +3410,14 @@ type Calendar struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The absolute name, such as "2026-11".
 	Period *string `protobuf:"bytes,1,opt,name=period,proto3,oneof" json:"period,omitempty"`
-	// "week" or "month".
+	// "week", "month", "quarter" or "year".
 	Step  *string  `protobuf:"bytes,2,opt,name=step,proto3,oneof" json:"step,omitempty"`
 	Hours []string `protobuf:"bytes,3,rep,name=hours,proto3" json:"hours,omitempty"`
 	// FROM/TO in UTC, sorted and merged.
 	Except []string `protobuf:"bytes,4,rep,name=except,proto3" json:"except,omitempty"`
 	// The seconds between from and to that hours and except leave.
 	CoveredS int64 `protobuf:"varint,5,opt,name=covered_s,json=coveredS,proto3" json:"covered_s,omitempty"`
-	// Buckets of more than a day have joined weeks or months, or widened the period. Absent for false.
+	// Buckets of more than a day have joined calendar steps, or widened the period. Absent for false.
 	Widened       *bool `protobuf:"varint,6,opt,name=widened,proto3,oneof" json:"widened,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
