@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -161,6 +162,9 @@ func runWeekHeatmap(cmd *cobra.Command, s cli.Streams, a *heatmapArgs) error {
 			return err
 		}
 		week.Title = a.Title(answer.Metric)
+		if len(q.Nodes) > 0 {
+			week.Title += window.Metric(" on " + strings.Join(q.Nodes, ", "))
+		}
 		return a.Draw(s, week, a.DrawOptions(s, a.Location()), "")
 	})
 }

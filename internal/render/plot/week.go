@@ -24,10 +24,10 @@ type Week struct {
 	cells    [7][24]weekCell // from Monday
 
 	lowest, highest sketch.Estimate // the ends of the colour scale
-	peak            sketch.Estimate // of all cells
+	low, peak       sketch.Estimate // of all cells
 }
 
-// minScaleValues is the number of values with which a cell sets the top of the colour scale; a thousandth of all values
+// minScaleValues is the number of values with which a cell may set an end of the colour scale; half of the cells' mean
 // suffices too. With fewer, one slow request at night makes all other cells pale. With more, a slow but quiet hour no
 // longer stands out.
 const minScaleValues = 10
@@ -59,6 +59,7 @@ func WeekOf(a window.Answer, quantile float64) (*Week, error) {
 	w := &Week{Title: a.Metric, answer: a, quantile: quantile, unit: CommonUnit(a.Metric.Name(), a.AllUnits())}
 
 	var coloured []weekCell
+	var values uint64 // in those cells
 	for _, r := range a.Results {
 		day, hasDay := r.WeekPart.Weekday()
 		hour, hasHour := r.WeekPart.Hour()
@@ -71,6 +72,7 @@ func WeekOf(a window.Answer, quantile float64) (*Week, error) {
 		*c = weekCell{e, r.WeekPart, r.Count}
 		if c.hasColour() {
 			coloured = append(coloured, *c)
+			values += c.count
 		}
 	}
 
@@ -81,18 +83,17 @@ func WeekOf(a window.Answer, quantile float64) (*Week, error) {
 		return RankEstimate(a.Estimate, Unit{}).Compare(RankEstimate(b.Estimate, Unit{}))
 	})
 
-	top := len(coloured) - 1
-	w.peak = coloured[top].Estimate
-	for top > 0 && coloured[top].count < min(minScaleValues, a.Count()/1000) {
-		top--
-	}
-	w.lowest, w.highest = coloured[0].Estimate, coloured[top].Estimate
+	w.low, w.peak = coloured[0].Estimate, coloured[len(coloured)-1].Estimate
+
+	enough := min(minScaleValues, values/uint64(len(coloured))/2) // the fullest cell has that many
+	coloured = slices.DeleteFunc(coloured, func(c weekCell) bool { return c.count < enough })
+	w.lowest, w.highest = coloured[0].Estimate, coloured[len(coloured)-1].Estimate
 	return w, nil
 }
 
 // colourScale returns a function that gives a cell one of some levels, from 0 on, and the text of the legend.
 func (w *Week) colourScale(s Scale, levels int) (levelOf func(weekCell) int, legend string) {
-	ends := []float64{w.lowest.Float64(), w.highest.Float64(), w.peak.Float64()}
+	ends := []float64{w.lowest.Float64(), w.highest.Float64()}
 	axis := newValueAxis(ends, s, 1)
 	bottom, top := axis.heightOf(ends[0]), axis.heightOf(ends[1]) // the round ends of the axis would waste colours
 
@@ -107,6 +108,9 @@ func (w *Week) colourScale(s Scale, levels int) (levelOf func(weekCell) int, leg
 	} else {
 		bottom = top // one number has one colour
 	}
+	if low := format(w.low); low != format(w.lowest) {
+		legend += ", low " + low
+	}
 	if peak := format(w.peak); peak != format(w.highest) {
 		legend += ", peak " + peak
 	}
@@ -116,7 +120,13 @@ func (w *Week) colourScale(s Scale, levels int) (levelOf func(weekCell) int, leg
 		legend += ", log scale"
 	}
 	return func(c weekCell) int {
-		share := max(axis.heightOf(c.Float64())-bottom, 0) / max(top-bottom, 1e-9)
+		// The axis may have no place for a cell beyond its ends.
+		if c.Float64() > ends[1] && format(c.Estimate) != format(w.highest) {
+			return levels - 1
+		}
+		value := min(max(c.Float64(), ends[0]), ends[1])
+
+		share := max(axis.heightOf(value)-bottom, 0) / max(top-bottom, 1e-9)
 		return min(int(min(share, 1)*float64(levels)), levels-1)
 	}, legend
 }

@@ -67,6 +67,17 @@ func TestWeek_DrawsEachKindOfCell(t *testing.T) {
 	a.Results[2].Count = 1
 	f(a, "10 ms to 20 ms, peak 900 ms", "▁▁████", 3)
 
+	// In a small metric too, nearly empty cells set neither end, nor the kind of scale.
+	small := mondayOf(0, 100, 150, 200, 90_000)
+	for i, count := range []uint64{2, 20, 25, 20, 4} {
+		small.Results[i].Count = count
+	}
+	f(small, "median 100 ms to 200 ms, low 0 ms, peak 90 s", "▁▁▁▁▅▅████", 5)
+	for i, count := range []uint64{4, 5, 4, 5, 4} {
+		small.Results[i].Count = count
+	}
+	f(small, "median 0 ms to 90 s", "▁▁▁▁▁▁▁▁██", 5)
+
 	a.Results[0].Estimates[0].OpenBelow = true
 	a.Results[1].Estimates[0].OpenAbove = true
 	a.Results[2].Estimates[0].Estimate = sketch.Estimate{OpenBelow: true, OpenAbove: true}
