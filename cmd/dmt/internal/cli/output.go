@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"text/tabwriter"
@@ -114,12 +115,16 @@ func (o *Output) WriteList(w io.Writer, t Table, jsonKey string, list []proto.Me
 	return err
 }
 
-// writeValues writes only the cells of the column "value", one a line.
+// writeValues writes only the cells of the column "value", one a line. A shell would misread an exponent.
 func (t *Table) writeValues(w io.Writer) error {
 	column := slices.Index(t.Header, "value")
 	var b bytes.Buffer
 	for _, row := range t.Rows {
-		b.WriteString(row[column] + "\n")
+		cell := row[column]
+		if f, err := strconv.ParseFloat(cell, 64); err == nil && strings.Contains(cell, "e") { // integers may exceed a float
+			cell = strconv.FormatFloat(f, 'f', -1, 64)
+		}
+		b.WriteString(cell + "\n")
 	}
 	_, err := b.WriteTo(w)
 	return err

@@ -55,6 +55,10 @@ func (l *commandLine) correctFlags() {
 			l.flags = append(l.flags, f)
 		case f.name == "by" || f.name == "group-by":
 			l.addGroups(f)
+		case f.name == "stat" && f.value == "count" && slices.Contains(given, flagArg{name: "output", value: "value", hasValue: true}):
+			l.reason = "the count is a column of -o csv, and -o value prints only quantiles and statistics"
+			l.flags, l.isCorrected = given, false
+			return
 		case f.name == "stat" && f.value == "count":
 			l.reason = "every result has the count"
 			l.isCorrected = true
