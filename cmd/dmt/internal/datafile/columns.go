@@ -70,8 +70,8 @@ func (c *columnIndexes) valueColumns() (positions []int) {
 	return positions
 }
 
-// timeText returns the text of a row's time, joining the cells if it spans several columns.
-func (c *columnIndexes) timeText(cells []string) string {
+// joinTimeCells returns the cells of a row's time as one text.
+func (c *columnIndexes) joinTimeCells(cells []string) string {
 	text := normaliseCell(cells[c.timeColumn])
 	for _, i := range c.extraTimeColumns {
 		if part := normaliseCell(cells[i]); part != "" {

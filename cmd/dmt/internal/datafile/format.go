@@ -42,6 +42,9 @@ type fileFormat struct {
 	hasSketches          bool            // the file was written by "dmt export"
 	mayHaveNumericHeader bool            // a row with numbers could be taken for the header; see OtherReadings
 
+	// completedPart is 1 plus the position in extraTimeColumns of a time of day that needs completeTime, or else 0.
+	completedPart int
+
 	timeParser   timeParser
 	numberParser numberParser
 	countParser  numberParser

@@ -116,7 +116,7 @@ func (g *columnGuesser) guessTimeColumn() error {
 		case len(times) == 0:
 			return noTimeColumnError(g.headerOrFirstRow())
 		case len(times) > 1:
-			return ambiguousFormatErrorf("the columns %s could all be the time: choose one with --time-column", g.listColumns(times))
+			return ambiguousFormatErrorf("the columns %s could all be the time: choose one with --time-column%s", g.listColumns(times), g.suggestTimeOfDay(times))
 		case !g.At.IsZero() && g.columnKinds[times[0]] == kindUnixTime:
 			return ambiguousFormatErrorf("%s could be Unix times or other large numbers: if they are the times of the rows, leave out --at; if not, add --time-column none", g.listColumns(times))
 		case g.hasTooManyJSONKeys:
@@ -129,13 +129,30 @@ func (g *columnGuesser) guessTimeColumn() error {
 	}
 	for _, r := range g.rows[:min(len(g.rows), 10)] {
 		for _, i := range g.unassignedColumns(false, func(i int) bool { return strings.Contains(r.cells[i], ":") && classifyCell(r.cells[i]).isText() }) {
-			if _, err := parseDate(g.timeText(r.cells) + " " + normaliseCell(r.cells[i])); err == nil {
+			if _, err := parseDate(g.joinTimeCells(r.cells) + " " + normaliseCell(r.cells[i])); err == nil {
 				return ambiguousFormatErrorf("times could be the dates of %.80q with the time of day in %.80q, or those dates alone: use --time-column %s or --time-column %s",
 					g.columnName(g.timeColumn), g.columnName(i), shell.Quote(joinColumnNames(g.header, g.timeColumn, i)), shell.Quote(columnNameOrNumber(g.header, g.timeColumn)))
 			}
 		}
 	}
 	return nil
+}
+
+// suggestTimeOfDay returns the end of a message that names a pair for the first of several columns with only dates, or "".
+func (g *columnGuesser) suggestTimeOfDay(times []int) string {
+	isCandidate := func(i int) bool { return !g.isColumnAssigned(i) && !slices.Contains(times, i) }
+	for _, date := range times {
+		hasClock := func(r sampleRow) bool {
+			return strings.Contains(midnightPattern().ReplaceAllString(normaliseCell(r.cells[date]), ""), ":")
+		}
+		if g.columnKinds[date] != kindDate || slices.ContainsFunc(g.rows, hasClock) {
+			continue
+		}
+		if clock := findTimeOfDayColumn(g.rows, g.header, date, isCandidate); clock >= 0 {
+			return ", or a date with its time of day, as in --time-column " + shell.Quote(joinColumnNames(g.header, date, clock))
+		}
+	}
+	return ""
 }
 
 // guessNodeColumn takes the text column as the node, in a file with one text column and one number
@@ -319,7 +336,7 @@ func (g *columnGuesser) isExtraTimestampColumn(i int) bool {
 	const year = 366 * 86400
 	times, near := timeParser{format: g.TimeFormat, loc: time.UTC}, 0
 	for _, r := range g.rows {
-		at, err := times.parseTime(g.timeText(r.cells))
+		at, err := times.parseTime(g.joinTimeCells(r.cells))
 		n, ok := parseDecimal(normaliseCell(r.cells[i]))
 		other := n.toSeconds(unitsPerSecond[inferUnixUnit(n.integerPart)])
 		if err == nil && ok {

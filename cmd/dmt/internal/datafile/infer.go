@@ -210,6 +210,9 @@ func (f *fileFormat) inferTimeFormat(data []sampleRow) error {
 	if f.timeColumn < 0 {
 		return nil
 	}
+	if err := f.chooseCompletedPart(data); err != nil {
+		return err
+	}
 	if f.formatOfOriginalFile != nil && f.formatOfOriginalFile.flagValues != nil {
 		f.timeParser.unitOfRelativeTimes = lookupUnit(f.formatOfOriginalFile.unitOfRelativeTimes)
 	} else if first := f.firstRowWithTime(data); first != nil {
@@ -219,7 +222,14 @@ func (f *fileFormat) inferTimeFormat(data []sampleRow) error {
 	}
 	seen := map[string]int{}
 	for _, r := range data {
-		if d, err := parseDate(f.timeText(r.cells)); err == nil && d.positionOfMonthName < 0 && d.dateNumbers[0] != d.dateNumbers[1] {
+		d, err := parseDate(f.timeText(r.cells))
+
+		// Rejecting only these rows would leave those of the morning in a wrong zone.
+		if err == nil && d.isPeriod() {
+			return &AmbiguousError{r.lineNumber, fmt.Sprintf("time %.40q looks like a period, whose end would be read as a time zone: "+
+				"keep only the start of each period", f.timeText(r.cells))}
+		}
+		if err == nil && d.positionOfMonthName < 0 && d.dateNumbers[0] != d.dateNumbers[1] {
 			seen[d.inferDayMonthYearOrder()]++
 		}
 	}
@@ -229,6 +239,8 @@ func (f *fileFormat) inferTimeFormat(data []sampleRow) error {
 	if err := f.checkSampleHasUnambiguousTime(data); err != nil {
 		return err
 	}
+
+	f.warnAboutLostTimeOfDay(data)
 	return f.checkZoneAndAMPMColumns(data[:min(len(data), kindSampleRows)])
 }
 
