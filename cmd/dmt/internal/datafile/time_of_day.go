@@ -173,8 +173,8 @@ func findTimeOfDayColumn(rows []sampleRow, header []string, dateColumn int, isCa
 	return -1
 }
 
-// timeOfDayPattern matches the start of a time of day or of a period.
-var timeOfDayPattern = lazy.Regexp(`^([01]?\d|2[0-4])(:[0-5]\d| ?[AaPp][Mm]$)`)
+// timeOfDayPattern matches "9 PM", "09:00:30.5", "9:00 p.m.", "09:00 CET" and "09:00 - 10:00".
+var timeOfDayPattern = lazy.Regexp(`^([01]?\d|2[0-4])( ?[AaPp][Mm]|:[0-5]\d[\d:.,]*( ?[-+–] ?[\d:]+| ?[A-Za-z.]{1,5}){0,3})$`)
 
 // holdsClocks reports whether most cells of a column are times of day, alone or with the date of their row. They must not
 // all be midnight.

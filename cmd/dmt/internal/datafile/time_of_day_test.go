@@ -77,6 +77,8 @@ func TestRead_DoesNotTakeOtherColumnsForTheTimeOfDay(t *testing.T) {
 	wantWarning(t, hourlyFile("Date,Hour,Usage", "2026-11-%[1]d,0,%[2]d"), o, "")
 	wantWarning(t, hourlyFile("Date,Clock,Usage", "2026-11-%[1]d,00:00:00,%[2]d"), Options{Node: "n", TimeColumn: "Date"}, "")
 	wantWarning(t, hourlyFile("Date,Day,Usage", "2026-11-%[1]d,%[1]d,%[2]d"), o, "")
+	wantWarning(t, hourlyFile("Date,Case,Usage", "2026-11-%[1]d,%[2]d:18-cv-02217,%[2]d"), o, "")
+	wantWarning(t, hourlyFile("Date,Updated,Usage", "2026-11-%[1]d,%02[2]d:15:52 3 Sep 2020,%[2]d"), o, "")
 
 	random := rand.New(rand.NewPCG(testenv.Seed(t), 0))
 	text := "Date,Retries,Hours,wait_time,response_time,per hour,Usage\n"
