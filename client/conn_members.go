@@ -1,8 +1,12 @@
 package client
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
 	"math/rand/v2"
 	"net"
 	"net/http"
@@ -32,6 +36,14 @@ const (
 	// preferred member, members[0], again. A larger value leaves clients concentrated on one member
 	// after a rolling restart. A smaller one probes a dead member more often.
 	preferredRetryInterval = 5 * time.Minute
+
+	// frequentKeepAlivesFor is how long the client avoids attempt.QuietKeepAlive after a connection has died, because a
+	// NAT may forget connections sooner. A smaller value stalls more flushes behind such a NAT, and a larger one costs
+	// more bytes after an outage.
+	frequentKeepAlivesFor = time.Hour
+
+	// maxSingleWriteBytes is the size of the write buffer of net/http.
+	maxSingleWriteBytes = 4 << 10
 )
 
 // member is the base URL of a member and the RPC client for it.
@@ -249,6 +261,7 @@ type httpTransport struct {
 	maySendCredentials bool
 	// transport that this client created and must close; nil if Options.HTTPClient is set
 	ownedTransport     *http.Transport
+	lastDeadConnAt     atomic.Pointer[time.Time] // nil until a connection of ownedTransport dies
 	bytesSent          atomic.Uint64
 	ingestRequestCount atomic.Uint64
 }
@@ -267,9 +280,9 @@ func newHTTPTransport(o *Options, token *tokenCredential) *httpTransport {
 	}
 	transport := &http.Transport{
 		Proxy:                 http.ProxyFromEnvironment,
-		DialContext:           (&net.Dialer{Timeout: 3 * time.Second, KeepAlive: 15 * time.Second}).DialContext,
+		DialContext:           (&net.Dialer{Timeout: 3 * time.Second, KeepAlive: attempt.KeepAlive}).DialContext,
 		MaxIdleConnsPerHost:   o.MaxInFlight + 2,
-		IdleConnTimeout:       90 * time.Second,
+		IdleConnTimeout:       attempt.IdleTimeout - time.Minute,
 		TLSClientConfig:       withSessionCache(o.TLS),
 		TLSHandshakeTimeout:   5 * time.Second,
 		ExpectContinueTimeout: time.Second,
@@ -300,6 +313,9 @@ func (t *httpTransport) Do(r *http.Request) (*http.Response, error) {
 		}
 		r.Header.Del("Accept-Encoding") // the response to a compressed request may be compressed anyway
 	}
+	if err := bufferSmallBody(r); err != nil {
+		return nil, err
+	}
 
 	// Headers are most of a small batch. Besides, with Connect's user agent a member responds to Changes as to the
 	// client of 0.6.0.
@@ -318,8 +334,38 @@ func (t *httpTransport) Do(r *http.Request) (*http.Response, error) {
 	if !info.firstAttemptAt.IsZero() {
 		api.SetRepeated(r.Header, time.Since(info.firstAttemptAt))
 	}
-	info.OnDeadConn = t.close // or each idle connection could cost another stall
+	if t.ownedTransport != nil {
+		info.OnConn = func(conn net.Conn) { attempt.SetKeepAlive(conn, info.Kind == attempt.Upload && !t.hasLostConnLately()) }
+		info.OnDeadConn = t.handleDeadConn
+	}
 	return attempt.Do(t.httpClient, r, info.Options)
+}
+
+// bufferSmallBody makes a small request leave in one write. net/http sends the headers in a packet of their own,
+// unless it knows that the body is in memory.
+func bufferSmallBody(r *http.Request) error {
+	if r.ContentLength <= 0 || r.ContentLength >= maxSingleWriteBytes {
+		return nil
+	}
+
+	body := make([]byte, r.ContentLength)
+	_, err := io.ReadFull(r.Body, body)
+	if err := errors.Join(err, r.Body.Close()); err != nil {
+		return fmt.Errorf("read request body: %w", err)
+	}
+	r.Body = io.NopCloser(bytes.NewReader(body))
+	return nil
+}
+
+// handleDeadConn discards the idle connections, each of which could cost another stall.
+func (t *httpTransport) handleDeadConn() {
+	t.lastDeadConnAt.Store(new(time.Now()))
+	t.ownedTransport.CloseIdleConnections()
+}
+
+func (t *httpTransport) hasLostConnLately() bool {
+	at := t.lastDeadConnAt.Load()
+	return at != nil && time.Since(*at) < frequentKeepAlivesFor
 }
 
 func (t *httpTransport) newMember(base string) *member {
@@ -332,7 +378,6 @@ func (t *httpTransport) newMember(base string) *member {
 	return m
 }
 
-// close closes the idle connections, unless the caller supplied the HTTP client. The transport remains usable.
 func (t *httpTransport) close() {
 	if t.ownedTransport != nil {
 		t.ownedTransport.CloseIdleConnections()

@@ -23,6 +23,7 @@ type firewall struct {
 	address string
 
 	dials, forgottenThrough, writes atomic.Int64
+	keepAlive                       atomic.Int64 // the latest setting of any connection
 }
 
 func newFirewall(t *testing.T) *firewall {
@@ -86,6 +87,74 @@ func (c *firewallConn) Write(p []byte) (int, error) {
 		return len(p), nil
 	}
 	return c.Conn.Write(p)
+}
+
+func (c *firewallConn) SetKeepAlivePeriod(d time.Duration) error {
+	c.firewall.keepAlive.Store(int64(d))
+	return nil
+}
+
+func TestClient_RareFlushTakesOneWriteOnTheSameConnection(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newFirewall(t)
+		c := w.newClient(t, Options{}, 1)
+		w.writes.Store(0)
+		for range 3 {
+			time.Sleep(330 * time.Second) // five minutes and the longest jitter
+			c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
+			flush(t, c)
+		}
+		if writes, dials := w.writes.Load(), w.dials.Load(); writes != 3 || dials != 1 {
+			t.Errorf("3 flushes took %d writes on %d connections, want 3 on 1", writes, dials)
+		}
+	})
+}
+
+func TestClient_KeepAlivesAreRareOnlyBetweenBatches(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newFirewall(t)
+		c := w.newClient(t, Options{}, 1)
+		f := func(after string, want time.Duration) {
+			t.Helper()
+			if got := time.Duration(w.keepAlive.Load()); got != want {
+				t.Errorf("after %s, keep-alives begin after %v, want %v", after, got, want)
+			}
+		}
+		send := func() {
+			c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
+			flush(t, c)
+		}
+
+		f("a query", 15*time.Second)
+		send()
+		f("a batch", 75*time.Second)
+		w.forgetAll()
+		send()
+		f("a batch on a forgotten connection", 15*time.Second)
+		time.Sleep(time.Hour)
+		send()
+		f("another hour", 75*time.Second)
+	})
+}
+
+func TestWatch_LeavesADeadConnectionAfter15Seconds(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newFirewall(t)
+		c := w.newClient(t, Options{}, 3)
+		w.forgetAll()
+		go func() {
+			for range c.Watch(t.Context(), window.Query{Metric: "m"}, WatchOptions{}) {
+			}
+		}()
+
+		time.Sleep(15*time.Second + 2*backoffMin)
+		if w.dials.Load() == 3 {
+			t.Error("the watch has no new connection after 15 s")
+		}
+	})
 }
 
 func TestClient_ForgottenConnectionsCostOneStall(t *testing.T) {

@@ -3,9 +3,11 @@ package server_test
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -94,6 +96,40 @@ func TestConnections_MembersAreExempt(t *testing.T) {
 		}
 		if got := metricValue(t, cluster.Server(follower), "dmt_connections", "of", "clients"); got < 1 {
 			t.Errorf("%v connections of clients on the follower, want at least this test's", got)
+		}
+	})
+}
+
+// Nodes that flush every five minutes keep their connections, and yield them to new nodes at the limit.
+func TestConnections_IdleNodesStayUntilOthersNeedRoom(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		const most = 5
+		srv := startReady(t, server.Options{MaxConnections: most, MaxConnectionsPerAddress: -1})
+		addNodes := func() {
+			for range most {
+				transport := &http.Transport{DialContext: networkOf(t).DialContext}
+				t.Cleanup(transport.CloseIdleConnections)
+				c, err := client.New([]string{srv.Addr()}, client.Options{HTTPClient: &http.Client{Transport: transport}})
+				if err != nil {
+					t.Fatal(err)
+				}
+
+				c.Recorder("n", client.RecorderOptions{}).AddInt("m", 1)
+				if err := c.Close(t.Context()); err != nil || c.Stats().Retries > 0 {
+					t.Fatalf("Close = %v after %d retries, want success at once", err, c.Stats().Retries)
+				}
+			}
+		}
+		addNodes()
+		time.Sleep(6 * time.Minute)
+		addNodes()
+
+		if got := metricValue(t, srv, "dmt_connections_cut_total"); got < most {
+			t.Errorf("%v connections were evicted, want the %d that were idle", got, most)
+		}
+		if n := storedValueCount(t, srv); n != 2*most {
+			t.Errorf("%d values are ingested, want %d", n, 2*most)
 		}
 	})
 }

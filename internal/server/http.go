@@ -32,12 +32,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/upstream"
 )
 
-// The HTTP timeouts do not affect Raft connections, because net/http clears the
-// deadlines of hijacked connections.
-const (
-	readHeaderTimeout = 5 * time.Second
-	idleTimeout       = 2 * time.Minute
-)
+// readHeaderTimeout, like the other HTTP timeouts, does not affect Raft connections, because net/http
+// clears the deadlines of hijacked connections.
+const readHeaderTimeout = 5 * time.Second
 
 const (
 	// maxHeaderBytes limits the size of request headers. Real clients send far less.
@@ -162,7 +159,7 @@ func (f *frontend) newHTTPServer(o Options, routes []route.Route, authorize rout
 		ReadHeaderTimeout: readHeaderTimeout,
 		ReadTimeout:       admission.ReadTimeout,
 		WriteTimeout:      download.StallTimeout,
-		IdleTimeout:       idleTimeout,
+		IdleTimeout:       listener.IdleTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
 		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxHTTP2Streams, WriteByteTimeout: download.StallTimeout},
 		// The errors that net/http logs mostly come from port scanners, so they get the debug

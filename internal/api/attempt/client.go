@@ -56,6 +56,9 @@ type Options struct {
 	// Stalls is the number of earlier attempts at this request that have stalled.
 	Stalls int
 
+	// OnConn, if not nil, is called with the attempt's connection, beneath any TLS.
+	OnConn func(net.Conn)
+
 	// OnDeadConn, if not nil, is called when the attempt stalls, or fails on a connection that was idle for longer
 	// than Limit. A firewall may then have forgotten other connections too. It is called before the error is returned.
 	OnDeadConn func()
@@ -138,12 +141,17 @@ func (a *attempt) newTrace() *httptrace.ClientTrace {
 			}
 		},
 		GotConn: func(info httptrace.GotConnInfo) {
+			conn := info.Conn
+			if secure, ok := conn.(*tls.Conn); ok {
+				conn = secure.NetConn()
+			}
+			if a.OnConn != nil {
+				a.OnConn(conn)
+			}
+
 			a.mu.Lock()
 			defer a.mu.Unlock()
-			a.conn = info.Conn
-			if secure, ok := a.conn.(*tls.Conn); ok {
-				a.conn = secure.NetConn()
-			}
+			a.conn = conn
 			a.wasConnIdle = info.IdleTime > a.Limit
 		},
 		Got1xxResponse: func(_ int, header textproto.MIMEHeader) error {

@@ -10,10 +10,12 @@ import (
 	"os"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/attempt"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
@@ -34,11 +36,16 @@ const (
 	// are exempt from that limit, but a connection is recognised as a member's only by its first
 	// request.
 	maxOverflowConns = 64
+
+	// dormantAfter is the idle time after which a connection is the first to be evicted. With a larger value, a fleet
+	// that flushes rarely displaces the connections of proxies and other busy hosts. With a smaller one, a host that
+	// keeps opening connections displaces more nodes.
+	dormantAfter = 90 * time.Second
 )
 
 // connLimiter limits connections in total and per host. At a limit, a new connection evicts the
 // longest-idle connection of the host with the most connections. A host that opens many idle
-// connections thus evicts only its own. If no connection is idle, the new connection is accepted as
+// connections thus evicts only its own, and dormant ones. If no connection is idle, the new connection is accepted as
 // an overflow connection or closed.
 //
 // Connections of members are exempt, because Raft must not depend on the number of clients.
@@ -50,6 +57,7 @@ type connLimiter struct {
 	memberConnCount int
 	connsByHost     map[string]*hostConns
 	evictableHosts  hostRanking
+	idleConns       list.List // those of all hosts, in the order of hostConns.idleConns
 	evictedCount    uint64
 	rejectedCount   uint64
 }
@@ -104,9 +112,13 @@ type trackedConn struct {
 	host    string
 
 	hasRequest atomic.Bool // the headers have arrived, and the response is not complete
+	isQuiet    atomic.Bool // the connection has attempt.QuietKeepAlive
+	mayLinger  atomic.Bool // the next wait for a request may last for attempt.IdleTimeout
 
 	// limiter.mu guards the fields below.
 	idleListElement     *list.Element // non-nil while the connection waits for a request
+	allIdleListElement  *list.Element // the same for connLimiter.idleConns
+	idleSince           time.Time
 	countedAsClient     bool
 	isMember            bool
 	isAcceptedOverLimit bool // accepted beyond the connection limit, in case it comes from a member
@@ -182,7 +194,7 @@ func (l *connLimiter) admit(nc net.Conn) *trackedConn {
 		victim = l.evictLongestIdle(h)
 		c.isAcceptedOverLimit = victim == nil
 	} else if l.clientConnCount >= l.maxConns {
-		victim = l.evictLongestIdle(l.evictableHosts.busiest())
+		victim = l.evictLongestIdle(l.pickHostToEvict())
 		c.isAcceptedOverLimit = victim == nil
 	}
 	if c.isAcceptedOverLimit && !l.canAcceptOverLimit(c.host) {
@@ -203,6 +215,16 @@ func (l *connLimiter) admit(nc net.Conn) *trackedConn {
 		_ = victim.Conn.Close() // the goroutine that serves the evicted connection exits on its next read
 	}
 	return c
+}
+
+// pickHostToEvict returns the host that yields a connection at the total limit, or nil. The caller holds mu.
+func (l *connLimiter) pickHostToEvict() *hostConns {
+	if first := l.idleConns.Front(); first != nil {
+		if c := first.Value.(*trackedConn); time.Since(c.idleSince) > dormantAfter {
+			return l.connsByHost[c.host]
+		}
+	}
+	return l.evictableHosts.busiest()
 }
 
 // canAcceptOverLimit reports whether host may open a connection beyond the limits. The caller
@@ -247,6 +269,13 @@ func (l *connLimiter) untrack(c *trackedConn) {
 // partial line for a malformed request, and its status 400 would make the sender drop its values.
 func (c *trackedConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
+
+	// An http.Server has one idle timeout for all connections.
+	if !c.hasRequest.Load() && c.mayLinger.Swap(false) && errors.Is(err, os.ErrDeadlineExceeded) {
+		_ = c.SetReadDeadline(time.Now().Add(attempt.IdleTimeout - IdleTimeout)) // after an error, the read fails too
+		n, err = c.Conn.Read(p)
+	}
+
 	if errors.Is(err, os.ErrDeadlineExceeded) && !c.hasRequest.Load() {
 		_ = c.Close() // the timeout is the error to report
 	}
@@ -288,7 +317,8 @@ func (l *connLimiter) markActive(c *trackedConn) {
 	if c.idleListElement != nil {
 		h := l.connsByHost[c.host]
 		h.idleConns.Remove(c.idleListElement)
-		c.idleListElement = nil
+		l.idleConns.Remove(c.allIdleListElement)
+		c.idleListElement, c.allIdleListElement = nil, nil
 		l.evictableHosts.update(h)
 	}
 }
@@ -297,7 +327,8 @@ func (l *connLimiter) markActive(c *trackedConn) {
 func (l *connLimiter) markIdle(c *trackedConn) {
 	if c.countedAsClient && c.idleListElement == nil {
 		h := l.connsByHost[c.host]
-		c.idleListElement = h.idleConns.PushBack(c)
+		c.idleListElement, c.allIdleListElement = h.idleConns.PushBack(c), l.idleConns.PushBack(c)
+		c.idleSince = time.Now()
 		l.evictableHosts.update(h)
 	}
 }

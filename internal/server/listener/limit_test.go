@@ -12,6 +12,8 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/distributed-median-tracker/dmt/internal/api/attempt"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 )
 
@@ -63,6 +65,30 @@ func TestConnLimiter_IdleHostEvictsItself(t *testing.T) {
 	if got, want := s.stats(), (Stats{Clients: 10, Evicted: 92}); got != want {
 		t.Errorf("stats = %+v, want %+v", got, want)
 	}
+}
+
+func TestConnLimiter_EvictsDormantConnectionsFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newConnLimiter(4, -1)
+		dormant, woken := &fakeConn{from: "10.0.0.1:1"}, &fakeConn{from: "10.0.0.2:1"}
+		tracked := s.admit(woken)
+		s.admit(dormant)
+		time.Sleep(2 * time.Minute)
+		s.setState(tracked, http.StateActive)
+		s.setState(tracked, http.StateIdle)
+		proxy := &fakeConn{from: "10.0.0.9:1"}
+		s.admit(proxy)
+		s.admit(&fakeConn{from: "10.0.0.9:2"})
+
+		s.admit(&fakeConn{from: "10.0.0.3:1"})
+		if !dormant.closed || proxy.closed {
+			t.Errorf("first eviction: dormant node %v, proxy %v, want only the node", dormant.closed, proxy.closed)
+		}
+		s.admit(&fakeConn{from: "10.0.0.4:1"})
+		if woken.closed || !proxy.closed {
+			t.Errorf("second eviction: recent node %v, proxy %v, want only the proxy", woken.closed, proxy.closed)
+		}
+	})
 }
 
 func TestConnLimiter_AdmitsOverflowWhenAllAreActive(t *testing.T) {
@@ -231,4 +257,48 @@ func TestListener_LateHeadersGetNoResponse(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestListener_OnlyOwnClientsStayIdleForLong(t *testing.T) {
+	f := func(name string, permission route.Permission, header, then string, want time.Duration) {
+		synctest.Test(t, func(t *testing.T) {
+			bound, err := memnet.Shared.Listen("localhost:0")
+			if err != nil {
+				t.Fatal(err)
+			}
+			l, err := Listen(t.Context(), Config{Listener: bound})
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			server := &http.Server{ConnState: l.ConnState, ConnContext: l.ConnContext, IdleTimeout: IdleTimeout, ReadHeaderTimeout: time.Second}
+			server.Handler = attempt.Wrap(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				l.Wrap(http.NotFoundHandler()).ServeHTTP(w, r.WithContext(route.NewContext(r.Context(), &route.Route{Permission: permission})))
+			}))
+			go server.Serve(l)
+			defer server.Close()
+
+			conn, err := memnet.Shared.DialContext(t.Context(), "tcp", l.Addr().String())
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+
+			began := time.Now()
+			io.WriteString(conn, "GET / HTTP/1.1\r\nHost: a\r\n"+header+"\r\n")
+			synctest.Wait()
+			io.WriteString(conn, then)
+			io.Copy(io.Discard, conn)
+			if got := time.Since(began); got != want {
+				t.Errorf("%s: closed after %v, want %v", name, got, want)
+			}
+		})
+	}
+
+	const own = "Dmt-Attempt: 5000\r\n"
+	f("own client", route.Write, own, "", 7*time.Minute)
+	f("own client stalls in its next header", route.Write, own, "GET / HT", time.Second)
+	f("other sender", route.Write, "", "", 2*time.Minute)
+	f("member", route.Member, own, "", 2*time.Minute)
+	f("forwarded request", route.Write, own+"Dmt-Forwarded: 1\r\n", "", 2*time.Minute)
 }

@@ -10,9 +10,17 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/attempt"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/base/certs"
+	"github.com/distributed-median-tracker/dmt/internal/base/progress"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/window"
 )
+
+// IdleTimeout is the value for http.Server.IdleTimeout. The Listener extends it for dmt's own clients.
+const IdleTimeout = 2 * time.Minute
 
 // Config describes the port of a member.
 type Config struct {
@@ -84,8 +92,29 @@ func SocketOf(ctx context.Context) net.Conn {
 }
 
 // Wrap exempts the connections of members from the limits, and rejects client requests on
-// connections that exceed the limits. It must run after authorisation.
-func (l *Listener) Wrap(next http.Handler) http.Handler { return l.connLimiter.wrapHandler(next) }
+// connections that exceed the limits. It also sets their idle time and keep-alives. It must run after authorisation.
+func (l *Listener) Wrap(next http.Handler) http.Handler {
+	return l.connLimiter.wrapHandler(adaptIdleTime(next))
+}
+
+// adaptIdleTime prepares a connection for the time after its request. A client of dmt keeps it for longer, and gets few
+// keep-alives after a batch. Members and other senders keep the defaults, by which they notice a dead peer and stay
+// known to a NAT.
+func adaptIdleTime(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, hasStallLimit := progress.StallLimit(r.Context())
+		isOwnClient := hasStallLimit && route.FromContext(r.Context()).Permission != route.Member && !api.IsForwarded(r.Header)
+		isBatch := isOwnClient && r.URL.Path == dmtv1connect.TrackerIngestProcedure
+
+		if c, _ := r.Context().Value(connContextKey{}).(*trackedConn); c != nil {
+			c.mayLinger.Store(isOwnClient)
+			if c.isQuiet.Swap(isBatch) != isBatch {
+				attempt.SetKeepAlive(c.Conn, isBatch)
+			}
+		}
+		next.ServeHTTP(w, r)
+	})
+}
 
 // Stats counts connections.
 type Stats struct {
