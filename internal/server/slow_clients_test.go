@@ -113,3 +113,37 @@ func TestSlowClients_StalledUploadFreesItsBuffer(t *testing.T) {
 		f(" ", 11*time.Second, false)
 	})
 }
+
+func TestSlowClients_OwnClientsMayPauseWhileBuffersAreSpare(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		const budget, sent = 12 << 20, 1 << 20
+		srv := startReady(t, server.Options{MemoryScale: 0.25})
+		addSilentSenders := func(n int) {
+			for range n {
+				conn, err := networkOf(t).DialContext(t.Context(), "tcp", srv.Addr())
+				if err != nil {
+					t.Fatal(err)
+				}
+				t.Cleanup(func() { conn.Close() })
+				io.WriteString(conn, "POST /dmt.v1.Tracker/Ingest HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"+
+					"Dmt-Attempt: 3600000\r\nContent-Length: 2000000\r\n\r\n"+strings.Repeat(" ", sent))
+			}
+		}
+		f := func(pause time.Duration, least, most int64) {
+			t.Helper()
+			time.Sleep(pause)
+			if _, _, held := server.ResourcesInUse(srv); held < least || held > most {
+				t.Errorf("%d bytes are held after a pause of %v, want %d to %d", held, pause, least, most)
+			}
+		}
+
+		addSilentSenders(1)
+		f(39*time.Second, sent, sent)
+		f(2*time.Second, 0, 0)
+
+		addSilentSenders(11)
+		f(9*time.Second, 11*sent, budget)
+		f(2*time.Second, 0, budget/2)
+	})
+}

@@ -31,6 +31,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
 	"github.com/distributed-median-tracker/dmt/internal/server/resend"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
@@ -231,7 +232,8 @@ func (res *requestResources) resetBuffer() {
 // bufferBody reads a body of at most limit bytes into memory.
 func (res *requestResources) bufferBody(r *http.Request, limit int64) error {
 	res.resetBuffer()
-	body := stallTimeoutReader{r.Body, &res.body, res.responseWriter}
+	_, mayPause := progress.StallLimit(r.Context())
+	body := stallTimeoutReader{r.Body, &res.body, res.responseWriter, mayPause}
 	// Stop one byte short of a full chunk, which would already claim the next one from the budget.
 	err := res.body.fillFrom(io.LimitReader(body, chunkBytes-1), limit)
 	if err == nil {

@@ -14,6 +14,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
@@ -75,21 +76,27 @@ func (b *bodyBuffer) fillFrom(r io.Reader, limit int64) error {
 	}
 }
 
-// stallTimeout is how long a client may send nothing while its body occupies the buffer budget. A
-// longer timeout lets dead connections block the buffers; a shorter one disconnects clients on
-// lossy links.
-const stallTimeout = 10 * time.Second
+const (
+	// stallTimeout is how long a client may send nothing while its body occupies the buffer budget. A
+	// longer timeout lets dead connections block the buffers; a shorter one disconnects clients on
+	// lossy links.
+	stallTimeout = 10 * time.Second
+
+	// spareStallTimeout replaces stallTimeout for dmt's own clients while half of the budget is free. It is the
+	// longest pause that they allow by default, so a longer one would only keep dead connections.
+	spareStallTimeout = 4 * stallTimeout
+)
 
 // ReadTimeout is the time in which each chunk of a body must arrive. The HTTP server applies it to the first. A longer
 // timeout lets a trickle occupy the buffers; a shorter one cuts uploads that share a narrow link.
 const ReadTimeout = time.Minute
 
-// stallTimeoutReader reads a request body into a bodyBuffer, and fails if the client stalls for
-// stallTimeout.
+// stallTimeoutReader reads a request body into a bodyBuffer, and fails if the client stalls.
 type stallTimeoutReader struct {
 	body           io.Reader
 	buffer         *bodyBuffer
 	responseWriter http.ResponseWriter
+	mayPause       bool // the client waits for progress, not for a fixed time
 }
 
 func (r stallTimeoutReader) Read(p []byte) (int, error) {
@@ -104,13 +111,19 @@ func (r stallTimeoutReader) Read(p []byte) (int, error) {
 
 	// Detect a stalled client with a timer. Setting a deadline for each read would override the
 	// deadline of the chunk.
-	aborted := make(chan error, 1)
-	timer := time.AfterFunc(stallTimeout, func() { aborted <- http.NewResponseController(r.responseWriter).SetReadDeadline(time.Now()) })
+	var silence time.Duration
+	var stallErr error
+	stop := progress.Every(stallTimeout, func() {
+		silence += stallTimeout
+		isCrowded := r.buffer.allRequestsBufferedBytes.Load() > r.buffer.allRequestsLimitBytes/2
+		if !r.mayPause || isCrowded || silence >= spareStallTimeout {
+			stallErr = errors.Join(os.ErrDeadlineExceeded, http.NewResponseController(r.responseWriter).SetReadDeadline(time.Now()))
+		}
+	})
+
 	n, err := r.body.Read(p)
-	if !timer.Stop() {
-		return n, errors.Join(os.ErrDeadlineExceeded, <-aborted)
-	}
-	return n, err
+	stop()
+	return n, cmp.Or(stallErr, err)
 }
 
 // copyAt copies the bytes from offset into p, and returns their number.
