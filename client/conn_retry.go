@@ -65,6 +65,9 @@ func adaptAttempt(next connect.UnaryFunc) connect.UnaryFunc {
 // errOutcomeUnknown is returned when the context ends before a call has succeeded or been rejected.
 var errOutcomeUnknown = errors.New("gave up")
 
+// errWithdrawn is returned when retryPolicy.shouldWithdraw ends a call. An earlier attempt may have taken effect.
+var errWithdrawn = errors.New("withdrawn")
+
 // retryPolicy controls how a call is retried. By default it is a background request, which is
 // retried until they succeed or are rejected.
 type retryPolicy struct {
@@ -75,6 +78,8 @@ type retryPolicy struct {
 
 	batchBytes int64      // if not 0, the call uploads a batch of this size, and waits for the uploadWindow
 	clock      *waitClock // stands still during the call's long attempts
+
+	shouldWithdraw func() bool // if not nil, it can end the call before each attempt
 }
 
 // callWithRetries calls f on one member after another until it succeeds, is permanently rejected,
@@ -87,6 +92,10 @@ func callWithRetries[R any](ctx context.Context, c *clusterConn, p retryPolicy, 
 		upload, ok := c.uploads.acquire(ctx, p.batchBytes)
 		if !ok {
 			break
+		}
+		if p.shouldWithdraw != nil && p.shouldWithdraw() {
+			upload.end(errWithdrawn)
+			return zero, errWithdrawn
 		}
 
 		m, turn, preferred := r.pickMember(try)
@@ -170,6 +179,10 @@ func (r *retrier) beginAttempt(ctx, turn context.Context, try int, u *upload) (_
 	info := attemptInfo{Options: attempt.Options{Limit: r.stallLimit(), Stalls: r.timeoutCount, OnProgress: onProgress}}
 	if u != nil {
 		info.Kind = attempt.Upload
+		info.OnProgress = func() {
+			onProgress()
+			u.recordProgress()
+		}
 		info.OnRate = u.setRate
 		info.QueueMovedAt = u.loadQueueMovedAt
 	}

@@ -20,6 +20,14 @@ const (
 	// because TCP is slow to notice the loss of a last packet. Larger ones waste more bytes when their attempt fails.
 	minBatchLimitBytes = 128 << 10
 
+	// flappingBatchLimitBytes replaces minBatchLimitBytes on a link that keeps pausing, because a batch must cross it
+	// between two pauses.
+	flappingBatchLimitBytes = minUploadWindowBytes
+
+	// flappingPeriod is how long the client expects further pauses of its link. With a smaller value it tries large
+	// batches more often, and with a larger one a steady link carries small batches for longer.
+	flappingPeriod = 10 * time.Minute
+
 	// maxUploadWindowGrowth limits the conclusions from one quick upload, because many links allow a short burst.
 	// A smaller factor needs more round trips to fill a fast link.
 	maxUploadWindowGrowth = 8
@@ -43,6 +51,9 @@ type uploadWindow struct {
 	mu         sync.Mutex // guards the fields below
 	limitBytes int64
 	inFlight   []*upload
+
+	lastCutAt     time.Time // when a long upload last failed on its way
+	flappingUntil time.Time
 }
 
 // upload is an attempt that an uploadWindow has admitted.
@@ -53,6 +64,8 @@ type upload struct {
 
 	// window.mu guards these fields.
 	rate            progress.Rate
+	hasProgressed   bool
+	hasArrived      bool      // a member has reported that it has the whole request
 	ackedAheadBytes int64     // of the earlier uploads that were acknowledged during this one
 	queueMovedAt    time.Time // when an earlier upload last used the link
 }
@@ -80,7 +93,19 @@ func (w *uploadWindow) observeResponse(took time.Duration) {
 func (w *uploadWindow) batchLimitBytes() int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return min(max(w.limitBytes/defaultMaxInFlight, minBatchLimitBytes), maxBatchBytes)
+
+	leastBytes := int64(minBatchLimitBytes)
+	if time.Now().Before(w.flappingUntil) {
+		leastBytes = flappingBatchLimitBytes
+	}
+	return min(max(w.limitBytes/defaultMaxInFlight, leastBytes), maxBatchBytes)
+}
+
+// isFlapping reports whether the link has lately paused during an upload.
+func (w *uploadWindow) isFlapping() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return time.Now().Before(w.flappingUntil)
 }
 
 // acquire waits until the window is empty, or has room for half of the batch. The caller must end the upload. ok is
@@ -137,11 +162,18 @@ func (w *uploadWindow) unlockAndWake() {
 	}
 }
 
-// setRate records the speed at which the member receives the upload.
+func (u *upload) recordProgress() {
+	u.window.mu.Lock()
+	defer u.window.mu.Unlock()
+	u.hasProgressed = true
+}
+
+// setRate records the speed at which the member receives the upload. That is 0 once it has arrived.
 func (u *upload) setRate(rate progress.Rate) {
 	u.window.mu.Lock()
 	defer u.window.unlockAndWake()
 	u.rate = rate
+	u.hasArrived = rate == 0
 	if rate > 0 {
 		u.moveQueue(0)
 	}
@@ -179,7 +211,12 @@ func (u *upload) end(err error) {
 	took := max(time.Since(u.began), w.targetTime/maxUploadWindowGrowth)
 	measured := int64(float64(u.ackedAheadBytes+u.sizeBytes) * w.targetTime.Seconds() / took.Seconds())
 
+	// A member that responds has not lost the link, unless it has given up waiting for the rest.
+	isLinkError := err != nil && (!connect.IsWireError(err) || connect.CodeOf(err) == connect.CodeDeadlineExceeded)
+
 	switch {
+	case isLinkError && !u.hasArrived:
+		w.recordLinkFailure(u)
 	case connect.IsWireError(err) && connect.CodeOf(err) != connect.CodeUnavailable:
 		// The member may have responded without reading the request, or after a long wait.
 	case err != nil:
@@ -190,5 +227,19 @@ func (u *upload) end(err error) {
 	default:
 		// A quick upload may have been too small to fill the link.
 		w.limitBytes = max(measured, w.limitBytes)
+	}
+}
+
+// recordLinkFailure notes an upload that has failed before it arrived. The caller holds w.mu.
+func (w *uploadWindow) recordLinkFailure(u *upload) {
+	now := time.Now()
+	w.limitBytes = minUploadWindowBytes
+
+	// The death of a member cuts the uploads in flight too, so only the failure of a later one shows a pause.
+	if !u.began.Before(w.lastCutAt) && now.Sub(w.lastCutAt) < flappingPeriod {
+		w.flappingUntil = now.Add(flappingPeriod)
+	}
+	if u.hasProgressed && now.Sub(u.began) > w.targetTime {
+		w.lastCutAt = now
 	}
 }

@@ -76,3 +76,50 @@ func TestUploadWindow_IsOpenUntilARequestIsSlow(t *testing.T) {
 	f(5*time.Second, minBatchLimitBytes)
 	f(100*time.Millisecond, minBatchLimitBytes)
 }
+
+func TestUploadWindow_FailureAfterACutShrinksBatches(t *testing.T) {
+	type step func(*uploadWindow)
+	f := func(name string, want bool, steps ...step) {
+		synctest.Test(t, func(t *testing.T) {
+			w := newUploadWindow(defaultTimeout)
+			for _, run := range steps {
+				run(w)
+			}
+			if got := w.batchLimitBytes() == flappingBatchLimitBytes; got != want || w.isFlapping() != want {
+				t.Errorf("%s: batches of %d bytes, flapping %v, want flapping %v", name, w.batchLimitBytes(), w.isFlapping(), want)
+			}
+			time.Sleep(flappingPeriod)
+			if w.isFlapping() {
+				t.Errorf("%s: still flapping after %v", name, flappingPeriod)
+			}
+		})
+	}
+	// A negative rate stands for no sign of progress.
+	send := func(rate progress.Rate, took time.Duration, err error) step {
+		return func(w *uploadWindow) {
+			u := w.tryAdd(1)
+			if rate >= 0 {
+				u.recordProgress()
+				u.setRate(rate)
+			}
+			time.Sleep(took)
+			u.end(err)
+		}
+	}
+	cut, silence := send(1, time.Minute, io.EOF), send(-1, time.Minute, io.EOF)
+
+	f("two cuts", true, cut, cut)
+	f("cut by an outage", true, cut, silence)
+	f("member gives up", true, send(1, time.Minute, connect.NewWireError(connect.CodeDeadlineExceeded, io.EOF)), silence)
+	f("failover", false, cut, send(1, time.Minute, nil))
+	f("no leader", false, cut, send(1, time.Minute, connect.NewWireError(connect.CodeUnavailable, io.EOF)))
+	f("outage between uploads", false, silence, silence)
+	f("member hangs after the upload", false, send(0, time.Minute, io.EOF), silence)
+	f("quick error of a proxy", false, send(1, time.Second, io.EOF), silence)
+	f("rare cuts", false, cut, send(1, flappingPeriod, io.EOF))
+	f("concurrent cuts", false, func(w *uploadWindow) {
+		other := w.tryAdd(1)
+		cut(w)
+		other.end(io.EOF)
+	})
+}

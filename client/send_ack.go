@@ -100,13 +100,13 @@ func (s *sender) handleRejectedBatch(b *batch, cause error) {
 // sendEmptyBatch sends an empty batch in place of the rejected batch b, to use up its sequence
 // number. It then drops or requeues the deltas of b.
 //
-// The argument cause is the error that rejected b. It is nil if b was rejected before a restart and
-// recovered from the spool. In that case all deltas are requeued, so that the cluster reports the
+// The argument cause is the error that rejected b. It is nil if b was withdrawn, or has waited in the
+// spool since its rejection. In that case all deltas are requeued, so that the cluster reports any
 // reason again.
 func (s *sender) sendEmptyBatch(b *batch, decision retryDecision, cause error) {
 	// The attempts of the empty batch cannot ingest b, and their success proves that no other has.
 	maybeIngested := b.maybeIngested
-	_, err := s.sendWithRetries(b, b.emptyProto(), nil)
+	_, err := s.sendWithRetries(b, b.emptyProto(), nil, nil)
 	b.maybeIngested = maybeIngested && err != nil
 
 	switch {
@@ -116,6 +116,10 @@ func (s *sender) sendEmptyBatch(b *batch, decision retryDecision, cause error) {
 		s.requeueValidDeltas(b, decision, cause)
 	case errors.Is(err, errOutcomeUnknown):
 		s.requeueOnClose(b)
+	case cause == nil:
+		// The cluster may accept b. Only its response to b tells an earlier attempt from the batch of
+		// a copy of this process, and has the number of rejected entries.
+		s.sendBatch(b)
 	case classifyError(err).reason == api.ReasonConflict && b.maybeIngested:
 		// The sequence number is taken: an earlier attempt to send b was ingested, but its response
 		// was lost. Without such an attempt, a copy of this process has taken the number.
@@ -160,7 +164,7 @@ func (s *sender) resendUnderDerivedID(b *batch, cause error) {
 	name := window.SecondName(b.producer.id, b.seq)
 	message := b.toProto()
 	message.Producer, message.Seq, message.Acked = name[:], 1, 0
-	res, err := s.sendWithRetries(b, message, b.losses)
+	res, err := s.sendWithRetries(b, message, b.losses, nil)
 	switch {
 	case err == nil:
 		s.handleAcceptedBatch(b, res)

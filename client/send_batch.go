@@ -66,6 +66,9 @@ type batch struct {
 	// bytes
 	encodedDeltas []record.Entry
 	maybeIngested bool // an earlier attempt may have been ingested
+	// the cluster rejected the batch, or the client withdrew it; the client sends, or has sent, an
+	// empty batch to use up its sequence number
+	wasRejected bool
 	// all of the producer's batches up to this sequence number were acknowledged before this batch
 	// was built
 	producerAckedSeq  uint64
@@ -73,12 +76,9 @@ type batch struct {
 	losses            []*dmtv1.LossReport // travel with the batch, but are no part of it
 
 	// The remaining fields are needed only if the client has a spool.
-	createdUnix int64 // time when the batch was built, in Unix seconds
-	// the cluster rejected the batch; the client sends, or has sent, an empty batch to use up its
-	// sequence number
-	wasRejected      bool
-	mayBeInSpool     bool // the spool file may hold some version of the batch
-	isCurrentInSpool bool // the spool file holds the current version of the batch
+	createdUnix      int64 // time when the batch was built, in Unix seconds
+	mayBeInSpool     bool  // the spool file may hold some version of the batch
+	isCurrentInSpool bool  // the spool file holds the current version of the batch
 }
 
 // startQueuedBatches starts sending queued batches, up to Options.MaxInFlight at a time. The caller
@@ -171,7 +171,7 @@ func (s *sender) takeSendableDeltas() []*delta {
 		return nil
 	}
 
-	limit := min(cmp.Or(s.queue.reducedMaxBatchBytes, maxBatchBytes), s.conn.uploads.batchLimitBytes(), s.batchRoomBytes())
+	limit := min(s.batchLimitBytes(), s.batchRoomBytes())
 	to, bytes := from+1, queue[from].wireBytes()
 	for ; to < len(queue) && to-from < maxBatchEntries && s.isSendable(queue[to]); to++ {
 		bytes += queue[to].wireBytes()
@@ -188,6 +188,11 @@ func (s *sender) takeSendableDeltas() []*delta {
 		s.queue.readyDeltas = queue[to:]
 	}
 	return deltas
+}
+
+// batchLimitBytes returns the size of batches that suits the cluster and the link. The caller holds sender.mu.
+func (s *sender) batchLimitBytes() int64 {
+	return min(cmp.Or(s.queue.reducedMaxBatchBytes, maxBatchBytes), s.conn.uploads.batchLimitBytes())
 }
 
 func boolToInt(b bool) int {
@@ -299,16 +304,7 @@ func (s *sender) deliverBatch(b *batch) {
 	case b.wasRejected:
 		s.sendEmptyBatch(b, retryDecision{}, nil)
 	default:
-		res, err := s.sendWithRetries(b, b.toProto(), b.losses)
-		switch {
-		case err == nil:
-			s.handleAcceptedBatch(b, res)
-			s.clearStaleSpool()
-		case errors.Is(err, errOutcomeUnknown):
-			s.requeueOnClose(b)
-		default:
-			s.handleRejectedBatch(b, err)
-		}
+		s.sendBatch(b)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -326,11 +322,43 @@ func (s *sender) deliverBatch(b *batch) {
 	s.startQueuedBatches()
 }
 
+// sendBatch sends b itself, and handles the outcome.
+func (s *sender) sendBatch(b *batch) {
+	res, err := s.sendWithRetries(b, b.toProto(), b.losses, func() bool { return s.shouldWithdraw(b) })
+	switch {
+	case err == nil:
+		s.handleAcceptedBatch(b, res)
+		s.clearStaleSpool()
+	case errors.Is(err, errOutcomeUnknown):
+		s.requeueOnClose(b)
+	case errors.Is(err, errWithdrawn):
+		if s.spoolRejection(b) {
+			s.sendEmptyBatch(b, retryDecision{}, nil)
+		}
+	default:
+		s.handleRejectedBatch(b, err)
+	}
+}
+
+// shouldWithdraw reports whether b is too large for a link that keeps pausing, and can be replaced with smaller batches.
+func (s *sender) shouldWithdraw(b *batch) bool {
+	if !s.conn.uploads.isFlapping() {
+		return false
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	// An unwritable spool would hold back the empty batch. The factor keeps new batches from being withdrawn
+	// whenever the limit falls a little.
+	return !b.wasRejected && len(b.deltas) > 1 && !s.hasHeldDeltas(b) && b.wireBytes() > 2*s.batchLimitBytes()
+}
+
 // sendWithRetries sends message until it is acknowledged or rejected, or the client is closed. The
-// message is either the wire form of b, or an empty batch with the sequence number of b.
-func (s *sender) sendWithRetries(b *batch, message *dmtv1.Batch, losses []*dmtv1.LossReport) (*dmtv1.BatchResult, error) {
+// message is either the wire form of b, or an empty batch with the sequence number of b. shouldWithdraw may be nil.
+func (s *sender) sendWithRetries(b *batch, message *dmtv1.Batch, losses []*dmtv1.LossReport, shouldWithdraw func() bool) (*dmtv1.BatchResult, error) {
 	request := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{message}, Losses: losses}
-	policy := retryPolicy{maybeApplied: &b.maybeIngested, batchBytes: int64(proto.Size(request)), clock: s.clock}
+	policy := retryPolicy{maybeApplied: &b.maybeIngested, batchBytes: int64(proto.Size(request)), clock: s.clock, shouldWithdraw: shouldWithdraw}
 	res, err := callWithRetries(s.ctx, s.conn, policy, s.withClockCheck(request, newIngestAttempt(request)))
 	if err != nil {
 		return nil, err

@@ -61,7 +61,7 @@ func runExactlyOnce(t *testing.T, seed uint64, faultPercent, steps, inFlight int
 	}
 	for range steps {
 		rec := recs[rng.IntN(len(recs))]
-		switch rng.IntN(6) {
+		switch rng.IntN(7) {
 		case 0:
 			time.Sleep(time.Duration(rng.IntN(20_000)) * time.Millisecond)
 		case 1:
@@ -71,6 +71,8 @@ func runExactlyOnce(t *testing.T, seed uint64, faultPercent, steps, inFlight int
 			if u := (*UnsentError)(nil); err != nil && !errors.As(err, &u) {
 				return fmt.Errorf("Flush: %w", err)
 			}
+		case 2:
+			withdrawLargeBatches(c, rng.IntN(2) == 0)
 		default:
 			for range rng.IntN(50) {
 				v := rng.Int64N(1 << rng.IntN(60))

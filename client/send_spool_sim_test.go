@@ -24,7 +24,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// A node goes through disk errors, kills, power failures, outages and rejections. Every value is unique, so the
+// A node goes through disk errors, kills, power failures, outages, rejections and withdrawals. Every value is unique, so the
 // test knows the fate of each:
 //
 //   - None is ingested twice.
@@ -221,7 +221,7 @@ func valuesInRecord(r record.Record) (values uint64) {
 }
 
 func (n *nodeSim) step() {
-	switch n.steps.IntN(10) {
+	switch n.steps.IntN(12) {
 	case 0, 1:
 		n.locked(func() { n.disk = diskState(n.steps.IntN(4)) })
 	case 2:
@@ -231,6 +231,8 @@ func (n *nodeSim) step() {
 		n.sync()
 	case 5:
 		n.checkDelivery()
+	case 6, 7:
+		withdrawLargeBatches(n.client, n.steps.IntN(3) > 0)
 	default:
 		for range 1 + n.steps.IntN(6) {
 			n.addValues(1 + n.steps.IntN(2))

@@ -70,7 +70,12 @@ func (s *sender) isSendable(d *delta) bool { return s.spoolHoldOf(d) == notHeld 
 // isBatchSendable reports whether b may be sent: the file has its values either in this very batch,
 // or not at all. The caller holds sender.mu.
 func (s *sender) isBatchSendable(b *batch) bool {
-	return b.isCurrentInSpool || !slices.ContainsFunc(b.deltas, func(d *delta) bool { return !s.isSendable(d) })
+	return b.isCurrentInSpool || !s.hasHeldDeltas(b)
+}
+
+// hasHeldDeltas reports whether the spool holds back a delta of b. The caller holds sender.mu.
+func (s *sender) hasHeldDeltas(b *batch) bool {
+	return slices.ContainsFunc(b.deltas, func(d *delta) bool { return !s.isSendable(d) })
 }
 
 // handleUnwritableSpool records that no new file could be written. The caller holds sender.mu.

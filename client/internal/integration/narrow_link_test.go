@@ -6,8 +6,10 @@ import (
 	"log/slog"
 	"math"
 	"math/rand/v2"
+	"net"
 	"net/http"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -25,6 +27,7 @@ type backlog struct {
 	rng     *rand.Rand
 	cluster *clustertest.Cluster
 	link    *memnet.Link
+	conns   sync.Map // its keys are the connections of all clients
 
 	nodes      []string // of each value
 	values     []int64
@@ -69,7 +72,14 @@ func (b *backlog) must(err error) {
 }
 
 func (b *backlog) newClient(link *memnet.Link, spool string) *client.Client {
-	transport := &http.Transport{DialContext: link.DialContext, MaxIdleConnsPerHost: 6}
+	transport := &http.Transport{MaxIdleConnsPerHost: 6}
+	transport.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := link.DialContext(ctx, network, address)
+		if err == nil {
+			b.conns.Store(conn, nil)
+		}
+		return conn, err
+	}
 	b.Cleanup(transport.CloseIdleConnections)
 
 	c, err := client.New(b.cluster.Addrs(), client.Options{
@@ -78,6 +88,13 @@ func (b *backlog) newClient(link *memnet.Link, spool string) *client.Client {
 	b.must(err)
 	b.Cleanup(func() { c.Close(b.Context()) })
 	return c
+}
+
+func (b *backlog) resetConnections() {
+	for conn := range b.conns.Range {
+		conn.(*memnet.Conn).SetLinger(0)
+		conn.(*memnet.Conn).Close()
+	}
 }
 
 func (b *backlog) record(c *client.Client, metric string) {
@@ -117,6 +134,10 @@ func (b *backlog) check() {
 		b.Error("want at most 1.5 times the time and 1.4 times the bytes")
 	}
 
+	b.checkValues()
+}
+
+func (b *backlog) checkValues() {
 	answer, err := b.cluster.Client().Query(b.Context(), window.Query{Metric: "m"})
 	b.must(err)
 	sorted := slices.Sorted(slices.Values(b.values))
@@ -190,6 +211,36 @@ func TestNarrowLink_BacklogDrains(t *testing.T) {
 		}
 		b.must(l.Finish(b.Context()))
 	})
+}
+
+// The link works for 20 s and fails for 20 s in turn. No connection survives that, so no batch of the first flush
+// can cross it.
+func TestNarrowLink_BacklogCrossesALinkThatKeepsPausing(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	seed := testenv.Seed(t)
+	for round := range testenv.Rounds(2, 12) {
+		testenv.InFakeTime(t, func(t *testing.T) {
+			b := drawBacklog(t, rand.New(rand.NewPCG(seed, uint64(round))), 1)
+			c := b.newClient(b.link, []string{"", t.TempDir()}[round%2])
+			b.record(c, "m")
+
+			b.beginDrain()
+			for c.Stats().AckedValues < uint64(len(b.values)) && time.Since(b.beganAt) < time.Hour {
+				time.Sleep(20 * time.Second)
+				b.link.Interrupt(20 * time.Second)
+				b.resetConnections()
+				time.Sleep(20 * time.Second)
+			}
+
+			timeRatio := time.Since(b.beganAt).Seconds() / 2 * float64(b.link.BytesPerSecond) / float64(b.leastBytes)
+			t.Logf("%.2f times the time", timeRatio)
+			if timeRatio > 4 {
+				t.Errorf("took %.2f times as long as the link needs, want at most 4", timeRatio)
+			}
+			b.checkValues()
+		})
+	}
 }
 
 // closeAndKillLeader drains the backlog in Close, and kills the leader after 5 s to limitSeconds.

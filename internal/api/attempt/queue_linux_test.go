@@ -3,12 +3,16 @@ package attempt
 import (
 	"bytes"
 	"context"
+	"errors"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httptrace"
 	"sync/atomic"
+	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -62,4 +66,32 @@ func (c readyClient) Do(r *http.Request) (*http.Response, error) {
 	case <-r.Context().Done():
 		return nil, r.Context().Err()
 	}
+}
+
+// polledConn counts the attempts to read its queue.
+type polledConn struct {
+	net.Conn
+	polls *atomic.Int64
+}
+
+func (c polledConn) SyscallConn() (syscall.RawConn, error) {
+	c.polls.Add(1)
+	return nil, errors.ErrUnsupported
+}
+
+// Alone this upload takes less than the limit, but not if it shares the link.
+func TestDo_PollsTheQueueOfAMediumUpload(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var polls atomic.Int64
+		f := serve(t, working(0))
+		f.client.Transport.(*http.Transport).DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
+			conn, err := f.link.DialContext(ctx, network, address)
+			return polledConn{conn, &polls}, err
+		}
+
+		f.expect(Watch, 30_000, 0) // it has no probes, which read the queue too
+		if n := polls.Load(); n != 3 {
+			t.Errorf("%d polls in an upload of almost 4 s, want 3", n)
+		}
+	})
 }
