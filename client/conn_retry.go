@@ -176,7 +176,8 @@ func (r *retrier) beginAttempt(ctx, turn context.Context, try int, u *upload) (_
 	r.lastAttemptAt = time.Now()
 	onProgress, resumeClock := r.policy.clock.beginAttempt(r.conn.stallLimit)
 
-	info := attemptInfo{Options: attempt.Options{Limit: r.stallLimit(), Stalls: r.timeoutCount, OnProgress: onProgress}}
+	info := attemptInfo{Options: attempt.Options{Limit: r.stallLimit(), OnProgress: onProgress}}
+	info.MayBeNarrow = r.timeoutCount > 0 || r.conn.uploads.wasLastUploadSlow()
 	if u != nil {
 		info.Kind = attempt.Upload
 		info.OnProgress = func() {

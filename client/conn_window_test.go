@@ -1,7 +1,9 @@
 package client
 
 import (
+	"context"
 	"io"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -121,5 +123,30 @@ func TestUploadWindow_FailureAfterACutShrinksBatches(t *testing.T) {
 		other := w.tryAdd(1)
 		cut(w)
 		other.end(io.EOF)
+	})
+}
+
+func TestRetry_SuspectsANarrowLinkAfterAStallOrASlowUpload(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, _, _ := newTestClient(t, Options{})
+		f := func(stalls int, took time.Duration, want ...bool) {
+			t.Helper()
+			var got []bool
+			callWithRetries(t.Context(), c.conn, retryPolicy{batchBytes: 1, clock: newWaitClock()}, func(ctx context.Context, _ *member) (any, error) {
+				info, _ := attemptFor(ctx, nil)
+				got = append(got, info.MayBeNarrow)
+				if len(got) <= stalls {
+					return nil, connect.NewError(connect.CodeDeadlineExceeded, io.EOF)
+				}
+				time.Sleep(took)
+				return nil, nil
+			})
+			if !slices.Equal(got, want) {
+				t.Errorf("MayBeNarrow of the attempts = %v, want %v", got, want)
+			}
+		}
+		f(1, time.Minute, false, true)
+		f(0, time.Second, true)
+		f(0, time.Second, false)
 	})
 }

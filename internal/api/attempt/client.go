@@ -53,8 +53,8 @@ type Options struct {
 	// BodyLimit replaces a shorter Limit once the response has begun.
 	BodyLimit time.Duration
 
-	// Stalls is the number of earlier attempts at this request that have stalled.
-	Stalls int
+	// MayBeNarrow is set if a stall or a slow upload has suggested a narrow link.
+	MayBeNarrow bool
 
 	// OnConn, if not nil, is called with the attempt's connection, beneath any TLS.
 	OnConn func(net.Conn)

@@ -24,10 +24,8 @@ const (
 	// the time limit of a query.
 	maxUnconfirmedWork = time.Minute
 
-	// maxStallsOnAcks is the number of stalls after which an upload no longer relies on TCP's acknowledgements alone.
-	// A tunnel may acknowledge bytes long before they arrive. With fewer, a retry could reach a frozen server before
-	// a balancer's health check has failed, and stay there.
-	maxStallsOnAcks = 2
+	// packetBytes is the part of an upload for which a probe waits at least, if the upload fills their link.
+	packetBytes = 1400
 
 	// maxProbeResponseBytes bounds the body that is read in order to reuse the connection.
 	maxProbeResponseBytes = 4 << 10
@@ -61,16 +59,21 @@ func (a *attempt) startProbes(client HTTPClient, r *http.Request) (id string, st
 				return
 			}
 
+			sentAt := time.Now()
 			state, isReady := sendProbe(client, probe)
 			if state == stateLost {
 				return
 			}
 
+			// TCP's acknowledgements show an upload's progress, unless a tunnel sends them early. Its link is then
+			// busy, so the probe is slow too.
+			age := time.Since(a.began)
+			mayBeInTunnel := a.MayBeNarrow && age < 2*time.Since(sentAt)*time.Duration(r.ContentLength/packetBytes)
+			mayBeArriving := age < uploadTime && (!seesAcks || mayBeInTunnel)
+
 			// Readiness says nothing about the request if a proxy may have chosen another server, or if a
 			// firewall may have forgotten the connection.
-			age := time.Since(a.began)
 			mayBeWorking := state == "" && a.Kind != Upload && !hasPathPrefix && age < maxUnconfirmedWork
-			mayBeArriving := age < uploadTime && (!seesAcks || a.Stalls >= maxStallsOnAcks)
 			isPlausible := isReady && !wasConnIdle && (mayBeWorking || mayBeArriving)
 
 			pause := a.Limit / probesPerLimit

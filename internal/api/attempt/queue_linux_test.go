@@ -4,68 +4,61 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"io"
 	"net"
 	"net/http"
-	"net/http/httptest"
 	"net/http/httptrace"
 	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
 )
 
-// A proxy has the whole upload, and a server that does not have it responds to the probes.
+// The peer has acknowledged the whole upload, and a server that does not have it responds to the probes.
 func TestDo_PrefersAcknowledgementsToReadiness(t *testing.T) {
-	f := func(stalls int, want bool) {
-		t.Helper()
-		ctx, cancel := context.WithCancel(t.Context())
-		defer cancel()
-
-		server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-			io.Copy(io.Discard, r.Body)
-		}))
-		defer server.Close()
-
-		var hasProgressed atomic.Bool
-		a := &attempt{ctx: ctx, began: time.Now(), timer: time.NewTimer(time.Hour)}
-		a.Options = Options{Kind: Upload, Limit: time.Millisecond, Stalls: stalls, OnProgress: func() { hasProgressed.Store(true) }}
-		r, _ := http.NewRequestWithContext(httptrace.WithClientTrace(ctx, a.newTrace()), http.MethodPost,
-			server.URL+"/Service/Method", bytes.NewReader(make([]byte, 1<<20)))
-		res, err := server.Client().Do(r)
-		if err != nil {
-			t.Fatal(err)
-		}
-		res.Body.Close()
-		if _, ok := readSendQueue(a.conn); !ok {
-			t.Skip("the queue of a socket is unknown here")
-		}
-
-		probes := make(readyClient)
-		_, stop := a.startProbes(probes, r)
-		probes <- struct{}{}
-		probes <- struct{}{} // the first has been judged
-		stop()
-		if got := hasProgressed.Load(); got != want {
-			t.Errorf("after %d stalls, progress from a ready server = %v, want %v", stalls, got, want)
-		}
+	socket, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	if err != nil {
+		t.Fatal(err)
 	}
-	f(0, false)
-	f(maxStallsOnAcks-1, false)
-	f(maxStallsOnAcks, true)
+	defer socket.Close()
+	if _, ok := readSendQueue(socket); !ok {
+		t.Skip("the queue of a socket is unknown here")
+	}
+
+	f := func(name string, mayBeNarrow bool, probeTime time.Duration, wantStall bool) {
+		synctest.Test(t, func(t *testing.T) {
+			r, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://a/Service/Method", bytes.NewReader(make([]byte, 1<<20)))
+			began := time.Now()
+			_, err := Do(bufferingClient{socket, probeTime}, r, Options{Kind: Upload, Limit: testLimit, MayBeNarrow: mayBeNarrow})
+			if took := time.Since(began); wantStall && took != testLimit || !wantStall && err != nil {
+				t.Errorf("%s: Do = %v after %v, want a stall after %v: %v", name, err, took, testLimit, wantStall)
+			}
+		})
+	}
+	f("frozen server", false, time.Millisecond, true)
+	f("distant frozen server", false, 200*time.Millisecond, true)
+	f("retry at a frozen server", true, time.Millisecond, true)
+	f("retry through a tunnel", true, 200*time.Millisecond, false)
 }
 
-// readyClient responds to one probe for each value that it receives.
-type readyClient chan struct{}
+// bufferingClient responds to an upload after a minute. Its socket has an empty queue all the time.
+type bufferingClient struct {
+	socket    net.Conn
+	probeTime time.Duration
+}
 
-func (c readyClient) Do(r *http.Request) (*http.Response, error) {
-	select {
-	case <-c:
-		return &http.Response{StatusCode: http.StatusOK, Header: http.Header{attemptHeader: {stateUnknown}}, Body: http.NoBody}, nil
-	case <-r.Context().Done():
+func (c bufferingClient) Do(r *http.Request) (*http.Response, error) {
+	wait := c.probeTime
+	if !isProbe(r) {
+		wait = time.Minute
+		httptrace.ContextClientTrace(r.Context()).GotConn(httptrace.GotConnInfo{Conn: c.socket})
+	}
+	if !throttle.Sleep(r.Context(), wait) {
 		return nil, r.Context().Err()
 	}
+	return &http.Response{StatusCode: http.StatusOK, Header: http.Header{attemptHeader: {stateUnknown}}, Body: http.NoBody}, nil
 }
 
 // polledConn counts the attempts to read its queue.
