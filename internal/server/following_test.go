@@ -17,6 +17,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
@@ -45,6 +46,7 @@ func (c *narrowConn) Write(p []byte) (int, error) {
 type narrowCluster struct {
 	servers  [3]*server.Server
 	clients  [3]*testClient
+	dirs     [3]string
 	isNarrow [3]atomic.Bool // the member receives no large packets from the others
 	delay    atomic.Int64   // of each write from one member to another, in nanoseconds
 }
@@ -70,8 +72,9 @@ func startNarrowCluster(t *testing.T) *narrowCluster {
 		return &narrowConn{Conn: conn, isNarrow: c.isNarrow[slices.Index(addrs, addr)].Load, delay: &c.delay}, nil
 	}
 	for i, l := range listeners {
+		c.dirs[i] = t.TempDir()
 		srv, err := startServer(t, server.Options{Listener: l, Dial: dialMember, Raft: raftfsm.Options{
-			Dir: t.TempDir(), ID: fmt.Sprint("m", i), Join: addrs, BootstrapExpect: 3, MinFreeDisk: -1,
+			Dir: c.dirs[i], ID: fmt.Sprint("m", i), Join: addrs, BootstrapExpect: 3, MinFreeDisk: -1,
 		}})
 		if err != nil {
 			t.Fatal(err)
@@ -124,6 +127,51 @@ func TestReadiness_NeedsToFollowTheLeader(t *testing.T) {
 		time.Sleep(16 * time.Second)
 		c.wantStatus(t, "/readyz", 200, 200, 200)
 	})
+}
+
+// delaySyncs makes each sync of a member take d longer, until the result is called.
+func (c *narrowCluster) delaySyncs(member int, d time.Duration) (release func()) {
+	released := make(chan struct{})
+	stop := fileops.ObserveSyncs(c.dirs[member], func(string) error {
+		select {
+		case <-time.After(d):
+		case <-released:
+		}
+		return nil
+	})
+	return func() {
+		stop()
+		close(released)
+	}
+}
+
+func TestReadiness_EndsWhileADiskHangs(t *testing.T) {
+	t.Parallel()
+	f := func(name string, member int, delay time.Duration, want ...int) {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := startNarrowCluster(t)
+				release := c.delaySyncs(member, delay)
+				go c.clients[1].post("AddValues", `{"metric":"size","node":"a","floats":[1]}`)
+				time.Sleep(2200 * time.Millisecond)
+
+				if got, body := c.clients[member].get("/readyz"); got != want[member] {
+					t.Errorf("GET /readyz = %d %s, want %d", got, body, want[member])
+				}
+				time.Sleep(3 * time.Second)
+				c.wantStatus(t, "/readyz", want...)
+				c.wantStatus(t, "/healthz", 200, 200, 200)
+
+				release()
+				time.Sleep(15 * time.Second)
+				c.wantStatus(t, "/readyz", 200, 200, 200)
+			})
+		})
+	}
+	f("hung leader", 0, time.Hour, 503, 200, 200)
+	f("busy leader", 0, 1500*time.Millisecond, 200, 200, 200)
+	f("hung follower", 2, time.Hour, 200, 200, 503)
+	f("slow follower", 2, 2500*time.Millisecond, 200, 200, 200)
 }
 
 // The last try of a read has so little time left that it ends in the call to the leader. Without the leader's

@@ -101,7 +101,11 @@ func (s *Server) checkFollowing(ctx context.Context) error {
 		return errors.New("member is not a voter yet")
 	}
 
+	// A follower whose disk hangs delays every read, long before its state counts as old.
 	lag := s.raftNode.CheckAge(maxReadyLag)
+	if leader, _ := s.raftNode.Leader(); lag == nil && leader != s.raftNode.ID() && s.raftNode.HandleHeartbeat().DiskStalled {
+		lag = errors.New("a write to its log hangs")
+	}
 	if lag == nil {
 		return nil
 	}
