@@ -68,7 +68,7 @@ func newStateCollector(read func() *State) *stateCollector {
 	add(prometheus.GaugeValue)("dmt_senders_continuing_loss", "Metric names in the cluster that keep losing values; dmt senders shows why.",
 		func(s *State) float64 { return float64(s.LosingNames) })
 	st.buildInfoDesc = desc("dmt_build_info", "Always 1. The labels hold the versions of dmt and Go.", "version", "go")
-	st.lastLeaderContactDesc = desc("dmt_raft_last_contact_seconds", "Time since this member's last contact with a leader; 0 on the leader, and absent before the first contact.")
+	st.lastLeaderContactDesc = desc("dmt_raft_last_contact_seconds", "Time since this member's last contact with a leader; 0 on a leader that a quorum follows, and absent before the first contact.")
 	st.alarmDesc = desc("dmt_alarm", "1 while the alarm is raised; dmt status shows the details.", "alarm")
 	st.certificateExpiryDesc = desc("dmt_certificate_expiry_seconds", "Unix time at which this member's certificate expires; absent without TLS.")
 	st.credentialExpiryDesc = desc("dmt_credential_expiry_seconds", "Unix time of the earliest expiry of any token, or of any certificate in the chain of this member.", "kind")
