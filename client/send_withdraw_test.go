@@ -128,14 +128,23 @@ func TestWithdraw_SparesBatchesThatItCannotImprove(t *testing.T) {
 			prepare(c)
 
 			time.Sleep(time.Minute)
+			synctest.Wait()
 			if n := l.f.valueCount("m0"); n != 1 || l.f.emptyBatches > 0 && name != "unwritable spool" {
 				t.Errorf("%s: %d values and %d empty batches, want 1 and 0", name, n, l.f.emptyBatches)
 			}
 		})
 	}
 
-	f("steady link", func(c *Client) { c.conn.uploads.flappingUntil = time.Time{} })
-	f("slightly too large", func(c *Client) { c.sender.queue.reducedMaxBatchBytes = 60 })
+	f("steady link", func(c *Client) {
+		c.conn.uploads.mu.Lock()
+		defer c.conn.uploads.mu.Unlock()
+		c.conn.uploads.flappingUntil = time.Time{}
+	})
+	f("slightly too large", func(c *Client) {
+		c.sender.mu.Lock()
+		defer c.sender.mu.Unlock()
+		c.sender.queue.reducedMaxBatchBytes = 60
+	})
 	f("unwritable spool", func(c *Client) {
 		replaceDisk(c, false).set(c, true)
 		c.Recorder("n1", RecorderOptions{}).AddInt("later", 1)
