@@ -2,6 +2,7 @@ package datafile
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,11 +21,6 @@ var (
 	wholeHourPattern = lazy.Regexp(`^(\d\d?)(?:[.,]0+)?( ?[AaPp][Mm])?$`)
 	// midnightPattern matches the time with which spreadsheets and databases pad a date.
 	midnightPattern = lazy.Regexp(`[ T](0?0:00(:00(\.0+)?)?|12:00(:00)? AM)$`)
-
-	// hourWords are words in the name of a column of hours. "hours" is usually an amount, and so are small numbers
-	// with one of the clockWords.
-	hourWords  = strings.Fields("hour hr hh stunde uhr uhrzeit heure hora ora uur")
-	clockWords = append(strings.Fields("time clock zeit hhmm"), hourWords...)
 )
 
 // timeText returns the text of a row's time.
@@ -59,7 +55,7 @@ func (f *fileFormat) chooseCompletedPart(data []sampleRow) error {
 	for i, column := range f.extraTimeColumns {
 		f.completedPart = i + 1
 		if slices.ContainsFunc(data, hasDate) {
-			return f.checkWholeHours(data, column)
+			return f.checkWholeHours(rowsBeforeSecondHeader(data, f.columnNames), column)
 		}
 	}
 	f.completedPart = 0
@@ -101,13 +97,18 @@ func (d *parsedDate) isPeriod() bool { return d.utcOffsetSeconds < westmostOffse
 
 // warnAboutLostTimeOfDay warns if all sampled times are midnight, although another column has the time of day.
 func (f *fileFormat) warnAboutLostTimeOfDay(data []sampleRow) {
+	data = rowsBeforeSecondHeader(data, f.columnNames) // later rows may have another order of columns
+
 	// The warning of the original file is enough for its rejected rows.
 	if f.formatOfOriginalFile != nil || !f.hasOnlyDates(data) {
 		return
 	}
 
 	data = data[:min(len(data), kindSampleRows)]
-	isCandidate := func(i int) bool { return !f.isTimeColumn(i) && i != f.valueColumn && i != f.countColumn }
+	isCandidate := func(i int) bool {
+		isNumberedNode := i == f.nodeColumn && classifyCell(data[0].cells[i]).isNumber() // a clock may have been guessed as the node
+		return !f.isTimeColumn(i) && i != f.valueColumn && i != f.countColumn && !isNumberedNode
+	}
 	column := findTimeOfDayColumn(data, f.columnNames, f.timeColumn, isCandidate)
 	if column < 0 {
 		return
@@ -128,17 +129,23 @@ func (f *fileFormat) warnAboutLostTimeOfDay(data []sampleRow) {
 		f.describeColumn(f.timeColumn), f.describeColumn(column), remedy)
 }
 
-// hasOnlyDates reports whether the sample has valid times, and all are midnight in the file's zone or in UTC.
+// hasOnlyDates reports whether the sample has valid times, and all are midnight. A Unix time may be so in UTC too.
 func (f *fileFormat) hasOnlyDates(data []sampleRow) (hasDates bool) {
 	trial := f.timeParser
 	trial.seenFormats = nil
 
 	for _, r := range data {
-		unix, err := trial.parseTime(f.timeText(r.cells))
+		text := f.timeText(r.cells)
+		unix, err := trial.parseTime(text)
 		if err != nil {
 			continue
 		}
-		if hour, minute, second := time.Unix(unix, 0).In(trial.loc).Clock(); hour+minute+second > 0 && unix%86400 != 0 {
+
+		isMidnight := unix%86400 == 0 || time.Unix(unix, 0).In(trial.loc).Format(time.TimeOnly) == "00:00:00"
+		if d, err := parseDate(text); err == nil {
+			isMidnight = d.hour+d.minute+d.second == 0
+		}
+		if !isMidnight {
 			return false
 		}
 		hasDates = true
@@ -147,16 +154,21 @@ func (f *fileFormat) hasOnlyDates(data []sampleRow) (hasDates bool) {
 }
 
 // canJoin reports whether --time-column would accept a further column as the time of day.
-func (f *fileFormat) canJoin(data []sampleRow, column int) (canJoin bool) {
+func (f *fileFormat) canJoin(data []sampleRow, column int) bool {
+	failures := 0
 	for _, r := range data {
 		d, err := parseDate(completeTime(f.timeText(r.cells), normaliseCell(r.cells[column])))
-		if err == nil && (d.hour > 23 || d.isPeriod()) {
+		if err != nil {
+			failures++
+		} else if d.hour > 23 || d.isPeriod() {
 			return false
 		}
-		canJoin = canJoin || err == nil
 	}
-	return canJoin
+	return areFew(failures, len(data))
 }
+
+// areFew reports whether the malformed cells of a column leave its meaning clear.
+func areFew(malformed, all int) bool { return 20*malformed <= all }
 
 // findTimeOfDayColumn returns the candidate that seems to hold the time of day, or -1. Of several, it prefers the next
 // one after the dates. header may be nil.
@@ -166,77 +178,73 @@ func findTimeOfDayColumn(rows []sampleRow, header []string, dateColumn int, isCa
 
 	for distance := 1; distance < fields; distance++ {
 		i := (dateColumn + distance) % fields
-		if isCandidate(i) && (holdsClocks(rows, dateColumn, i) || holdsHours(rows, dateColumn, i, names[i])) {
+		if isCandidate(i) && holdsTimeOfDay(rows, dateColumn, i, names[i]) {
 			return i
 		}
 	}
 	return -1
 }
 
-// timeOfDayPattern matches "9 PM", "09:00:30.5", "9:00 p.m.", "09:00 CET" and "09:00 - 10:00".
-var timeOfDayPattern = lazy.Regexp(`^([01]?\d|2[0-4])( ?[AaPp][Mm]|:[0-5]\d[\d:.,]*( ?[-+–] ?[\d:]+| ?[A-Za-z.]{1,5}){0,3})$`)
+var (
+	// timeOfDayPattern matches "9 PM", "09:00:30.5", "9:00 p.m.", "09:00 CET" and "09:00 - 10:00".
+	timeOfDayPattern = lazy.Regexp(`^([01]?\d|2[0-4])( ?[AaPp][Mm]|:[0-5]\d[\d:.,]*( ?[-+–] ?[\d:]+| ?[A-Za-z.]{1,5}){0,3})$`)
+	// leadingHourPattern matches "9", "9.5", "9-10", "9h30", "HE09", "930" and "093000".
+	leadingHourPattern = lazy.Regexp(`^[A-Z]{0,2}([01]?\d|2[0-4])(\D|([0-5]\d){0,2}$)`)
+	// compactClockPattern matches "5", "930" and "1430".
+	compactClockPattern = lazy.Regexp(`^(([01]?\d|2[0-4])?[0-5])?\d$`)
 
-// holdsClocks reports whether most cells of a column are times of day, alone or with the date of their row. They must not
-// all be midnight.
-func holdsClocks(rows []sampleRow, dateColumn, column int) bool {
-	var clocks, others int
-	isUsed := false
+	// hourNamePattern matches the words of a name in lower case. "hours" is usually an amount.
+	hourNamePattern = lazy.Regexp(`\b(hour(ofday|ending|beginning)?|hr|hh|he|clock|stunde|uhr(zeit)?|heure|hora|ora|uur)\b`)
+)
 
+// holdsTimeOfDay reports whether a column has times of day, and not only midnight. Small numbers are common, so they
+// also need a name that fits, or must run through each day.
+func holdsTimeOfDay(rows []sampleRow, dateColumn, column int, name string) bool {
+	var cells []string
 	for _, r := range rows {
 		cell := normaliseCell(r.cells[column])
-		if date := normaliseCell(r.cells[dateColumn]); date != "" && strings.HasPrefix(cell, date) {
+		if date := normaliseCell(r.cells[dateColumn]); date != "" && strings.HasPrefix(cell, date) { // a whole timestamp
 			cell = strings.TrimLeft(cell[len(date):], " T")
 		}
-
-		switch {
-		case timeOfDayPattern().MatchString(cell):
-			clocks++
-			isUsed = isUsed || !midnightPattern().MatchString(" "+cell)
-		case !isMissingValue(cell):
-			others++
+		if !isMissingValue(cell) {
+			cells = append(cells, cell)
 		}
 	}
-	return isUsed && clocks > others
+
+	allMatch := func(pattern *regexp.Regexp) bool {
+		return areFew(len(slices.DeleteFunc(slices.Clone(cells), pattern.MatchString)), len(cells))
+	}
+	isAfterMidnight := func(cell string) bool {
+		return strings.ContainsAny(cell, "123456789") && !midnightPattern().MatchString(" "+cell)
+	}
+	isAfternoon := func(cell string) bool { return len(cell) == 4 && cell >= "1200" }
+
+	switch words := splitWords(name); {
+	case !slices.ContainsFunc(cells, isAfterMidnight):
+		return false
+	case allMatch(timeOfDayPattern()):
+		return true
+	case hourNamePattern().MatchString(strings.ToLower(strings.Join(words, " "))) && !slices.Contains(words, "per"):
+		return allMatch(leadingHourPattern())
+	case strings.Contains(strings.ToLower(name), "time") && allMatch(compactClockPattern()) && slices.ContainsFunc(cells, isAfternoon):
+		return true
+	}
+	return allMatch(wholeHourPattern()) && runsThroughDays(rows, dateColumn, column)
 }
 
-// holdsHours reports whether a column has whole hours. Other small numbers are common, so it needs a name such as "hour",
-// or numbers that run through each day. Under a name such as "time", 1430 counts too.
-func holdsHours(rows []sampleRow, dateColumn, column int, name string) bool {
-	hasWord := func(words []string) bool {
-		return slices.ContainsFunc(splitWords(name), func(word string) bool { return slices.Contains(words, strings.ToLower(word)) })
-	}
-	mayHaveMinutes := hasWord(clockWords)
-
-	var hours, others, latest, rises, falls int
-	previousDate, previous := "", int64(0)
-
-	for _, r := range rows {
-		cell := normaliseCell(r.cells[column])
-		n, ok := parseDecimal(cell)
-		isClock := mayHaveMinutes && n.integerPart <= 2400 && n.integerPart%100 < 60 && len(cell) > 2
-		if !ok || n.hasFraction || n.isNegative || n.integerPart > 24 && !isClock {
-			if !isMissingValue(cell) {
-				others++
-			}
-			continue
-		}
-
-		hours++
-		latest = max(latest, int(n.integerPart))
+// runsThroughDays reports whether whole numbers reach the last hour of a day, and mostly rise or mostly fall within a date.
+func runsThroughDays(rows []sampleRow, dateColumn, column int) bool {
+	var latest, previous, rises, falls int
+	for i, r := range rows {
+		hour, _ := parseWholeHour(r.cells[column]) // 0 for one of the few other cells
 		switch {
-		case r.cells[dateColumn] != previousDate:
-		case n.integerPart > previous:
+		case i == 0 || r.cells[dateColumn] != rows[i-1].cells[dateColumn]:
+		case hour > previous:
 			rises++
-		case n.integerPart < previous:
+		case hour < previous:
 			falls++
 		}
-		previousDate, previous = r.cells[dateColumn], n.integerPart
+		latest, previous = max(latest, hour), hour
 	}
-
-	// A few malformed rows must not hide the column. With more, other numbers would pass.
-	if others*20 > hours || latest == 0 {
-		return false
-	}
-	runsThroughDays := latest >= 12 && max(rises, falls) >= 4*min(rises, falls)+3
-	return hasWord(hourWords) || latest >= 100 || runsThroughDays
+	return (latest == 23 || latest == 24) && max(rises, falls) > 4*min(rises, falls)
 }

@@ -64,11 +64,17 @@ func TestRead_SaysIfATimeOfDayMustBeRewritten(t *testing.T) {
 	for header, layout := range map[string]string{
 		"Date,Hour ending,Usage": "2026-11-%[1]d,%[3]d,%[2]d",
 		"Date,dep_time,Usage":    "2026-11-%[1]d,%[2]d30,%[2]d",
+		"Date,Hour,Usage":        "2026-11-%[1]d,%[2]d-%[3]d,%[2]d",
+		"Date,HOUROFDAY,Usage":   "2026-11-%[1]d,%[2]d.5,%[2]d",
+		"Date,Heure,Usage":       "2026-11-%[1]d,%[2]dh30,%[2]d",
+		"Date,HE,Usage":          "2026-11-%[1]d,HE%02[3]d,%[2]d",
+		"Date,Clock,Usage":       "2026-11-%[1]d,%02[2]d3000,%[2]d",
 		"Date,Period,Usage":      "2026-11-%[1]d,%02[2]d:00-%02[3]d:00,%[2]d",
 	} {
 		wantRows(t, hourlyFile(header, layout), o, hourlyRows(0)...)
 		wantWarning(t, hourlyFile(header, layout), o, "rewrite the times")
 	}
+	wantWarning(t, hourlyFile("Date,Hour,Usage", "2026-11-%[1]dT00:00:00+01:00,%[2]d,%[2]d"), o, "rewrite the times")
 }
 
 func TestRead_DoesNotTakeOtherColumnsForTheTimeOfDay(t *testing.T) {
@@ -79,11 +85,14 @@ func TestRead_DoesNotTakeOtherColumnsForTheTimeOfDay(t *testing.T) {
 	wantWarning(t, hourlyFile("Date,Day,Usage", "2026-11-%[1]d,%[1]d,%[2]d"), o, "")
 	wantWarning(t, hourlyFile("Date,Case,Usage", "2026-11-%[1]d,%[2]d:18-cv-02217,%[2]d"), o, "")
 	wantWarning(t, hourlyFile("Date,Updated,Usage", "2026-11-%[1]d,%02[2]d:15:52 3 Sep 2020,%[2]d"), o, "")
+	wantWarning(t, hourlyFile("Date,response_time,km_per_hour,Usage", "2026-11-%[1]d,1%02[2]d,%[1]d,%[2]d"), o, "")
+	wantWarning(t, hourlyFile("Date,node,Usage", "2026-11-%[1]d,%[2]d,%[2]d"), Options{}, "")
+	wantWarning(t, "Date,Store,Usage\n2026-11-23,13,1\n2026-11-23,14,1\n2026-11-23,15,1\n", o, "")
 
 	random := rand.New(rand.NewPCG(testenv.Seed(t), 0))
-	text := "Date,Retries,Hours,wait_time,response_time,per hour,Usage\n"
+	text := "Date,Retries,Hours,wait_time,response_time,HR,Usage\n"
 	for i := range 200 {
-		text += fmt.Sprintf("2026-11-%d,%d,%d,%d,%d,%d,1\n", 23+i/50, random.IntN(24), random.IntN(13), random.IntN(20), random.IntN(2000), random.IntN(99))
+		text += fmt.Sprintf("2026-11-%d,%d,%d,%d,%d,%d,1\n", 23+i/50, random.IntN(24), random.IntN(13), random.IntN(20), random.IntN(2000), 50+random.IntN(99))
 	}
 	wantWarning(t, text, o, "")
 }
@@ -92,6 +101,11 @@ func TestRead_WholeHours(t *testing.T) {
 	o := Options{Node: "n", ValueColumn: "Usage", TimeColumn: "Date,Hour"}
 	wantError(t, hourlyFile("Date,Hour,Usage", "2026-11-%[1]d,%[3]d,%[2]d"), o, "count the ends of hours")
 	wantRows(t, "Date,Hour,Usage\n2026-11-23,10,1\n2026-11-23,25,2\n2026-11-23,10.5,3\n", o, "1795428000 n 1", "rejected 3", "rejected 4")
+
+	// The 24 below a later header is no hour.
+	joined := "Date,Hour,Usage\n2026-11-23,10,1\n2026-11-23,11,2\nDate,Usage,Hour\n2026-11-23,24,10\n2026-11-23,99,11\n"
+	wantRows(t, joined, o, "1795428000 n 1", "1795431600 n 2", "1795428000 n 24", "1795431600 n 99")
+	wantWarning(t, joined, Options{Node: "n", ValueColumn: "Usage"}, "--time-column Date,Hour")
 
 	// A file with clocks has always rejected these rows.
 	wantRows(t, "Date,Hour,Usage\n2026-11-23,10:00,1\n2026-11-23,11,2\n", o, "1795428000 n 1", "rejected 3")
