@@ -189,11 +189,11 @@ func (a *addArgs) parse(now time.Time) (window.Metric, time.Time, error) {
 	if err := a.ResolveTimes(now); err != nil {
 		return "", time.Time{}, err
 	}
-	unix, err := api.ParseAt(a.at, now)
+	at, err := api.ReadAt(a.at, now, time.UTC)
 	if err != nil {
 		return "", time.Time{}, err
 	}
-	return metric, time.Unix(unix, 0), nil
+	return metric, time.Unix(at.Unix(), 0), nil
 }
 
 func parseValues(texts []string) ([]sketch.Number, error) {

@@ -193,7 +193,7 @@ func (p *removalPreview) printCoarsened(s cli.Streams, o *cli.Output) {
 		return
 	}
 	if end := p.coarsened[len(p.coarsened)-1].To.Unix(); end < p.aligned.To {
-		cli.Notef(s.Err, "to keep that resolution, leave out the older values with --from %s", window.FormatTime(end))
+		cli.Notef(s.Err, "to keep that resolution, replace the start of the window by --from %s", window.FormatTime(end))
 	} else {
 		cli.Notef(s.Err, "only a window with a later --from keeps that resolution")
 	}

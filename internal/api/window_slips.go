@@ -93,17 +93,17 @@ func shortNumberError(field, text string, at time.Time, advice string) *window.I
 	}
 }
 
-// ParseAt parses the field "at", the time of a measurement, and returns Unix seconds. It rejects a day without
-// dashes, which would put the value into 1970.
-func ParseAt(text string, now time.Time) (int64, error) {
-	unix, err := window.ParseTime(text, now)
+// ReadAt parses the field "at", the time of a measurement, which is in zone unless it has its own. It rejects a day
+// without dashes, which would put the values into 1970.
+func ReadAt(text string, now time.Time, zone *time.Location) (time.Time, error) {
+	at, _, err := window.ReadTime(text, now, zone)
 	if err != nil {
-		return 0, window.InField(err, "at")
+		return time.Time{}, window.InField(err, "at")
 	}
-	if err := numberAsDateError("at", text, time.Unix(unix, 0), compactDay); err != nil {
-		return 0, err
+	if err := numberAsDateError("at", text, at, compactDay); err != nil {
+		return time.Time{}, err
 	}
-	return unix, nil
+	return at, nil
 }
 
 // WindowWarnings returns the warning of a slip in the fields PREFIXfrom and PREFIXto of a request, whose field "tz"

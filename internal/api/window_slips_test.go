@@ -78,13 +78,13 @@ func TestFindWindowSlip_DecidesForReadsAndRemovals(t *testing.T) {
 	}
 }
 
-func TestParseAt_RejectsOnlyADayWithoutDashes(t *testing.T) {
-	if _, err := ParseAt("20260420", spanTestNow); err == nil || !strings.HasSuffix(err.Error(), "write 2026-04-20") {
-		t.Errorf("ParseAt(20260420) = %v, want an error with the date", err)
+func TestReadAt_RejectsOnlyADayWithoutDashes(t *testing.T) {
+	if _, err := ReadAt("20260420", spanTestNow, nil); err == nil || !strings.HasSuffix(err.Error(), "write 2026-04-20") {
+		t.Errorf("ReadAt(20260420) = %v, want an error with the date", err)
 	}
 	for text, want := range map[string]int64{"2026": 2026, "202604": 202604, "20260230": 20260230, "-5": -5, "1970-01-02": 86400} {
-		if got, err := ParseAt(text, spanTestNow); got != want || err != nil {
-			t.Errorf("ParseAt(%s) = %d, %v, want %d", text, got, err, want)
+		if got, err := ReadAt(text, spanTestNow, nil); got.Unix() != want || err != nil {
+			t.Errorf("ReadAt(%s) = %d, %v, want %d", text, got.Unix(), err, want)
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"strings"
+	"time"
 
 	"connectrpc.com/connect"
 
@@ -140,12 +141,13 @@ func (in *Ingester) validateValues(req *dmtv1.AddValuesRequest) (*validatedValue
 		return nil, err
 	}
 	now := in.Node.Now()
-	v.unixSeconds = now.Unix()
-	if at := req.GetAt(); at != "" {
-		if v.unixSeconds, err = api.ParseAt(at, now); err != nil {
+	at := now
+	if text := req.GetAt(); text != "" {
+		if at, err = api.ReadAt(text, now, time.UTC); err != nil {
 			return nil, err
 		}
 	}
+	v.unixSeconds = at.Unix()
 	return v, nil
 }
 

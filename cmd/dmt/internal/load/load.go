@@ -20,6 +20,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -138,7 +139,7 @@ func (a *Args) checkFileOptions(s cli.Streams, now time.Time) error {
 		a.fileOptions.Location = zone
 	}
 	if a.at != "" {
-		if a.fileOptions.At, _, err = window.ReadTime(a.at, now, zone); err != nil {
+		if a.fileOptions.At, err = api.ReadAt(a.at, now, zone); err != nil {
 			return window.InField(err, "--at")
 		}
 		if later, _, err := window.ReadTime(a.at, now.Add(48*time.Hour), zone); err != nil || !later.Equal(a.fileOptions.At) {
