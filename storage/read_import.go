@@ -87,7 +87,7 @@ func (s *scanner) readRuns(series pastdata.Series, seam pastdata.Seam) (runs []p
 	s.restrictToName(series.Metric.Name())
 	grid := s.newRowGrid(nodeRows, nil)
 	grid.coarseSpans = s.snapshotState.coarseSpans.forName(series.Metric.Name())
-	stored, err := s.coverCoarseValues(series, seam.Stored, grid)
+	stored, err := s.coverCoarseValues(series, seam.Stored, grid.coarseSpans)
 	if err != nil {
 		return nil, err
 	}
@@ -131,10 +131,10 @@ func (s *scanner) readRuns(series pastdata.Series, seam pastdata.Seam) (runs []p
 
 // coverCoarseValues extends the stored time of a series over the wide buckets in which its spans may end.
 //
-// Coarse values, such as those of an export, are stored in the first base bucket of their wide one. Their width is
-// recorded only until the finer tiers expire. So any last value in such a place counts as coarse, with the largest
-// width that begins there and fits in its row.
-func (s *scanner) coverCoarseValues(series pastdata.Series, stored spanset.Set, grid *rowGrid) (covered spanset.Set, _ error) {
+// Coarse values, such as those of an export, are stored in the first base bucket of their wide one. A last value in
+// such a place counts as coarse if that bucket is recorded, or is so old that its record may have been dropped.
+// The length of a span proves nothing, because an import joins a coarse value to the history before it.
+func (s *scanner) coverCoarseValues(series pastdata.Series, stored spanset.Set, recorded coarseSpanList) (covered spanset.Set, _ error) {
 	live, err := s.readLiveSpans(s.ctx, map[int]Series{0: Series(series)})
 	if err != nil {
 		return nil, err
@@ -149,15 +149,17 @@ func (s *scanner) coverCoarseValues(series pastdata.Series, stored spanset.Set, 
 			continue
 		}
 
-		row := grid.alignOutward(window.Span{From: last, To: span.To})
-		if row.From == last {
-			covered = spanset.Add(covered, row)
+		for _, c := range recorded {
+			if c.Span.Contains(last) && c.Width.Floor(last) == last {
+				covered = spanset.Add(covered, window.Span{From: last, To: last + int64(c.Width)})
+			}
 		}
 
-		// The values may have aged into a wider row since.
+		// Without a record, assume that the exporting cluster had the same widths.
 		for _, tier := range s.cluster.Tiers {
-			if bucket := (window.Span{From: last, To: span.To}).Outward(tier.Width); bucket.From == last && bucket.To <= row.To {
-				covered = spanset.Add(covered, bucket)
+			c := Coarse{Width: tier.Width, Span: window.Span{From: last, To: span.To}.Outward(tier.Width)}
+			if c.Span.From == last && c.isObsolete(s.cluster.Tiers, s.snapshotState.cutoffs) {
+				covered = spanset.Add(covered, c.Span)
 			}
 		}
 	}

@@ -40,6 +40,12 @@ func (c *Coarse) splitsBucket(t int64) bool {
 	return c.Span.From < t && t < c.Span.To && c.Width.Floor(t) != t
 }
 
+// isObsolete reports whether all tiers finer than Width have expired in the span. Until then, the span stays recorded.
+func (c *Coarse) isObsolete(tiers window.Tiers, cutoffs retentionCutoffs) bool {
+	tier := slices.IndexFunc(tiers, func(t window.Tier) bool { return t.Width%c.Width == 0 })
+	return tier == 0 || tier > 0 && c.Span.To <= min(cutoffs.nodeRows[tier-1], cutoffs.fleetRows[tier-1])
+}
+
 // coarseSpanList is sorted by name, width and time. Spans of the same name and width are disjoint.
 // The slice is replaced, never modified.
 type coarseSpanList []Coarse
@@ -66,13 +72,9 @@ func (l coarseSpanList) findUncovered(spans []Coarse) (uncovered []Coarse) {
 	return uncovered
 }
 
-// withSpans returns a copy of the list with further spans added. It also drops obsolete spans. A
-// span is obsolete once all tiers finer than its Width have expired there.
+// withSpans returns a copy of the list with further spans added. It also drops obsolete spans.
 func (l coarseSpanList) withSpans(more []Coarse, tiers window.Tiers, cutoffs retentionCutoffs) coarseSpanList {
-	l = slices.DeleteFunc(append(slices.Clone(l), more...), func(c Coarse) bool {
-		tier := slices.IndexFunc(tiers, func(t window.Tier) bool { return t.Width%c.Width == 0 })
-		return tier == 0 || tier > 0 && c.Span.To <= min(cutoffs.nodeRows[tier-1], cutoffs.fleetRows[tier-1])
-	}).coalesce(0)
+	l = slices.DeleteFunc(append(slices.Clone(l), more...), func(c Coarse) bool { return c.isObsolete(tiers, cutoffs) }).coalesce(0)
 	if len(l) > maxCoarseSpans {
 		for i := range l {
 			l[i].Name = ""

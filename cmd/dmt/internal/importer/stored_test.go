@@ -31,6 +31,8 @@ type site struct {
 	cluster  *clustertest.Cluster
 	source   *fakeSource
 	rowWidth time.Duration // of the tests' time; not set by withSite
+	// keepsFleet is true if the fleet rows of all tiers are kept, and with them the record of coarse values.
+	keepsFleet bool
 }
 
 // With these tiers, the rows of the tests' time are ten minutes wide.
@@ -43,15 +45,19 @@ func startSite(t *testing.T, tiers window.Tiers) *site {
 	return &site{t: t, cluster: c, source: new(fakeSource)}
 }
 
-// startSiteOfEachTier returns a site for each standard width, in which the rows of the tests' time have that width.
-func startSiteOfEachTier(t *testing.T) (sites []*site) {
+// startSiteOfEachTier returns a site for each standard width, in which the node rows of the tests' time have that width.
+func startSiteOfEachTier(t *testing.T, keepsFleet bool) (sites []*site) {
 	for finest, tier := range window.ForeverTiers() {
 		tiers := window.ForeverTiers()
 		for i := range finest {
 			tiers[i].KeepNode = int64(window.Day)
+			if !keepsFleet {
+				tiers[i].KeepFleet = int64(window.Day)
+			}
 		}
 		s := startSite(t, tiers)
 		s.rowWidth = time.Duration(tier.Width) * time.Second
+		s.keepsFleet = keepsFleet
 		sites = append(sites, s)
 	}
 	return sites
@@ -143,12 +149,16 @@ func (s *site) count(selector string) int {
 func TestRun_MatchesTheTruthInAnyOrder(t *testing.T) {
 	random := rand.New(rand.NewPCG(testenv.Seed(t), 0))
 	testenv.InFakeTime(t, func(t *testing.T) {
-		sites := startSiteOfEachTier(t)
+		kinds := [][]*site{startSiteOfEachTier(t, true), startSiteOfEachTier(t, false)}
 		for round := range testenv.Rounds(20, 100) {
+			sites := kinds[random.IntN(len(kinds))]
+
 			// Every other round has a move, from each tier in turn.
 			s, old := sites[2], (*site)(nil)
 			if round%2 == 1 {
 				s, old = sites[random.IntN(len(sites))], sites[round/2%len(sites)]
+			} else if round%4 == 0 {
+				s = sites[3]
 			}
 			s.source = new(fakeSource)
 			checkDrawnHistory(s, old, fmt.Sprintf("%c%d", 'a'+random.IntN(26), round), random)
@@ -169,9 +179,23 @@ func checkDrawnHistory(s, old *site, name string, random *rand.Rand) {
 	liveFrom := draw(hour, end-hour)
 	backup := draw(liveFrom+5*minute, end-hour/2)
 	restore := draw(backup, end-10*minute)
+
+	// In hourly rows, live data stops where a moved bucket would lie. The restart leaves the rest of that hour to the import.
+	stopsAtRow := old == nil && s.rowWidth == hour
+	if stopsAtRow {
+		first = draw(time.Second, 10*time.Second)
+		liveFrom = draw(hour, 2*hour-5*minute)
+		backup = 2*hour + 10*time.Second
+		restart = draw(3*hour, 4*hour)
+
+		// Remote write sees the restart only if the totals have fallen.
+		birth = draw(hour/2, hour)
+		restore = restart + draw(2*minute, 20*minute)
+	}
+
 	extra := []string{"container", "zone", "app"}[random.IntN(3)]
 	dropsLabel := random.IntN(2) == 0
-	story := fmt.Sprint(name, ": every ", every, ", restart ", restart, ", birth ", birth, ", live ", liveFrom, ", lost ", backup, " to ", restore, ", drops ", dropsLabel, ", rows of ", s.rowWidth)
+	story := fmt.Sprint(name, ": every ", every, ", restart ", restart, ", birth ", birth, ", live ", liveFrom, ", lost ", backup, " to ", restore, ", drops ", dropsLabel, ", rows of ", s.rowWidth, ", keeps the fleet ", s.keepsFleet)
 
 	// A wide bucket does not tell which part of its time it has, so the rest stays empty.
 	var unclear []time.Duration
@@ -184,7 +208,7 @@ func checkDrawnHistory(s, old *site, name string, random *rand.Rand) {
 		unclear = []time.Duration{liveFrom, backup, restore}
 		importsUntil = liveFrom.Truncate(old.rowWidth) - every
 		story += fmt.Sprint(", moved in buckets of ", old.rowWidth, ", also after the loss: ", movesAll)
-	} else if last := backup - (backup-first)%every - 1; last%minute < 10*time.Second {
+	} else if last := backup - (backup-first)%every - 1; !s.keepsFleet && last%minute < 10*time.Second {
 		unclear = []time.Duration{last}
 	}
 	isUnclear := func(at time.Duration) bool {
@@ -221,6 +245,9 @@ func checkDrawnHistory(s, old *site, name string, random *rand.Rand) {
 		return o
 	}
 	importSome := func(until time.Duration) (runs int) {
+		if stopsAtRow { // a window may leave a long hole within one row, which stays empty
+			return 0
+		}
 		for ; until > 2*minute && random.IntN(3) > 0 && runs < 3; runs++ {
 			from := draw(0, until-minute)
 			o := options(from, draw(from+minute/2, until))
