@@ -67,13 +67,18 @@ func TestHungLeader_IsNeitherLeaderNorCurrent(t *testing.T) {
 			}
 		}
 
+		if absences := n.undoDepartedCopies(nil, nil); absences != nil {
+			t.Errorf("undoDepartedCopies = %v, want nil, as on a follower", absences)
+		}
+
 		follower := c.followers()[0].id
 		for name, call := range map[string]func(context.Context) error{
-			"WaitLeading": n.WaitLeading,
-			"AcceptClock": n.AcceptClock,
-			"Transfer":    func(ctx context.Context) error { return n.Transfer(ctx, "") },
-			"Remove":      func(ctx context.Context) error { return n.Remove(ctx, follower) },
-			"HandleJoin":  func(ctx context.Context) error { _, err := n.HandleJoin(ctx, Join{}); return err },
+			"WaitLeading":          n.WaitLeading,
+			"AcceptClock":          n.AcceptClock,
+			"Transfer":             func(ctx context.Context) error { return n.Transfer(ctx, "") },
+			"Remove":               func(ctx context.Context) error { return n.Remove(ctx, follower) },
+			"Remove of a stranger": func(ctx context.Context) error { return n.Remove(ctx, "stranger") },
+			"HandleJoin":           func(ctx context.Context) error { _, err := n.HandleJoin(ctx, Join{}); return err },
 		} {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			if err := call(ctx); !errors.Is(err, NotLeaderError{}) {

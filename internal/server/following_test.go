@@ -174,6 +174,46 @@ func TestReadiness_EndsWhileADiskHangs(t *testing.T) {
 	f("slow follower", 2, 2500*time.Millisecond, 200, 200, 200)
 }
 
+// No other member could take over its queries.
+func TestReadiness_SoleVoterOutlastsAHangingDisk(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		l, err := memnet.Shared.Listen("127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		c := narrowCluster{dirs: [3]string{t.TempDir()}}
+		srv, err := startServer(t, server.Options{Listener: l, Dial: memnet.Shared.Dial, Raft: raftfsm.Options{
+			Dir: c.dirs[0], ID: "m0", BootstrapExpect: 1, MinFreeDisk: -1,
+		}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(srv.Kill)
+		client := dial(t, l.Addr().String())
+		time.Sleep(10 * time.Second)
+
+		release := c.delaySyncs(0, time.Hour)
+		var isWritten atomic.Bool
+		go func() {
+			status, _ := client.post("AddValues", `{"metric":"size","node":"a","floats":[1]}`)
+			isWritten.Store(status == http.StatusOK)
+		}()
+		for range 10 {
+			time.Sleep(3 * time.Second)
+			if got, body := client.get("/readyz"); got != http.StatusOK {
+				t.Errorf("GET /readyz = %d %s, want 200", got, body)
+			}
+		}
+		if isWritten.Load() {
+			t.Error("a write has succeeded: this test shows nothing")
+		}
+
+		release()
+		time.Sleep(15 * time.Second)
+	})
+}
+
 // The last try of a read has so little time left that it ends in the call to the leader. Without the leader's
 // address, a client that knows only this follower would wait there again.
 func TestRead_StuckFollowerNamesTheLeader(t *testing.T) {
