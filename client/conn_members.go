@@ -262,6 +262,7 @@ type httpTransport struct {
 	// transport that this client created and must close; nil if Options.HTTPClient is set
 	ownedTransport     *http.Transport
 	lastDeadConnAt     atomic.Pointer[time.Time] // nil until a connection of ownedTransport dies
+	delays             attempt.DelayMeter
 	bytesSent          atomic.Uint64
 	ingestRequestCount atomic.Uint64
 }

@@ -176,8 +176,7 @@ func (r *retrier) beginAttempt(ctx, turn context.Context, try int, u *upload) (_
 	r.lastAttemptAt = time.Now()
 	onProgress, resumeClock := r.policy.clock.beginAttempt(r.conn.stallLimit)
 
-	info := attemptInfo{Options: attempt.Options{Limit: r.stallLimit(), OnProgress: onProgress}}
-	info.MayBeNarrow = r.timeoutCount > 0 || r.conn.uploads.wasLastUploadSlow()
+	info := attemptInfo{Options: attempt.Options{Limit: r.stallLimit(), Delays: &r.conn.transport.delays, OnProgress: onProgress}}
 	if u != nil {
 		info.Kind = attempt.Upload
 		info.OnProgress = func() {

@@ -52,7 +52,6 @@ type uploadWindow struct {
 	limitBytes int64
 	inFlight   []*upload
 
-	wasLastSlow   bool      // the last successful upload took longer than targetTime
 	lastCutAt     time.Time // when a long upload last failed on its way
 	flappingUntil time.Time
 }
@@ -100,12 +99,6 @@ func (w *uploadWindow) batchLimitBytes() int64 {
 		leastBytes = flappingBatchLimitBytes
 	}
 	return min(max(w.limitBytes/defaultMaxInFlight, leastBytes), maxBatchBytes)
-}
-
-func (w *uploadWindow) wasLastUploadSlow() bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.wasLastSlow
 }
 
 // isFlapping reports whether the link has lately paused during an upload.
@@ -212,7 +205,6 @@ func (u *upload) end(err error) {
 
 	if err == nil {
 		u.moveQueue(u.sizeBytes)
-		w.wasLastSlow = time.Since(u.began) > w.targetTime
 	}
 	w.inFlight = slices.DeleteFunc(w.inFlight, func(other *upload) bool { return other == u })
 

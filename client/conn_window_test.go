@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"io"
-	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -126,27 +125,17 @@ func TestUploadWindow_FailureAfterACutShrinksBatches(t *testing.T) {
 	})
 }
 
-func TestRetry_SuspectsANarrowLinkAfterAStallOrASlowUpload(t *testing.T) {
+func TestRetry_AttemptsShareADelayMeter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _, _ := newTestClient(t, Options{})
-		f := func(stalls int, took time.Duration, want ...bool) {
-			t.Helper()
-			var got []bool
-			callWithRetries(t.Context(), c.conn, retryPolicy{batchBytes: 1, clock: newWaitClock()}, func(ctx context.Context, _ *member) (any, error) {
+		for _, p := range []retryPolicy{{clock: newWaitClock()}, {clock: newWaitClock(), batchBytes: 1}} {
+			got, err := callWithRetries(t.Context(), c.conn, p, func(ctx context.Context, _ *member) (attemptInfo, error) {
 				info, _ := attemptFor(ctx, nil)
-				got = append(got, info.MayBeNarrow)
-				if len(got) <= stalls {
-					return nil, connect.NewError(connect.CodeDeadlineExceeded, io.EOF)
-				}
-				time.Sleep(took)
-				return nil, nil
+				return info, nil
 			})
-			if !slices.Equal(got, want) {
-				t.Errorf("MayBeNarrow of the attempts = %v, want %v", got, want)
+			if want := &c.conn.transport.delays; err != nil || got.Delays != want {
+				t.Errorf("call with a batch of %d bytes = meter %p, %v, want %p", p.batchBytes, got.Delays, err, want)
 			}
 		}
-		f(1, time.Minute, false, true)
-		f(0, time.Second, true)
-		f(0, time.Second, false)
 	})
 }

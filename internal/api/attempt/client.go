@@ -53,8 +53,8 @@ type Options struct {
 	// BodyLimit replaces a shorter Limit once the response has begun.
 	BodyLimit time.Duration
 
-	// MayBeNarrow is set if a stall or a slow upload has suggested a narrow link.
-	MayBeNarrow bool
+	// Delays is shared by the attempts of a client. If it is nil, a distant server looks like a busy link.
+	Delays *DelayMeter
 
 	// OnConn, if not nil, is called with the attempt's connection, beneath any TLS.
 	OnConn func(net.Conn)
@@ -99,7 +99,7 @@ func Do(client HTTPClient, r *http.Request, o Options) (*http.Response, error) {
 		defer progress.Every(pollInterval, a.newAckPoller(SendQueueBytes))()
 	}
 
-	res, err := client.Do(r.WithContext(httptrace.WithClientTrace(a.ctx, a.newTrace())))
+	res, _, err := o.Delays.send(client, r.WithContext(httptrace.WithClientTrace(a.ctx, a.newTrace())))
 	stopProbes()
 	a.endRequest()
 

@@ -16,15 +16,19 @@ import (
 )
 
 const (
-	// probesPerLimit bounds the probes within a stall limit. Behind a load balancer, more probes are more likely
-	// to find the server that has the request.
+	// probesPerLimit bounds the mean number of probes within a stall limit. Behind a load balancer, more probes are
+	// more likely to find the server that has the request.
 	probesPerLimit = 25
 
 	// maxUnconfirmedWork is how long a ready server that cannot confirm a request is assumed to work on it. It is
 	// the time limit of a query.
 	maxUnconfirmedWork = time.Minute
 
-	// packetBytes is the part of an upload for which a probe waits at least, if the upload fills their link.
+	// maxJitter is the delay of a probe up to which its link counts as idle. With a smaller value a frozen server
+	// holds more uploads, and with a larger one more uploads stall in a tunnel.
+	maxJitter = 10 * time.Millisecond
+
+	// packetBytes is the part of an upload that crosses a link in one piece.
 	packetBytes = 1400
 
 	// maxProbeResponseBytes bounds the body that is read in order to reuse the connection.
@@ -50,6 +54,7 @@ func (a *attempt) startProbes(client HTTPClient, r *http.Request) (id string, st
 
 	timer := time.AfterFunc(silence, func() {
 		defer close(done)
+		var probeCount, delayedCount int
 		for ctx.Err() == nil {
 			a.mu.Lock()
 			hasReports, wasConnIdle := a.hasReports, a.wasConnIdle
@@ -59,16 +64,21 @@ func (a *attempt) startProbes(client HTTPClient, r *http.Request) (id string, st
 				return
 			}
 
-			sentAt := time.Now()
-			state, isReady := sendProbe(client, probe)
+			state, isReady, delay := a.sendProbe(client, probe)
 			if state == stateLost {
 				return
 			}
 
+			probeCount++
+			if delay > maxJitter {
+				delayedCount++
+			}
+
 			// TCP's acknowledgements show an upload's progress, unless a tunnel sends them early. Its link is then
-			// busy, so the probe is slow too.
+			// busy, and delays most probes, by a random part of a packet's time at least. Both factors allow for chance.
 			age := time.Since(a.began)
-			mayBeInTunnel := a.MayBeNarrow && age < 2*time.Since(sentAt)*time.Duration(r.ContentLength/packetBytes)
+			isLinkBusy := 3*delayedCount >= probeCount
+			mayBeInTunnel := isLinkBusy && age < 4*delay*time.Duration(r.ContentLength/packetBytes)
 			mayBeArriving := age < uploadTime && (!seesAcks || mayBeInTunnel)
 
 			// Readiness says nothing about the request if a proxy may have chosen another server, or if a
@@ -76,7 +86,8 @@ func (a *attempt) startProbes(client HTTPClient, r *http.Request) (id string, st
 			mayBeWorking := state == "" && a.Kind != Upload && !hasPathPrefix && age < maxUnconfirmedWork
 			isPlausible := isReady && !wasConnIdle && (mayBeWorking || mayBeArriving)
 
-			pause := a.Limit / probesPerLimit
+			// After equal pauses, each probe could arrive just as a packet ends.
+			pause := time.Duration((0.5 + rand.Float64()) * float64(a.Limit/probesPerLimit))
 			if state == stateRunning || isPlausible {
 				a.advance()
 				pause = a.Limit / reportsPerLimit
@@ -114,15 +125,16 @@ func (a *attempt) newProbe(ctx context.Context, r *http.Request, id string) *htt
 	return probe.WithContext(ctx)
 }
 
-// sendProbe returns the state of the attempt, which is empty if the server does not tell it.
-func sendProbe(client HTTPClient, probe *http.Request) (state string, isReady bool) {
-	res, err := client.Do(probe.Clone(probe.Context()))
+// sendProbe returns the state of the attempt, which is empty if the server does not tell it, and the queueing
+// delay of the probe.
+func (a *attempt) sendProbe(client HTTPClient, probe *http.Request) (state string, isReady bool, delay time.Duration) {
+	res, delay, err := a.Delays.send(client, probe.Clone(probe.Context()))
 	if err != nil {
-		return "", false
+		return "", false, 0
 	}
 
 	// The body is of no use, and neither are its errors.
 	_, _ = io.CopyN(io.Discard, res.Body, maxProbeResponseBytes)
 	_ = res.Body.Close()
-	return res.Header.Get(attemptHeader), res.StatusCode == http.StatusOK
+	return res.Header.Get(attemptHeader), res.StatusCode == http.StatusOK, delay
 }

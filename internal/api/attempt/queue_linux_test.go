@@ -27,34 +27,74 @@ func TestDo_PrefersAcknowledgementsToReadiness(t *testing.T) {
 		t.Skip("the queue of a socket is unknown here")
 	}
 
-	f := func(name string, mayBeNarrow bool, probeTime time.Duration, wantStall bool) {
+	const ms, succeeds = time.Millisecond, 0
+	f := func(name string, meter *DelayMeter, c bufferingClient, stallsBy time.Duration) {
 		synctest.Test(t, func(t *testing.T) {
-			r, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://a/Service/Method", bytes.NewReader(make([]byte, 1<<20)))
-			began := time.Now()
-			_, err := Do(bufferingClient{socket, probeTime}, r, Options{Kind: Upload, Limit: testLimit, MayBeNarrow: mayBeNarrow})
-			if took := time.Since(began); wantStall && took != testLimit || !wantStall && err != nil {
-				t.Errorf("%s: Do = %v after %v, want a stall after %v: %v", name, err, took, testLimit, wantStall)
+			c.socket = socket
+			send := func(kind Kind, sizeBytes int) error {
+				r, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://a/Service/Method", bytes.NewReader(make([]byte, sizeBytes)))
+				_, err := Do(c, r, Options{Kind: kind, Limit: testLimit, Delays: meter})
+				return err
+			}
+			if err := send(Call, 0); (err != nil) != (c.statusTime == 0) {
+				t.Fatalf("%s: status request: %v", name, err)
+			}
+
+			c.began = time.Now()
+			err := send(Upload, 1<<20)
+			if took := time.Since(c.began); (err == nil) != (stallsBy == succeeds) || err != nil && took > stallsBy {
+				t.Errorf("%s: Do = %v after %v, want a stall within %v (0 for success)", name, err, took, stallsBy)
 			}
 		})
 	}
-	f("frozen server", false, time.Millisecond, true)
-	f("distant frozen server", false, 200*time.Millisecond, true)
-	f("retry at a frozen server", true, time.Millisecond, true)
-	f("retry through a tunnel", true, 200*time.Millisecond, false)
+	f("frozen server", new(DelayMeter), bufferingClient{statusTime: ms, probeTime: ms}, testLimit)
+	f("frozen server, no meter", nil, bufferingClient{statusTime: ms, probeTime: ms}, testLimit)
+	f("distant frozen server", new(DelayMeter), bufferingClient{statusTime: 150 * ms, probeTime: 150 * ms, connectTime: 300 * ms}, testLimit)
+	f("distant frozen server, jitter", new(DelayMeter), bufferingClient{statusTime: 150 * ms, probeTime: 160 * ms}, testLimit)
+	f("distant frozen server, more jitter", new(DelayMeter), bufferingClient{statusTime: 150 * ms, probeTime: 161 * ms}, 50*time.Second)
+	f("distant frozen server, one late probe", new(DelayMeter), bufferingClient{statusTime: 150 * ms, probeTime: 150 * ms, hasHiccup: true}, testLimit)
+	f("distant frozen server, failed status", new(DelayMeter), bufferingClient{probeTime: 150 * ms}, testLimit)
+
+	f("tunnel", new(DelayMeter), bufferingClient{statusTime: 100 * ms, probeTime: 200 * ms}, succeeds)
+	f("tunnel, short delay", new(DelayMeter), bufferingClient{statusTime: 100 * ms, probeTime: 115 * ms}, succeeds)
+	f("tunnel, no meter", nil, bufferingClient{statusTime: 100 * ms, probeTime: 200 * ms}, succeeds)
+
+	// With equal pauses, each probe would wait for the same 4 ms.
+	f("tunnel, slow status", new(DelayMeter), bufferingClient{statusTime: time.Second, probeTime: 130 * ms, packetTime: 167 * ms}, succeeds)
 }
 
 // bufferingClient responds to an upload after a minute. Its socket has an empty queue all the time.
 type bufferingClient struct {
-	socket    net.Conn
-	probeTime time.Duration
+	socket net.Conn
+	began  time.Time // of the upload
+
+	statusTime  time.Duration // of a request without a body, which fails if this is 0
+	probeTime   time.Duration
+	connectTime time.Duration // of each probe
+	hasHiccup   bool          // no probe is answered in the fifth second of the upload, until its last 100 ms
+	packetTime  time.Duration // if not 0, a probe also waits for the end of a packet of the upload
 }
 
 func (c bufferingClient) Do(r *http.Request) (*http.Response, error) {
-	wait := c.probeTime
-	if !isProbe(r) {
-		wait = time.Minute
-		httptrace.ContextClientTrace(r.Context()).GotConn(httptrace.GotConnInfo{Conn: c.socket})
+	wait := time.Minute
+	switch {
+	case isProbe(r):
+		throttle.Sleep(r.Context(), c.connectTime)
+		wait = c.probeTime
+		if age := time.Since(c.began); c.hasHiccup && age > 4*time.Second {
+			wait = max(wait, 4900*time.Millisecond-age)
+		}
+		if c.packetTime > 0 {
+			wait += c.packetTime - time.Since(c.began)%c.packetTime
+		}
+	case r.ContentLength == 0 && c.statusTime == 0:
+		time.Sleep(time.Millisecond)
+		return nil, syscall.ECONNREFUSED
+	case r.ContentLength == 0:
+		wait = c.statusTime
 	}
+
+	httptrace.ContextClientTrace(r.Context()).GotConn(httptrace.GotConnInfo{Conn: c.socket})
 	if !throttle.Sleep(r.Context(), wait) {
 		return nil, r.Context().Err()
 	}
