@@ -112,6 +112,7 @@ func (f *frontend) acceptedHosts(o Options) []string {
 // drain stops accepting requests, and waits for those in flight until ctx ends.
 func (f *frontend) drain(ctx context.Context) error {
 	defer time.AfterFunc(upstreamDrainTimeout, f.upstream.Close).Stop()
+	f.admission.BeginShutdown()
 	if err := f.httpServer.Shutdown(ctx); err != nil {
 		if f.downloads.AreAllSlow() { // they may need hours, which is no fault of this server
 			return f.httpServer.Close()

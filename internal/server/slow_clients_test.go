@@ -145,5 +145,13 @@ func TestSlowClients_OwnClientsMayPauseWhileBuffersAreSpare(t *testing.T) {
 		addSilentSenders(11)
 		f(9*time.Second, 11*sent, budget)
 		f(2*time.Second, 0, budget/2)
+
+		// A graceful stop does not wait that long.
+		time.Sleep(time.Minute)
+		addSilentSenders(1)
+		f(time.Second, sent, sent)
+		if err := srv.Shutdown(t.Context()); err != nil {
+			t.Errorf("Shutdown with a silent sender = %v, want nil", err)
+		}
 	})
 }

@@ -66,6 +66,7 @@ type Controller struct {
 	maxRequests, maxBufferedBytes int64
 	requestCount, bufferedBytes   atomic.Int64
 	retries                       retryTable
+	isStopping                    atomic.Bool
 
 	writeLimiter                                                                      *writeLimiter
 	smallWriteMemory, smallReadMemory, largeWriteMemory, largeReadMemory, pointMemory byteBudget
@@ -84,6 +85,9 @@ func New(scale float64) *Controller {
 		pointMemory:      byteBudget{capacityBytes: scaled(pointBudget)},
 	}
 }
+
+// BeginShutdown ends the longer wait for paused uploads, which would outlast a graceful stop.
+func (c *Controller) BeginShutdown() { c.isStopping.Store(true) }
 
 // InFlight returns the number of requests in flight and the bytes charged for them.
 func (c *Controller) InFlight() (requests, bytes int64) {
@@ -232,7 +236,8 @@ func (res *requestResources) resetBuffer() {
 // bufferBody reads a body of at most limit bytes into memory.
 func (res *requestResources) bufferBody(r *http.Request, limit int64) error {
 	res.resetBuffer()
-	_, mayPause := progress.StallLimit(r.Context())
+	_, waitsForProgress := progress.StallLimit(r.Context())
+	mayPause := func() bool { return waitsForProgress && !res.controller.isStopping.Load() }
 	body := stallTimeoutReader{r.Body, &res.body, res.responseWriter, mayPause}
 	// Stop one byte short of a full chunk, which would already claim the next one from the budget.
 	err := res.body.fillFrom(io.LimitReader(body, chunkBytes-1), limit)

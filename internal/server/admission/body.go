@@ -96,7 +96,7 @@ type stallTimeoutReader struct {
 	body           io.Reader
 	buffer         *bodyBuffer
 	responseWriter http.ResponseWriter
-	mayPause       bool // the client waits for progress, not for a fixed time
+	mayPause       func() bool // whether spareStallTimeout may apply
 }
 
 func (r stallTimeoutReader) Read(p []byte) (int, error) {
@@ -116,7 +116,7 @@ func (r stallTimeoutReader) Read(p []byte) (int, error) {
 	stop := progress.Every(stallTimeout, func() {
 		silence += stallTimeout
 		isCrowded := r.buffer.allRequestsBufferedBytes.Load() > r.buffer.allRequestsLimitBytes/2
-		if !r.mayPause || isCrowded || silence >= spareStallTimeout {
+		if !r.mayPause() || isCrowded || silence >= spareStallTimeout {
 			stallErr = errors.Join(os.ErrDeadlineExceeded, http.NewResponseController(r.responseWriter).SetReadDeadline(time.Now()))
 		}
 	})
