@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"connectrpc.com/connect"
@@ -65,7 +66,7 @@ func adaptAttempt(next connect.UnaryFunc) connect.UnaryFunc {
 // errOutcomeUnknown is returned when the context ends before a call has succeeded or been rejected.
 var errOutcomeUnknown = errors.New("gave up")
 
-// errWithdrawn is returned when retryPolicy.shouldWithdraw ends a call. An earlier attempt may have taken effect.
+// errWithdrawn is returned when retryPolicy.shouldWithdraw ends a call.
 var errWithdrawn = errors.New("withdrawn")
 
 // retryPolicy controls how a call is retried. By default it is a background request, which is
@@ -79,7 +80,8 @@ type retryPolicy struct {
 	batchBytes int64      // if not 0, the call uploads a batch of this size, and waits for the uploadWindow
 	clock      *waitClock // stands still during the call's long attempts
 
-	shouldWithdraw func() bool // if not nil, it can end the call before each attempt
+	// shouldWithdraw, if not nil, can end the call before an attempt, unless an earlier one has sent the whole request.
+	shouldWithdraw func() bool
 }
 
 // callWithRetries calls f on one member after another until it succeeds, is permanently rejected,
@@ -93,7 +95,7 @@ func callWithRetries[R any](ctx context.Context, c *clusterConn, p retryPolicy, 
 		if !ok {
 			break
 		}
-		if p.shouldWithdraw != nil && p.shouldWithdraw() {
+		if p.shouldWithdraw != nil && !r.wasSent.Load() && p.shouldWithdraw() {
 			upload.end(errWithdrawn)
 			return zero, errWithdrawn
 		}
@@ -145,7 +147,8 @@ type retrier struct {
 	policy         retryPolicy
 	firstAttemptAt time.Time // start of the first attempt
 	lastAttemptAt  time.Time
-	lastErr        error // explains the failure if the call gives up
+	lastErr        error       // explains the failure if the call gives up
+	wasSent        atomic.Bool // an attempt has written the whole of an upload
 
 	// Numbers of failed attempts, by cause.
 	memberErrorCount, timeoutCount, connectErrorCount, authErrorCount int
@@ -183,6 +186,7 @@ func (r *retrier) beginAttempt(ctx, turn context.Context, try int, u *upload) (_
 			onProgress()
 			u.recordProgress()
 		}
+		info.OnSent = func() { r.wasSent.Store(true) }
 		info.OnRate = u.setRate
 		info.QueueMovedAt = u.loadQueueMovedAt
 	}

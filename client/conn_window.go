@@ -2,9 +2,11 @@ package client
 
 import (
 	"context"
+	"errors"
 	"math"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"connectrpc.com/connect"
@@ -211,10 +213,12 @@ func (u *upload) end(err error) {
 	took := max(time.Since(u.began), w.targetTime/maxUploadWindowGrowth)
 	measured := int64(float64(u.ackedAheadBytes+u.sizeBytes) * w.targetTime.Seconds() / took.Seconds())
 
-	// A member that responds has not lost the link, unless it has given up waiting for the rest.
-	isLinkError := err != nil && (!connect.IsWireError(err) || connect.CodeOf(err) == connect.CodeDeadlineExceeded)
+	// A host that responds has not lost the link, unless it has given up waiting for the rest.
+	isAnswered := connect.IsWireError(err) && connect.CodeOf(err) != connect.CodeDeadlineExceeded || errors.Is(err, syscall.ECONNREFUSED)
+	isLinkError := err != nil && !isAnswered
 
 	switch {
+	case errors.Is(err, errWithdrawn): // nothing was sent
 	case isLinkError && !u.hasArrived:
 		w.recordLinkFailure(u)
 	case connect.IsWireError(err) && connect.CodeOf(err) != connect.CodeUnavailable:

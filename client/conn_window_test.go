@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"io"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -114,6 +115,8 @@ func TestUploadWindow_FailureAfterACutShrinksBatches(t *testing.T) {
 	f("member gives up", true, send(1, time.Minute, connect.NewWireError(connect.CodeDeadlineExceeded, io.EOF)), silence)
 	f("failover", false, cut, send(1, time.Minute, nil))
 	f("no leader", false, cut, send(1, time.Minute, connect.NewWireError(connect.CodeUnavailable, io.EOF)))
+	f("restart of a member", false, cut, send(-1, 0, syscall.ECONNREFUSED))
+	f("withdrawal", false, cut, send(-1, 0, errWithdrawn))
 	f("outage between uploads", false, silence, silence)
 	f("member hangs after the upload", false, send(0, time.Minute, io.EOF), silence)
 	f("quick error of a proxy", false, send(1, time.Second, io.EOF), silence)

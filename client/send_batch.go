@@ -79,6 +79,7 @@ type batch struct {
 	createdUnix      int64 // time when the batch was built, in Unix seconds
 	mayBeInSpool     bool  // the spool file may hold some version of the batch
 	isCurrentInSpool bool  // the spool file holds the current version of the batch
+	isRecovered      bool  // an earlier process has built the batch
 }
 
 // startQueuedBatches starts sending queued batches, up to Options.MaxInFlight at a time. The caller
@@ -349,9 +350,9 @@ func (s *sender) shouldWithdraw(b *batch) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	// An unwritable spool would hold back the empty batch. The factor keeps new batches from being withdrawn
-	// whenever the limit falls a little.
-	return !b.wasRejected && len(b.deltas) > 1 && !s.hasHeldDeltas(b) && b.wireBytes() > 2*s.batchLimitBytes()
+	// An earlier process may have sent the whole batch, and an unwritable spool would hold back the empty one.
+	// The factor keeps new batches from being withdrawn whenever the limit falls a little.
+	return !b.wasRejected && !b.isRecovered && len(b.deltas) > 1 && !s.hasHeldDeltas(b) && b.wireBytes() > 2*s.batchLimitBytes()
 }
 
 // sendWithRetries sends message until it is acknowledged or rejected, or the client is closed. The

@@ -174,6 +174,7 @@ func (s *sender) loadSpool(store record.Store) (*spoolContents, error) {
 			b := &batch{
 				producer: &producer{id: r.Producer, nextSeq: math.MaxUint64, seqsFinishedOutOfOrder: make(map[uint64]struct{})},
 				seq:      r.Seq, clusterClockMs: r.SeenMs, createdUnix: r.Created, wasRejected: r.Void, maybeIngested: true,
+				isRecovered: true,
 				clusterInfo: clusterInfo{id: r.ClusterID}, encodedDeltas: r.Entries, mayBeInSpool: true,
 			}
 			for _, e := range r.Entries {

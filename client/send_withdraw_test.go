@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/http"
+	"net/http/httptrace"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -85,6 +87,52 @@ func TestWithdraw_CountsEachValueOnce(t *testing.T) {
 	f("a copy has taken the number", lostRequest, func(c *Client, f *fakeCluster) {
 		f.batches[c.sender.producer.id][2] = settledBatch{hash: [32]byte{1}}
 	}, 0, 0, "may have been counted")
+}
+
+// If a restore has split the cluster, the other part may have such a batch, and a salvage would add its values again.
+func TestWithdraw_SparesABatchThatMayHaveArrived(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c, f, w := newTestClient(t, Options{Logger: slog.New(slog.DiscardHandler)})
+		c.conn.transport.httpClient = tracingNetwork{w}
+		failFirstAttempt(t, c, w, lostRequest)
+
+		flush(t, c)
+		if n := f.valueCount("m0"); n != 1 || f.emptyBatches > 0 {
+			t.Errorf("after a whole request: %d values and %d empty batches, want 1 and 0", n, f.emptyBatches)
+		}
+	})
+
+	synctest.Test(t, func(t *testing.T) {
+		l := newSpoolFixture(t)
+		first := l.start(t, Options{Logger: slog.New(slog.DiscardHandler)})
+		failFirstAttempt(t, first, l.w, hungRequest)
+		if err := clienthook.Of(first).Kill(); err != nil {
+			t.Fatal(err)
+		}
+
+		l.w.setFaults(func(string, string) fault { return lostRequest })
+		c := l.start(t, Options{Logger: slog.New(slog.DiscardHandler)})
+		defer clienthook.Of(c).Kill()
+		withdrawLargeBatches(c, true)
+		l.w.setFaults(nil)
+
+		time.Sleep(time.Minute)
+		synctest.Wait()
+		if n := l.f.valueCount("m0"); n != 1 || l.f.emptyBatches > 0 {
+			t.Errorf("after a restart: %d values and %d empty batches, want 1 and 0", n, l.f.emptyBatches)
+		}
+	})
+}
+
+// tracingNetwork reports each request as written, as net/http does.
+type tracingNetwork struct{ *fakeNetwork }
+
+func (n tracingNetwork) Do(r *http.Request) (*http.Response, error) {
+	if trace := httptrace.ContextClientTrace(r.Context()); trace != nil && trace.WroteRequest != nil {
+		trace.WroteRequest(httptrace.WroteRequestInfo{})
+	}
+	return n.fakeNetwork.Do(r)
 }
 
 // lostProducerCluster rejects all batches of one producer, as a cluster does that has lost the earlier ones.

@@ -222,6 +222,7 @@ func TestNarrowLink_BacklogCrossesALinkThatKeepsPausing(t *testing.T) {
 	for round := range testenv.Rounds(2, 12) {
 		testenv.InFakeTime(t, func(t *testing.T) {
 			b := drawBacklog(t, rand.New(rand.NewPCG(seed, uint64(round))), 1)
+			b.link.SendBufferBytes = 16 << 10 // as for an upload on Linux
 			c := b.newClient(b.link, []string{"", t.TempDir()}[round%2])
 			b.record(c, "m")
 

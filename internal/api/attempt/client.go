@@ -63,6 +63,10 @@ type Options struct {
 	// than Limit. A firewall may then have forgotten other connections too. It is called before the error is returned.
 	OnDeadConn func()
 
+	// OnSent, if not nil, is called on any goroutine when the whole request has been written. Until then, no server can
+	// have executed it.
+	OnSent func()
+
 	// OnProgress, if not nil, is called on any goroutine for each sign of progress.
 	OnProgress func()
 
@@ -145,6 +149,9 @@ func (a *attempt) newTrace() *httptrace.ClientTrace {
 			if secure, ok := conn.(*tls.Conn); ok {
 				conn = secure.NetConn()
 			}
+			if a.OnSent != nil {
+				limitUnsentBytes(conn)
+			}
 			if a.OnConn != nil {
 				a.OnConn(conn)
 			}
@@ -153,6 +160,11 @@ func (a *attempt) newTrace() *httptrace.ClientTrace {
 			defer a.mu.Unlock()
 			a.conn = conn
 			a.wasConnIdle = info.IdleTime > a.Limit
+		},
+		WroteRequest: func(info httptrace.WroteRequestInfo) {
+			if info.Err == nil && a.OnSent != nil {
+				a.OnSent()
+			}
 		},
 		Got1xxResponse: func(_ int, header textproto.MIMEHeader) error {
 			a.advance()

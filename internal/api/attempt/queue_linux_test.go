@@ -128,3 +128,28 @@ func TestDo_PollsTheQueueOfAMediumUpload(t *testing.T) {
 		}
 	})
 }
+
+// On loopback, the sender's buffer alone would take the whole request.
+func TestDo_ReportsOnlyARequestThatHasLeftTheSocket(t *testing.T) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0") // nobody reads its connections
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+
+	for sizeBytes, want := range map[int]bool{100: true, 1 << 20: false} {
+		var wasSent atomic.Bool
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		limit := map[bool]time.Duration{true: time.Minute, false: 200 * time.Millisecond}[want]
+
+		r, _ := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+listener.Addr().String()+"/Service/Method", bytes.NewReader(make([]byte, sizeBytes)))
+		_, err := Do(&http.Client{Transport: new(http.Transport)}, r, Options{Kind: Upload, Limit: limit, OnSent: func() {
+			wasSent.Store(true)
+			cancel()
+		}})
+		if err == nil || wasSent.Load() != want {
+			t.Errorf("Do with %d bytes = %v, and has reported them as sent: %v, want an error and %v", sizeBytes, err, wasSent.Load(), want)
+		}
+	}
+}

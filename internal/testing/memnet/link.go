@@ -20,6 +20,8 @@ const (
 type Link struct {
 	BytesPerSecond int
 	RoundTrip      time.Duration
+	// SendBufferBytes, if not 0, replaces the large buffer of the side that dials.
+	SendBufferBytes int
 
 	mu        sync.Mutex // guards the fields below
 	up, down  direction
@@ -83,6 +85,9 @@ func (l *Link) DialContext(ctx context.Context, _, address string) (net.Conn, er
 
 	far := conn.(*Conn)
 	client, near := newConnPair(far.addr, far.peer.addr)
+	if l.SendBufferBytes > 0 {
+		near.maxBufferedBytes = l.SendBufferBytes
+	}
 	go l.carry(&l.up, near, far)
 	go l.carry(&l.down, far, near)
 	return client, nil
