@@ -231,6 +231,7 @@ func TestClient_CopyNoticesAConflictOfAnEmptyBatch(t *testing.T) {
 				rec.AddInt(fmt.Sprint("m", i), 1)
 			}
 			time.Sleep(time.Minute)
+			synctest.Wait()
 
 			if len(f.rows) != 1+values {
 				t.Errorf("%d values arrived, want %d", len(f.rows)-1, values)
