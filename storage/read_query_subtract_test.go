@@ -62,7 +62,7 @@ func runWithPolicy(ctx context.Context, db *DB, req queryRequest, exportsSketche
 	return s, counts, err
 }
 
-// sameWithSubtraction compares a policy with the plain scan, and returns what became of the buckets.
+// sameWithSubtraction compares a policy with the plain scan, and returns the number of buckets with each outcome.
 func sameWithSubtraction(t *testing.T, db *DB, req queryRequest, policy subtractionPolicy) (counts subtractionCounts, err error) {
 	t.Helper()
 	for _, exportsSketches := range []bool{false, true} {
@@ -218,7 +218,7 @@ func (f *randomFleet) drawRequest() queryRequest {
 	return queryRequest{query: checkedQuery(f.t, q)}
 }
 
-// compareBothWays writes and queries one history, and adds up what became of the buckets.
+// compareBothWays writes and queries one history, and adds the outcomes of its buckets to sum.
 func compareBothWays(t *testing.T, r *rand.Rand, sum *subtractionCounts) {
 	f := &randomFleet{Rand: r, t: t, precision: 5 + r.IntN(4), nodes: oneOf(r, 3, 12, 40), now: epoch.Unix()}
 	f.db = mustOpen(t, filepath.Join(testenv.MemoryDir(t), "state.db"), manualFlush(t))

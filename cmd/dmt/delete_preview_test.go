@@ -226,7 +226,7 @@ func (m *previewModel) checkLosses(args []string, stderr string, isExact bool) {
 	m.isCoarse = m.isCoarse || len(previewed) > 0
 }
 
-// runCommand draws a command, and confirms its prompt. It returns what has happened.
+// runCommand draws a command, and confirms its prompt. The outcome is its kind, "empty", "rejected" or "slip".
 func (m *previewModel) runCommand(kind string) (outcome string) {
 	selection, hasLabels, hasNode := m.drawSelection()
 	flags, isSlip := m.drawWindow()

@@ -63,7 +63,7 @@ func startSiteOfEachTier(t *testing.T, keepsFleet bool) (sites []*site) {
 	return sites
 }
 
-// moveFrom does what "dmt export" and "dmt load" do, and renames the metric from name+"_old" to name.
+// moveFrom imitates "dmt export" and "dmt load", and renames the metric from name+"_old" to name.
 func (s *site) moveFrom(old *site, name string) {
 	s.t.Helper()
 	ctx := s.t.Context()
