@@ -30,43 +30,16 @@ const (
 // A cluster that was created without a format has format 0 until it is upgraded.
 type ClusterFormat uint32
 
+// These are the cluster formats. docs/upgrading.md#cluster-formats lists the features of each.
 const (
-	// ClusterFormat1 guarantees that all members support spans of coarse values, tokens, stream
-	// checkpoints and idempotency keys.
 	ClusterFormat1 ClusterFormat = 1
-
-	// ClusterFormat2 adds resource labels, metrics of up to 64 labels, liveness reports, and the
-	// eviction of streams through the log.
 	ClusterFormat2 ClusterFormat = 2
-
-	// ClusterFormat3 adds layered sketches (sketch encoding 2), and stream checkpoints with
-	// explicit buckets, sums and zero thresholds.
 	ClusterFormat3 ClusterFormat = 3
-
-	// ClusterFormat4 allows totals in the file, and so in snapshots. It adds no log entries.
 	ClusterFormat4 ClusterFormat = 4
-
-	// ClusterFormat5 guarantees that all members can read state files and snapshots with the
-	// current table layout (layout 2). It adds no log entries.
 	ClusterFormat5 ClusterFormat = 5
-
-	// ClusterFormat6 lets a liveness report add its metric and its node to the catalogue, so that a
-	// series is live before its first value. It adds no log entries.
 	ClusterFormat6 ClusterFormat = 6
-
-	// ClusterFormat7 adds stream checkpoints with evidence about earlier points. It also adds gaps:
-	// Delta.GapSeconds in the log, and the table of gap rows in the file. Marks may hold bucket layouts,
-	// and the state records deletes. The tables of the file have digests.
-	// Deletes and quarantines may have any selector. Log entries with stream updates may be compressed.
-	// Blocks of rows may have dictionaries, and a bucket with a single node needs no node row.
 	ClusterFormat7 ClusterFormat = 7
-
-	// ClusterFormat8 adds retention rules for metric names. Followers may forward compressed requests to
-	// the leader.
 	ClusterFormat8 ClusterFormat = 8
-
-	// ClusterFormat9 adds deletes, quarantines and releases in steps. The archive may hold metrics with
-	// low-resolution spans, and names may have coarse totals.
 	ClusterFormat9 ClusterFormat = 9
 
 	latestClusterFormat = ClusterFormat9
