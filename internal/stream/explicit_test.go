@@ -292,14 +292,14 @@ func anyHistogram(t *rapid.T, values []float64) Point {
 
 // Each point of a process has a different layout, and the points arrive in random order.
 func TestCumulative_AnyLayoutsCountOnceWithinTheirIntervals(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	checkAtFormats(t, func(t *rapid.T, l *leader) {
 		var points []Point
 		var all []float64
 		for i := range rapid.IntRange(1, 8).Draw(t, "points") {
 			all = append(all, values.Draw(t, "values")...)
 			points = append(points, anyHistogram(t, all).cumulativeAt(float64(i)))
 		}
-		got := deliverShuffled(t, points)
+		got := l.deliverAll(t, points)
 		if got.Count() != uint64(len(all)) {
 			t.Fatalf("%d values are counted, want %d", got.Count(), len(all))
 		}
@@ -318,7 +318,7 @@ func TestCumulative_AnyLayoutsCountOnceWithinTheirIntervals(t *testing.T) {
 				t.Errorf("value %d is %v, outside %v to %v", i, v, lower[i], upper[i])
 			}
 		}
-	})
+	}, format6, format7)
 }
 
 func TestSalvage_ComparesAcrossLayouts(t *testing.T) {

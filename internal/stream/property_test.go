@@ -1,6 +1,8 @@
 package stream
 
 import (
+	"errors"
+	"fmt"
 	"math"
 	"slices"
 	"testing"
@@ -74,45 +76,209 @@ var (
 	}), 0, 10)
 )
 
-// deliverShuffled applies the points in random order, with some duplicates, and returns the merge
-// of the counted values.
-func deliverShuffled(t *rapid.T, points []Point) *sketch.Sketch {
-	sent := rapid.Permutation(points).Draw(t, "order")
-	sent = append(sent, rapid.SliceOfN(rapid.SampledFrom(points), 0, 5).Draw(t, "repeats")...)
-	sum := sketch.New(sketch.MaxPrecision)
-	var checkpoint []byte
-	for _, p := range sent {
-		adds, next, verdict, err := Next(checkpoint, p, noon)
-		if err != nil || verdict == Conflict || verdict == Baseline {
-			t.Fatalf("%+v: %s, %v", p, verdict, err)
-		}
-		if adds != nil {
-			sum.Merge(adds)
-		}
-		checkpoint = next
-	}
-	return sum
+// leader ingests requests as package receiver does, and merges the counted values.
+type leader struct {
+	*fakeStore
+	monitor Monitor
+	// format1Requests is the number of further requests that precede the upgrade from cluster format 1.
+	format1Requests int
+
+	counted  *sketch.Sketch
+	verdicts []Verdict
 }
 
+// The properties run at these cluster formats. Format 6 is the last one without evidence.
+const (
+	format1     = "format 1"
+	fromFormat1 = "upgrade from format 1"
+	format6     = "format 6"
+	format7     = "format 7"
+)
+
+// checkAtFormats checks a property with a new leader at each of the cluster formats.
+func checkAtFormats(t *testing.T, property func(*rapid.T, *leader), formats ...string) {
+	for _, format := range formats {
+		t.Run(format, rapid.MakeCheck(func(t *rapid.T) {
+			l := &leader{fakeStore: newFakeStore(t), counted: sketch.New(sketch.MaxPrecision)}
+			l.hasArrived = l.monitor.HasArrived
+			l.storesEvidence = format != format6
+
+			switch format {
+			case format1:
+				l.format1Requests = math.MaxInt
+			case fromFormat1:
+				l.format1Requests = rapid.IntRange(1, 8).Draw(t, "requests before the upgrade")
+			}
+			property(t, l)
+		}))
+	}
+}
+
+// ingest commits one request with points of one stream.
+func (l *leader) ingest(id Identity, points ...Point) {
+	if l.format1Requests > 0 {
+		l.format1Requests--
+		l.ingestAtFormat1(id, points)
+		return
+	}
+
+	for i := range points {
+		l.monitor.RecordArrival(&id, &points[i])
+	}
+	results, err := l.applyRequest(id, points...)
+	if err != nil {
+		l.t.Fatalf("%+v: %v", points, err)
+	}
+
+	for i, r := range results {
+		if r.Confirmed != nil {
+			l.counted.Merge(r.Confirmed.Values)
+		}
+
+		switch {
+		case errors.Is(r.Invalid, errForgotten):
+		case r.Invalid != nil:
+			l.t.Fatalf("%+v: %v", points[i], r.Invalid)
+		case r.Verdict == Concurrent:
+			l.ingest(id.SideStream(r.SideStream), points[i])
+		default:
+			l.record(r.Verdict, r.NewValues)
+		}
+	}
+}
+
+func (l *leader) ingestAtFormat1(id Identity, points []Point) {
+	for _, p := range points {
+		adds, next, verdict, err := Next(l.values[id.LegacyKey], p, noon)
+		if err != nil {
+			l.t.Fatalf("%+v: %v", p, err)
+		}
+		l.values[id.LegacyKey] = next
+		l.record(verdict, adds)
+	}
+}
+
+func (l *leader) record(verdict Verdict, adds *sketch.Sketch) {
+	l.verdicts = append(l.verdicts, verdict)
+	if adds != nil {
+		l.counted.Merge(adds)
+	}
+}
+
+// otlpIdentity returns the identity of an OTLP point. From cluster format 2 on, a cumulative stream
+// has other hashes for each start time.
+func otlpIdentity(p Point) Identity {
+	if !p.Cumulative {
+		return deltaIdentity()
+	}
+
+	seconds := uint32(p.Start / 1e9)
+	id := identityOf(fmt.Sprintf("%x", seconds), 1)
+	id.LegacyKey = Key{1}
+	id.Group = seconds
+	return id
+}
+
+// deliverShuffled ingests OTLP points in random order, with some duplicates. Adjacent points of a
+// stream may share a request.
+func (l *leader) deliverShuffled(t *rapid.T, points []Point) {
+	sent := rapid.Permutation(points).Draw(t, "order")
+	for _, p := range rapid.SliceOfN(rapid.SampledFrom(points), 0, 5).Draw(t, "repeats") {
+		sent = slices.Insert(sent, rapid.IntRange(0, len(sent)).Draw(t, "position"), p)
+	}
+
+	for len(sent) > 0 {
+		id, n := otlpIdentity(sent[0]), 1
+		for n < len(sent) && otlpIdentity(sent[n]).Key == id.Key && rapid.Bool().Draw(t, "same request") {
+			n++
+		}
+		l.ingest(id, sent[:n]...)
+		sent = sent[n:]
+	}
+}
+
+// deliverAll is deliverShuffled for points that must cause no loss. It returns the counted values.
+func (l *leader) deliverAll(t *rapid.T, points []Point) *sketch.Sketch {
+	l.deliverShuffled(t, points)
+	if slices.Contains(l.verdicts, Conflict) || slices.Contains(l.verdicts, Baseline) {
+		t.Fatalf("the verdicts are %v, want no conflict and no baseline", l.verdicts)
+	}
+	return l.counted
+}
+
+// countsByBin returns the counted values in the first n bins of withBinCounts.
+func (l *leader) countsByBin(n int) []uint64 {
+	counts := make([]uint64, n)
+	for b := range l.counted.Bins() {
+		middle := (b.Lower.Float64() + b.Upper.Float64()) / 2
+		counts[int(math.Log2(middle))] += b.Count
+	}
+	return counts
+}
+
+// inBin returns the bin counts of a histogram whose n values are all in one bin.
+func inBin(bin int, n uint64) []uint64 { return append(make([]uint64, bin), n) }
+
 func TestDelta_AnySplitInAnyOrderGivesTheSum(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	checkAtFormats(t, func(t *rapid.T, l *leader) {
 		var points []Point
 		var all []float64
 		coarsest, now := maxScale, at(-3600)
-		for range rapid.IntRange(1, 12).Draw(t, "points") {
+		for range rapid.IntRange(1, 3*numUnmergedPoints).Draw(t, "points") {
 			some, scale := values.Draw(t, "values"), scales.Draw(t, "scale")
-			now += rapid.SampledFrom([]int64{0, 1, 5e9}).Draw(t, "gap")
-			p := Point{Start: now, At: now + rapid.SampledFrom([]int64{1, 1e10}).Draw(t, "length"), Histogram: histogramOf(scale, some)}
-			points, all, coarsest, now = append(points, p), append(all, some...), min(coarsest, scale), p.At
+			start := now + rapid.SampledFrom([]int64{0, 1, 5e9}).Draw(t, "gap")
+			now = start + rapid.SampledFrom([]int64{1, 1e10}).Draw(t, "length")
+
+			points = append(points, Point{Start: start, At: now, Histogram: histogramOf(scale, some)})
+			all = append(all, some...)
+			coarsest = min(coarsest, scale)
 		}
-		checkEqualsValues(t, deliverShuffled(t, points), all, coarsest)
-	})
+		checkEqualsValues(t, l.deliverAll(t, points), all, coarsest)
+	}, format1, fromFormat1, format6, format7)
+}
+
+// Jobs that share an identity have overlapping intervals, or equal intervals with other content. While
+// the checkpoint keeps all intervals separate, it tells each job from a retry.
+func TestDelta_AnyFewOverlappingJobsCountOnce(t *testing.T) {
+	checkAtFormats(t, func(t *rapid.T, l *leader) {
+		// Points with one start and different ends may overlap in their values too, and are a conflict.
+		lengths := rapid.SliceOfN(rapid.IntRange(1, 4), 6, 6).Draw(t, "lengths")
+
+		var points []Point
+		for i := range rapid.IntRange(1, numUnmergedPoints).Draw(t, "points") {
+			start := rapid.IntRange(0, len(lengths)-1).Draw(t, "start")
+			points = append(points, deltaPoint(float64(start), float64(start+lengths[start]), inBin(i, 1)...))
+		}
+
+		l.deliverAll(t, points)
+		if got := l.countsByBin(len(points)); slices.Min(got) != 1 || slices.Max(got) != 1 {
+			t.Errorf("the points are counted %v times, want once each", got)
+		}
+	}, format7)
+}
+
+// With more jobs, a point may be mistaken for a retry, as docs/counts.md states.
+func TestDelta_AnyIntervalsCountAtMostOnce(t *testing.T) {
+	checkAtFormats(t, func(t *rapid.T, l *leader) {
+		var points []Point
+		for i := range rapid.IntRange(1, 40).Draw(t, "points") {
+			start := rapid.IntRange(0, 30).Draw(t, "start")
+			end := start + rapid.IntRange(0, 3).Draw(t, "length")
+			points = append(points, deltaPoint(float64(start), float64(end), inBin(i, 1)...))
+		}
+
+		l.deliverShuffled(t, points)
+		l.deliverShuffled(t, points)
+		if got := l.countsByBin(len(points)); slices.Max(got) != 1 {
+			t.Errorf("the points are counted %v times, want some once, and none twice", got)
+		}
+	}, format1, fromFormat1, format6, format7)
 }
 
 // Processes that share an identity, in sequence or concurrently, repeat all their values in every
 // point, at random scales.
 func TestCumulative_AnyPointsInAnyOrderGiveTheSum(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	checkAtFormats(t, func(t *rapid.T, l *leader) {
 		var points []Point
 		var all []float64
 		coarsest := maxScale
@@ -129,6 +295,130 @@ func TestCumulative_AnyPointsInAnyOrderGiveTheSum(t *testing.T) {
 			}
 			all = append(all, own...)
 		}
-		checkEqualsValues(t, deliverShuffled(t, points), all, coarsest)
-	})
+		checkEqualsValues(t, l.deliverAll(t, points), all, coarsest)
+	}, format1, fromFormat1, format6, format7)
+}
+
+// modelSender is a process that is scraped, or exports by OTLP, every 15 s from time 0 on.
+type modelSender struct {
+	replica uint64 // 0 for OTLP
+	start   int64  // 0 if its points have no start time
+}
+
+var modelSenders = rapid.Custom(func(t *rapid.T) modelSender {
+	return modelSender{
+		replica: rapid.Uint64Range(0, 1).Draw(t, "replica"),
+		start:   rapid.SampledFrom([]int64{0, at(-60), at(-3600)}).Draw(t, "start"),
+	}
+})
+
+func (s modelSender) point(scrape int, counts []uint64) Point {
+	p := scrapedBy(s.replica, float64(15*scrape), counts...)
+	p.Start = s.start
+	return p
+}
+
+// beginsWithBaseline reports whether the sender's first scrape lacks a recent start time.
+func (s modelSender) beginsWithBaseline() bool { return s.start != at(-60) }
+
+// The label sets of one metric name appear at any time, and arrive in any order within a scrape.
+// Only the baselines that docs/counts.md states are left out.
+func TestFirstPoint_AnyNewSeriesCountsButNoOldValues(t *testing.T) {
+	type series struct {
+		appearsAt, relabelledAt int // numbers of scrapes
+		bin                     int
+		total                   uint64
+	}
+	const scrapes, never = 8, math.MaxInt
+
+	checkAtFormats(t, func(t *rapid.T, l *leader) {
+		sender := modelSenders.Draw(t, "sender")
+
+		// A new series is a baseline if it contains one that has stopped. So series share a bin only if
+		// none is relabelled, and only if the checkpoint can hold a first point until the others arrive.
+		sharesBin := l.storesEvidence && rapid.Bool().Draw(t, "shares a bin")
+		all := make([]*series, rapid.IntRange(1, 5).Draw(t, "series"))
+		for i := range all {
+			s := &series{relabelledAt: never}
+			if i > 0 {
+				s.appearsAt = rapid.IntRange(0, scrapes-2).Draw(t, "appears at")
+			}
+			if !sharesBin {
+				s.bin = i
+				s.relabelledAt = s.appearsAt + rapid.IntRange(1, scrapes).Draw(t, "relabelled after")
+			}
+			all[i] = s
+		}
+
+		want := make([]uint64, len(all))
+		for scrape := range scrapes {
+			for _, s := range rapid.Permutation(all).Draw(t, "order") {
+				if scrape < s.appearsAt {
+					continue
+				}
+
+				n := rapid.Uint64Range(0, 20).Draw(t, "new values")
+				isBaseline := scrape == 0 && sender.beginsWithBaseline() || scrape == s.relabelledAt && s.total > 0
+				if !isBaseline {
+					want[s.bin] += n
+				}
+				s.total += n
+
+				// A Monitor reads only the last eight bytes of a key, so the number must lie in those.
+				id := scrapedIdentity(fmt.Sprintf("%t%d", scrape >= s.relabelledAt, slices.Index(all, s)))
+				for range rapid.IntRange(1, 2).Draw(t, "attempts") {
+					l.ingest(id, sender.point(scrape, inBin(s.bin, s.total)))
+				}
+			}
+		}
+
+		if got := l.countsByBin(len(want)); !slices.Equal(got, want) {
+			t.Errorf("the bins have %v values, want %v", got, want)
+		}
+	}, format6, format7)
+}
+
+// A stream is evicted at any time, and its sender repeats any earlier points. A cumulative stream then
+// loses its next point as a baseline, and a delta stream loses nothing.
+func TestFirstPoint_AnyEvictionCountsNothingTwice(t *testing.T) {
+	checkAtFormats(t, func(t *rapid.T, l *leader) {
+		sender := modelSenders.Draw(t, "sender")
+		isDelta := rapid.Bool().Draw(t, "delta")
+		id := scrapedIdentity("a")
+		if isDelta {
+			id = deltaIdentity()
+		}
+
+		// Each point has one new value, in a bin of its own.
+		var sent []Point
+		want := make([]uint64, rapid.IntRange(1, 12).Draw(t, "points"))
+		isBaseline := sender.beginsWithBaseline()
+		for i := range want {
+			p := sender.point(i, slices.Repeat([]uint64{1}, i+1))
+			if isDelta {
+				p = deltaPoint(float64(15*i-15), float64(15*i), inBin(i, 1)...)
+			}
+			if isDelta || !isBaseline {
+				want[i] = 1
+			}
+			l.ingest(id, p)
+			sent = append(sent, p)
+
+			isBaseline = rapid.IntRange(0, 2).Draw(t, "eviction") == 0
+			if isBaseline {
+				l.forget(id)
+			}
+			if isBaseline && rapid.Bool().Draw(t, "last stream of its sender") {
+				delete(l.values, SenderKey(id.Sender.ID))
+			}
+
+			for _, p := range rapid.SliceOfN(rapid.SampledFrom(sent), 0, 3).Draw(t, "repeats") {
+				l.ingest(id, p)
+			}
+		}
+
+		if got := l.countsByBin(len(want)); !slices.Equal(got, want) {
+			t.Errorf("the points are counted %v times, want %v", got, want)
+		}
+	}, format6, format7)
 }

@@ -60,43 +60,34 @@ func TestScraped_LowerCountsAfterTakeoverAreLateAtFirst(t *testing.T) {
 // Replicas scrape, fail and deliver late at random. The counted values must add up to the process's
 // increase between the first and last scrape.
 func TestScraped_AnyReplicasGiveTheSum(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		var checkpoint []byte
-		sum, first, now := uint64(0), uint64(0), -3000.0
+	checkAtFormats(t, func(t *rapid.T, l *leader) {
+		id := scrapedIdentity("a")
+		now := -3000.0
 		total := rapid.Uint64Range(0, 9).Draw(t, "before")
-		send := func(p Point) {
-			t.Helper()
-			adds, next, verdict, err := Next(checkpoint, p, noon)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if verdict == Baseline {
-				first = total
-			}
-			if adds != nil {
-				sum += adds.Count()
-			}
-			checkpoint = next
-		}
+		var increase uint64
 		var sent []Point
-		for range rapid.IntRange(1, 40).Draw(t, "scrapes") {
+		for i := range rapid.IntRange(1, 40).Draw(t, "scrapes") {
 			now += rapid.SampledFrom([]float64{1, 5, 15, 45}).Draw(t, "interval")
-			total += rapid.Uint64Range(0, 3).Draw(t, "values")
-			p := scrapedBy(rapid.Uint64Range(a, b).Draw(t, "replica"), now, total)
+			if i > 0 {
+				increase += rapid.Uint64Range(0, 3).Draw(t, "values")
+			}
+
+			p := scrapedBy(rapid.Uint64Range(a, b).Draw(t, "replica"), now, total+increase)
 			sent = append(sent, p)
-			send(p)
+			l.ingest(id, p)
 			if rapid.Bool().Draw(t, "again") {
-				send(rapid.SampledFrom(sent).Draw(t, "old"))
+				l.ingest(id, rapid.SampledFrom(sent).Draw(t, "old"))
 			}
-			if sum > total-first {
-				t.Fatalf("%d values counted, there were %d", sum, total-first)
+			if got := l.counted.Count(); got > increase {
+				t.Fatalf("%d values counted, there were %d", got, increase)
 			}
 		}
-		send(scrapedBy(a, now+60, total))
-		if sum != total-first {
-			t.Fatalf("%d values counted, there were %d", sum, total-first)
+
+		l.ingest(id, scrapedBy(a, now+60, total+increase))
+		if got := l.counted.Count(); got != increase {
+			t.Fatalf("%d values counted, there were %d", got, increase)
 		}
-	})
+	}, format1, fromFormat1, format6, format7)
 }
 
 func TestScraped_RejectsInvalidPoints(t *testing.T) {

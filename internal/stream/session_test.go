@@ -8,11 +8,13 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"pgregory.net/rapid"
 )
 
 // fakeStore is an in-memory Store that applies changes sequentially.
 type fakeStore struct {
-	t           *testing.T
+	t           rapid.TB
 	values      map[Key][]byte
 	forgottenMs int64
 
@@ -22,7 +24,7 @@ type fakeStore struct {
 	scrapes        map[Source]ScrapeTimes // the leader's memory
 }
 
-func newFakeStore(t *testing.T) *fakeStore {
+func newFakeStore(t rapid.TB) *fakeStore {
 	return &fakeStore{t: t, values: make(map[Key][]byte), scrapes: make(map[Source]ScrapeTimes)}
 }
 
@@ -82,33 +84,50 @@ func (s *fakeStore) send(id Identity, p Point, want string) {
 // apply applies and commits a point.
 func (s *fakeStore) apply(id Identity, p Point) Result {
 	s.t.Helper()
-	source := (Source{id.Sender.ID, p.Replica})
-	if p.Cumulative && !p.End && !p.Recheck {
-		s.scrapes[source] = s.scrapes[source].Add(p.At, p.At)
-	}
-	st, err := s.session().Open(id, s.values[id.Key], p)
+	results, err := s.applyRequest(id, p)
 	if err != nil {
-		s.t.Fatalf("Open = %v", err)
+		s.t.Fatalf("%+v: %v", p, err)
 	}
-	r, err := st.Next(p)
+	return results[0]
+}
+
+// applyRequest applies points of one stream in one Session, and commits them together.
+func (s *fakeStore) applyRequest(id Identity, points ...Point) ([]Result, error) {
+	s.t.Helper()
+	for _, p := range points {
+		if p.Cumulative && !p.End && !p.Recheck {
+			source := Source{id.Sender.ID, p.Replica}
+			s.scrapes[source] = s.scrapes[source].Add(p.At, p.At)
+		}
+	}
+
+	st, err := s.session().Open(id, s.values[id.Key], points[0])
 	if err != nil {
-		s.t.Fatalf("Next = %v", err)
+		return nil, fmt.Errorf("open: %w", err)
 	}
-	st.Accept(r)
+	results := make([]Result, len(points))
+	for i, p := range points {
+		if results[i], err = st.Next(p); err != nil {
+			return nil, fmt.Errorf("next: %w", err)
+		}
+		st.Accept(results[i])
+	}
+
 	c, err := st.Change()
 	if err != nil {
-		s.t.Fatalf("Change = %v", err)
+		return nil, fmt.Errorf("change: %w", err)
 	}
 	if c.Sender != nil {
 		s.values[c.Sender.Key] = c.Sender.After
 	}
 	for _, w := range c.Writes {
-		if !bytes.Equal(s.values[w.Key], w.Before) || w.After != nil && Check(w.After) != nil {
+		wasCorrupt := w.Before != nil && Check(w.Before) != nil // only in FuzzNext
+		if !bytes.Equal(s.values[w.Key], w.Before) || w.After != nil && Check(w.After) != nil && !wasCorrupt {
 			s.t.Fatalf("Change replaces %x by %x, and the store has %x", w.Before, w.After, s.values[w.Key])
 		}
 		s.values[w.Key] = w.After
 	}
-	return r
+	return results, nil
 }
 
 func (s *fakeStore) forget(id Identity) {
