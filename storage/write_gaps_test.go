@@ -173,6 +173,8 @@ func TestConfirmGaps_KeepsOnlyUnusualSilences(t *testing.T) {
 		{"the first of two slow streams ends", "v100 v140 v700 v740 v1300 v1340", 1345, 1940, 0},
 		{"the second of two slow streams is idle", "v100 v140 v700 v740 v1300 r1340", 1305, 1900, 0},
 		{"two slow streams are late", "v100 v140 v700 v740 v1300 v1340", 1305, 1990, 0},
+		{"a late slow stream keeps its place in the runs", "fast v100 v140 v700 v740 v1300 v1340", 1305, 1990, 0},
+		{"the same from the edge of a bucket", "fast v100 v140 v700 v740 v1300 v1340", 1310, 1990, 0},
 		{"two jobs with start times", "fast v100 v140 v700 v740 v1300 v1340", 1700, 1900, 0},
 		{"flapping target", "v100 e110 v500 e510 v900 e910", 905, 1300, 905},
 		{"another stream returned first", "v100 v110 v400", 115, 410, 115},

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -199,6 +200,35 @@ func TestRules_HoldTheTotalOfASenderThatJoinsASmallStream(t *testing.T) {
 	} {
 		for formName, form := range pointForms {
 			t.Run(name+"/"+formName, func(t *testing.T) { newFormat7Store(t).play(script, form) })
+		}
+	}
+}
+
+// In doubt, an unusual rise is left out. If the very next rise equals it, both were traffic.
+func TestRules_LearnHigherTrafficInDoubt(t *testing.T) {
+	const leftOut = "0:4000=unknown_age 0:30000=conflict 15:30100=100 30:40100=conflict "
+	for name, script := range map[string]string{
+		"equal rise at once": leftOut + "45:50100=10000 60:60100=10000",
+		"equal rise later":   leftOut + "45:40200=100 60:50300=conflict",
+		"other rise":         leftOut + "45:60100=conflict",
+	} {
+		for formName, form := range pointForms {
+			t.Run(name+"/"+formName, func(t *testing.T) { newFormat7Store(t).play(script, form) })
+		}
+	}
+}
+
+// Directly after its baseline, a stream has no rate that a large rise could contradict.
+func TestRules_WarnOfAJumpUnlessItIsTheFirstRise(t *testing.T) {
+	for script, want := range map[string]outcome.Effect{
+		"0:50000=unknown_age":               outcome.Expected,
+		"0:45000=unknown_age 15:50000=5000": outcome.Loss,
+	} {
+		s := newFormat7Store(t)
+		s.play(script, pointForms["native"])
+		r := s.apply(scrapedIdentity("a"), scrapedBy(1, 30, 950_000))
+		if got := r.Reason(); got.Code != ReasonJump.Code || got.Effect != want {
+			t.Errorf("after %s, Next(950000 values) = %s, %v, want jump, %v", script, got.Code, got.Effect, want)
 		}
 	}
 }

@@ -165,3 +165,46 @@ func TestMonitor_ReportsRestartsWithStartTimesOnlyIfValuesMayRepeat(t *testing.T
 		}
 	}
 }
+
+func TestMonitor_KnowsWhichPointsHaveArrived(t *testing.T) {
+	var m Monitor
+	id := scrapedIdentity("series a")
+	m.RecordArrival(&id, new(scrapedBy(1, 15, 5)))
+
+	for awaited, want := range map[Sibling]bool{
+		{id.Key, 1, at(15)}:                       true,
+		{id.Key, 1, at(16)}:                       false,
+		{id.Key, 2, at(15)}:                       false,
+		{scrapedIdentity("other").Key, 1, at(15)}: false,
+	} {
+		if got := m.HasArrived(awaited); got != want {
+			t.Errorf("HasArrived(%v) = %t, want %t", awaited, got, want)
+		}
+	}
+}
+
+func TestMonitor_ReportsOnlyTheSecondChangeOfASum(t *testing.T) {
+	s := monitoredStore{fakeStore: newFormat7Store(t)}
+	for i, c := range []struct {
+		sum  float64
+		want []string
+	}{{7, nil}, {8, nil}, {8, nil}, {9, []string{ReasonReplaced.Code}}} {
+		p := scrapedBy(1, float64(15*i), 5)
+		p.Histogram.Sum = &c.sum
+		s.observe(scrapedIdentity("a"), p)
+		if !slices.Equal(s.problems, c.want) {
+			t.Errorf("after point %d, the problems are %v, want %v", i, s.problems, c.want)
+		}
+	}
+}
+
+func TestMonitor_ReportsOnlyTheSecondReplacedRun(t *testing.T) {
+	s := monitoredStore{fakeStore: newFormat7Store(t)}
+	for run, want := range [][]string{nil, nil, {ReasonReplaced.Code}} {
+		// Each run has a value that the one before lacked.
+		s.observe(scrapedIdentity("a"), scrapedBy(1, float64(900*run), uint64(500-run), uint64(run)))
+		if !slices.Equal(s.problems, want) {
+			t.Errorf("after run %d, the problems are %v, want %v", run, s.problems, want)
+		}
+	}
+}

@@ -175,3 +175,18 @@ func TestRules_CountNoRestartThatTheCheckpointLacks(t *testing.T) {
 		t.Errorf("Next(an impossible second fall) = %s, want nothing counted", describeResult(r))
 	}
 }
+
+// The watch has ended at 200 s, so only its total shows the former counter.
+func TestWatch_LeavesOutARiseThatUndoesAFall(t *testing.T) {
+	const running, old = "0:50000=unknown_age 15:50100=100 ", "0:5000000=unknown_age 15:5000100=100 "
+	for name, script := range map[string]string{
+		"rise that is not possible":      old + "30:20=20 200:1100=1080 215:5001400=jump 230:5001500=100 245:1400=conflict",
+		"lower process was older":        running + "30:1500=1500 200:2600=1100 215:51400=jump 230:51500=100 245:2900=conflict",
+		"batch after a real restart":     running + "30:20=20 200:1100=1080 215:51400=jump 230:51500=100+50300?",
+		"rise far past the former total": old + "30:20=20 200:1100=1080 215:6000000=jump 230:6000100=100+5998900?",
+	} {
+		for formName, form := range pointForms {
+			t.Run(name+"/"+formName, func(t *testing.T) { newFormat7Store(t).play(script, form) })
+		}
+	}
+}
