@@ -33,9 +33,9 @@ const settlingTime = stream.JumpTimeout + 2*assemblyTime
 
 // troubledSender is a history that arrives by one protocol, under a metric name of its own.
 type troubledSender struct {
-	name, kind string
-	protocol   string // native, classic or otlp
-	history    streamtest.History
+	name     string
+	protocol string // native, classic or otlp
+	history  streamtest.History
 }
 
 func troubledSenders(kinds []streamtest.Kind, seeds uint64, protocols ...string) (senders []troubledSender) {
@@ -43,7 +43,7 @@ func troubledSenders(kinds []streamtest.Kind, seeds uint64, protocols ...string)
 		for i := range seeds {
 			seed, protocol := *firstHistory+i, protocols[i%uint64(len(protocols))]
 			name := strings.NewReplacer(" ", "_", "-", "_", ",", "").Replace(fmt.Sprint(kind.Name, " ", protocol, seed))
-			senders = append(senders, troubledSender{name, kind.Name, protocol, kind.History(seed)})
+			senders = append(senders, troubledSender{name, protocol, kind.History(seed)})
 		}
 	}
 	return senders
@@ -139,9 +139,10 @@ func TestFleet_CountsSendersInTrouble(t *testing.T) {
 				t.Errorf("%s: %d values are counted, want %d to %d", s.name, got, least, most)
 			}
 
-			// A warm-up that passes as a partial fall is lost, and must be listed. No other kind has a loss.
+			// A restart that passes as a partial fall is lost, and must be listed. No other history has a loss.
 			isLoss := func(o client.SenderOutcome) bool { return o.Effect == "loss" }
-			hasLost := strings.HasPrefix(s.kind, "warm-up") && counts[s.name] < s.history.ByResetRule(s.protocol == "classic")
+			mayLose := slices.ContainsFunc(s.history, func(s streamtest.Sample) bool { return s.MayBePartial })
+			hasLost := mayLose && counts[s.name] < s.history.ByResetRule(s.protocol == "classic")
 			if slices.ContainsFunc(outcomesOf(t, c.Client(), s.name), isLoss) != hasLost {
 				t.Errorf("%s: the outcomes are %+v, want a loss: %t", s.name, outcomesOf(t, c.Client(), s.name), hasLost)
 			}

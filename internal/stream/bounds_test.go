@@ -75,6 +75,8 @@ type ingestion struct {
 	previousScrape map[int64]int64
 
 	counted uint64
+	// largestAtStart is the most values that one sample of the first 15 s has added.
+	largestAtStart uint64
 	// misdated is the number of values that were stored at another scrape than their own, spread
 	// over half an hour that the scrapes rule out, or still missing after the following scrape.
 	misdated   uint64
@@ -178,6 +180,9 @@ func (in *ingestion) count(sample sampleID, since int64, n uint64) {
 		return
 	}
 	in.counted += n
+	if sample.at < at(15) {
+		in.largestAtStart = max(in.largestAtStart, n)
+	}
 
 	isSpread := since != 0 && in.previousScrape[sample.at]-since >= int64(30*time.Minute)
 	if isSpread || sample.at < in.latestAt[sample.route] {
@@ -231,13 +236,40 @@ func TestBounds_HonestSenderIsCountedLikeInPrometheus(t *testing.T) {
 	})
 }
 
+// The first points of three or more processes can pass as a restart into a burst, as docs/counts.md
+// states. That must be rare, count only one of their totals, and be reported.
 func TestBounds_OldValuesAreNotCounted(t *testing.T) {
+	var crowded, overcounted int // histories with that many processes
 	forEachHistory(t, streamtest.Misconfigured, sampleForms[:3], func(h streamtest.History, _ sampleForm, in *ingestion) error {
-		if most := h.NewValues(); in.counted > most {
+		most := h.NewValues()
+		if countFirstProcesses(h) >= 3 && in.hasProblem {
+			crowded++
+			if in.counted > most {
+				overcounted++
+				most += in.largestAtStart
+			}
+		}
+
+		if in.counted > most {
 			return fmt.Errorf("%d values are counted, want at most %d", in.counted, most)
 		}
 		return nil
 	})
+
+	if most := 2 + crowded/100; overcounted > most {
+		t.Errorf("%d of %d histories with three or more processes count an old total, want at most %d", overcounted, crowded, most)
+	}
+}
+
+// countFirstProcesses returns the number of processes with a sample in the first 15 s.
+func countFirstProcesses(h streamtest.History) int {
+	starts := make(map[time.Duration]bool)
+	for _, s := range h {
+		if s.At < 15*time.Second {
+			starts[s.Start] = true
+		}
+	}
+	return len(starts)
 }
 
 func TestBounds_AmbiguousSenderIsReported(t *testing.T) {
