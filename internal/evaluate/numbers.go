@@ -28,6 +28,28 @@ func (b Bound) Pick(lower, value, upper float64) float64 {
 	return value
 }
 
+// AddProduct returns x + n*v. A bound is rounded outward, so that it still holds.
+func (b Bound) AddProduct(x, n, v float64) float64 {
+	product := float64(n * v)
+	product = b.round(product, math.FMA(n, v, -product))
+
+	// The two-sum algorithm gives the error of the addition exactly.
+	sum := x + product
+	part := sum - x
+	return b.round(sum, (x-(sum-part))+(product-part))
+}
+
+// Divide returns x/n for a positive n, rounded like AddProduct.
+func (b Bound) Divide(x, n float64) float64 { return b.round(x/n, math.FMA(-x/n, n, x)) }
+
+// round moves a rounded result by one step, if the exact one lies beyond it. Only the sign of rest matters.
+func (b Bound) round(result, rest float64) float64 {
+	if b == Lower && rest < 0 || b == Upper && rest > 0 {
+		return math.Nextafter(result, math.Copysign(math.Inf(1), rest))
+	}
+	return result
+}
+
 // of is Pick for a quantile. An open end is infinite.
 func (b Bound) of(e *sketch.Estimate) float64 {
 	if b == Lower && e.OpenBelow || b == Upper && e.OpenAbove {

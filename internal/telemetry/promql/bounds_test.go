@@ -1,6 +1,7 @@
 package promql
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"math/big"
@@ -195,6 +196,37 @@ func TestBounds_HoldForValuesOnEdges(t *testing.T) {
 			for _, edge := range edgesByJob[job] {
 				if neighbour > edge && lower[job] <= edge {
 					t.Errorf("the %v-quantile of %v has the lower bound %v, want more than the edge %v", q, values, lower[job], edge)
+				}
+			}
+		}
+	}
+}
+
+// The window cuts the bucket of the first value, so the bound is computed from that value, and has no slack.
+func TestBounds_OfSumsAndMeansAreRoundedOutward(t *testing.T) {
+	random := rand.New(rand.NewPCG(testenv.Seed(t), 6))
+	s := newStore(t, window.Tiers{{Width: window.Minute}})
+	sums := make(map[string]*big.Rat)
+	for i := range 100 {
+		job, sign := fmt.Sprint(i), float64(1-2*(i%2))
+		first, second := sign*(1+random.Float64()), sign*random.Float64()
+		for at, v := range map[int64]float64{40: first, 41: first, 42: first, 70: second, 71: second} {
+			s.add(fmt.Sprintf("lat{job=%q}", job), "a", begin+at, v)
+			sums[job] = new(big.Rat).Add(cmp.Or(sums[job], new(big.Rat)), new(big.Rat).SetFloat64(v))
+		}
+	}
+
+	for function, divisor := range map[string]int64{"histogram_sum": 1, "histogram_avg": 5} {
+		for bound, wrongSide := range map[string]int{"lower": 1, "upper": -1} {
+			expression := fmt.Sprintf("%s(sum by (job) (increase(lat{dmt_bound=%q}[90s])))", function, bound)
+			matrix := matrixOf(s.mustEval(expression, instant(120)))
+			if len(matrix) != len(sums) {
+				t.Fatalf("%s has %d series, want %d", expression, len(matrix), len(sums))
+			}
+			for _, series := range matrix {
+				truth := new(big.Rat).Quo(sums[series.Metric.Get("job")], big.NewRat(divisor, 1))
+				if got := series.Floats[0].F; new(big.Rat).SetFloat64(got).Cmp(truth) == wrongSide {
+					t.Errorf("%s = %v, which is no bound of %s", expression, got, truth.FloatString(20))
 				}
 			}
 		}

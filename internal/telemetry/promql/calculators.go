@@ -157,7 +157,8 @@ func (r *sketchQuery) sumCalculator() windowResultCalculator[sumOrMeanStats] {
 			case w.Expired:
 				total = r.resultWhenUnknown()
 			case additional > 0:
-				total += additional * r.estimateOrBound.Pick(min(0, outer.worstCaseValue), 0, max(0, outer.worstCaseValue))
+				worst := r.estimateOrBound.Pick(min(0, outer.worstCaseValue), 0, max(0, outer.worstCaseValue))
+				total = r.estimateOrBound.AddProduct(total, additional, worst)
 			}
 			return r.applyRateAndConstantFactors(total, w)
 		},
@@ -179,7 +180,9 @@ func (r *sketchQuery) meanCalculator() windowResultCalculator[sumOrMeanStats] {
 			// lie in the window and equal the minimum (for a lower bound) or the maximum (for an
 			// upper bound).
 			default:
-				return (inner.count*inner.sumOrMean + additional*outer.worstCaseValue) / outer.count
+				b := r.estimateOrBound
+				innerSum := b.AddProduct(0, inner.count, inner.sumOrMean)
+				return b.Divide(b.AddProduct(innerSum, additional, outer.worstCaseValue), outer.count)
 			}
 		},
 	}

@@ -117,7 +117,7 @@ func addFractionCounts(a, b fractionCounts, weight float64) fractionCounts {
 }
 
 func (r *sketchQuery) addSums(a, b sumOrMeanStats, weight float64) sumOrMeanStats {
-	sum := sumOrMeanStats{a.sumOrMean + weight*b.sumOrMean, addCounts(a.count, b.count, weight), b.worstCaseValue}
+	sum := sumOrMeanStats{r.estimateOrBound.AddProduct(a.sumOrMean, weight, b.sumOrMean), addCounts(a.count, b.count, weight), b.worstCaseValue}
 	if a.count > 0 {
 		sum.worstCaseValue = r.widerBound(a.worstCaseValue, b.worstCaseValue)
 	}
@@ -130,10 +130,11 @@ func (r *sketchQuery) addSums(a, b sumOrMeanStats, weight float64) sumOrMeanStat
 }
 
 func (r *sketchQuery) addMeans(a, b sumOrMeanStats, weight float64) sumOrMeanStats {
-	a.sumOrMean, b.sumOrMean = a.sumOrMean*a.count, b.sumOrMean*b.count
+	a.sumOrMean = r.estimateOrBound.AddProduct(0, a.count, a.sumOrMean)
+	b.sumOrMean = r.estimateOrBound.AddProduct(0, b.count, b.sumOrMean)
 	mean := r.addSums(a, b, weight)
 	if mean.count > 0 {
-		mean.sumOrMean /= mean.count
+		mean.sumOrMean = r.estimateOrBound.Divide(mean.sumOrMean, mean.count)
 	}
 	return mean
 }
