@@ -86,16 +86,12 @@ func extendSeam(seam *pastdata.Seam, values window.Span) {
 func (s *scanner) readRuns(series pastdata.Series, seam pastdata.Seam) (runs []pastdata.Run, err error) {
 	s.restrictToName(series.Metric.Name())
 	grid := s.newRowGrid(nodeRows, nil)
-	grid.coarseSpans = s.snapshotState.coarseSpans.forName(series.Metric.Name())
-	stored, err := s.coverCoarseValues(series, seam.Stored, grid.coarseSpans)
-	if err != nil {
-		return nil, err
-	}
-
-	for i, span := range stored {
+	coarseGrid := *grid
+	coarseGrid.coarseSpans = s.snapshotState.coarseSpans.forName(series.Metric.Name())
+	for i, span := range seam.Stored {
 		// Values without a live span may lie between two.
 		if i > 0 {
-			hole := window.Span{From: stored[i-1].To, To: span.From}
+			hole := window.Span{From: seam.Stored[i-1].To, To: span.From}
 			n, _, err := s.countValues(series, grid.cover(grid.alignInward(hole, grid.alignOutward(hole))))
 			if err != nil {
 				return nil, err
@@ -108,7 +104,10 @@ func (s *scanner) readRuns(series pastdata.Series, seam pastdata.Seam) (runs []p
 
 		// The first points after a silence may be incomplete or held, and leave their values to a later one.
 		first := grid.alignOutward(window.Span{From: span.From, To: min(span.To, span.From+maxLiveGapSeconds)})
-		run := pastdata.Run{Span: span, FirstRows: slices.Collect(spanset.Within(stored[i:], first))}
+		if wide := coarseGrid.alignOutward(first); wide.From == span.From {
+			first = wide
+		}
+		run := pastdata.Run{Span: span, FirstRows: slices.Collect(spanset.Within(seam.Stored[i:], first))}
 		if i > 0 || seam.HasValues {
 			if run.FirstValues, _, err = s.countValues(series, grid.cover(first)); err != nil {
 				return nil, err
@@ -117,53 +116,47 @@ func (s *scanner) readRuns(series pastdata.Series, seam pastdata.Seam) (runs []p
 		runs = append(runs, run)
 	}
 
-	for i, r := range runs {
-		last := grid.alignOutward(window.Span{From: r.To - 1, To: r.To})
-		if _, runs[i].MayContinue, err = s.countValues(series, grid.cover(last)); err != nil {
+	live, err := s.readLiveSpans(s.ctx, map[int]Series{0: Series(series)})
+	if err != nil {
+		return nil, err
+	}
+	for i := range runs {
+		r := &runs[i]
+		lastRow := grid.alignOutward(window.Span{From: r.To - 1, To: r.To})
+		n, hasRaw, err := s.countValues(series, grid.cover(lastRow))
+		if err != nil {
 			return nil, err
 		}
-		for span := range spanset.Within(seam.Stored, r.Span) {
-			runs[i].SignalsTo = span.To
+		r.MayContinue = hasRaw
+
+		// Only streams send reports and end markers, and their values are never coarse.
+		last := r.To - int64(s.cluster.Tiers.Base())
+		isStream := slices.ContainsFunc(live[0], func(l rows.LiveSpan) bool { return l.Last == last && l.Signal != rows.SignalValue })
+		if width := s.widestCoarseAt(last, coarseGrid.coarseSpans); width > s.cluster.Tiers.Base() && !isStream {
+			r.CoarseTo = last + int64(width)
+			r.LastValues = n
+			r.LastRows = slices.Collect(spanset.Within(seam.Stored, lastRow))
 		}
 	}
 	return runs, nil
 }
 
-// coverCoarseValues extends the stored time of a series over the wide buckets in which its spans may end.
-//
-// Coarse values, such as those of an export, are stored in the first base bucket of their wide one. A last value in
-// such a place counts as coarse if that bucket is recorded, or is so old that its record may have been dropped.
-// The length of a span proves nothing, because an import joins a coarse value to the history before it.
-func (s *scanner) coverCoarseValues(series pastdata.Series, stored spanset.Set, recorded coarseSpanList) (covered spanset.Set, _ error) {
-	live, err := s.readLiveSpans(s.ctx, map[int]Series{0: Series(series)})
-	if err != nil {
-		return nil, err
-	}
-
-	for _, span := range stored {
-		last := span.To - int64(s.cluster.Tiers.Base())
-		covered = spanset.Add(covered, span)
-
-		// Only streams send reports and end markers.
-		if slices.ContainsFunc(live[0], func(l rows.LiveSpan) bool { return l.Last == last && l.Signal != rows.SignalValue }) {
-			continue
-		}
-
-		for _, c := range recorded {
-			if c.Span.Contains(last) && c.Width.Floor(last) == last {
-				covered = spanset.Add(covered, window.Span{From: last, To: last + int64(c.Width)})
-			}
-		}
-
-		// Without a record, assume that the exporting cluster had the same widths.
-		for _, tier := range s.cluster.Tiers {
-			c := Coarse{Width: tier.Width, Span: window.Span{From: last, To: span.To}.Outward(tier.Width)}
-			if c.Span.From == last && c.isObsolete(s.cluster.Tiers, s.snapshotState.cutoffs) {
-				covered = spanset.Add(covered, c.Span)
-			}
+// widestCoarseAt returns the largest width of the coarse values that may be stored at a time, or 0.
+func (s *scanner) widestCoarseAt(start int64, recorded coarseSpanList) (width window.Width) {
+	for _, c := range recorded {
+		if c.Span.Contains(start) && c.Width.Floor(start) == start {
+			width = max(width, c.Width)
 		}
 	}
-	return covered, nil
+
+	// Old records are dropped. For their time, assume that the exporting cluster had the same widths.
+	for _, tier := range s.cluster.Tiers {
+		c := Coarse{Width: tier.Width, Span: window.Span{From: start, To: start + int64(tier.Width)}}
+		if c.Width.Floor(start) == start && c.isObsolete(s.cluster.Tiers, s.snapshotState.cutoffs) {
+			width = max(width, c.Width)
+		}
+	}
+	return width
 }
 
 // countValues returns the number of a series' values in some buckets, including the quarantined ones.

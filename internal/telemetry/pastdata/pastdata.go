@@ -28,13 +28,16 @@ type Seam struct {
 // Run is a time in which a series has data.
 type Run struct {
 	window.Span
-	// SignalsTo is the end of the last base bucket with a value or report. It is before To if those values may be coarse.
-	SignalsTo int64
 	// FirstValues is the number of values in the run's first rows, including quarantined ones.
 	// It is 0 if the series begins here with a baseline.
 	FirstValues uint64
 	// FirstRows is the stored time that these rows cover from the start of the run. A wide row may reach later runs.
 	FirstRows spanset.Set
+	// CoarseTo is the end of the wide bucket for which the last values may stand, or 0.
+	CoarseTo int64
+	// LastValues and LastRows are like FirstValues and FirstRows, for the last row. They are set with CoarseTo.
+	LastValues uint64
+	LastRows   spanset.Set
 	// MayContinue is true if a sender may still bring the values after the run. Storage sets it if the run ends
 	// with raw values, which no import writes, and whose sender has no checkpoint.
 	MayContinue bool

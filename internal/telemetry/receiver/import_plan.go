@@ -258,7 +258,7 @@ func (im *Importer) awaitSilentStreams(ctx context.Context, name, epoch string, 
 	for _, runs := range runsBySeries {
 		if n := len(runs); n > 0 && runs[n-1].To <= storage.AliveFrom(now.Unix()) {
 			lastRuns = append(lastRuns, &runs[n-1])
-			ends = spanset.Add(ends, nearTime(runs[n-1].SignalsTo))
+			ends = spanset.Add(ends, nearTime(runs[n-1].To))
 		}
 	}
 	if len(lastRuns) == 0 {
@@ -286,7 +286,7 @@ func (im *Importer) awaitSilentStreams(ctx context.Context, name, epoch string, 
 
 	forgotten := im.forgottenUntil(epoch)
 	for _, r := range lastRuns {
-		if r.SignalsTo <= forgotten || spanset.Contains(silences, r.SignalsTo) {
+		if r.To <= forgotten || spanset.Contains(silences, r.To) {
 			r.MayContinue = true
 		}
 	}
@@ -325,6 +325,7 @@ func appendRuns(list []*dmtv1.StoredRun, series uint32, partner uint64, runs []p
 		run := &dmtv1.StoredRun{
 			Series: series, Partner: partner, From: r.From, To: r.To, PreviousTo: previousTo, MayContinue: r.MayContinue,
 			FirstValues: r.FirstValues, FirstRows: lists.Map(r.FirstRows, api.ImportSpanToProto),
+			CoarseTo: r.CoarseTo, LastValues: r.LastValues, LastRows: lists.Map(r.LastRows, api.ImportSpanToProto),
 		}
 		if i > 0 && r.From > now.Add(-replay.QueueDelay).Unix() { // the values of the hole may still be held
 			run.From = runs[i-1].To

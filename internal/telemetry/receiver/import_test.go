@@ -427,7 +427,7 @@ func TestAwaitSilentStreams_LeavesTimeForASalvageAfterARestore(t *testing.T) {
 		end := time.Now().Add(-5 * time.Hour).Unix()
 
 		for epoch, want := range map[string]bool{"": false, "19991220T100000Z-1a": false, "19991231T100000Z-1a": true} {
-			runs := [][]pastdata.Run{{{Span: window.Span{From: end - 3600, To: end}, SignalsTo: end}}}
+			runs := [][]pastdata.Run{{{Span: window.Span{From: end - 3600, To: end}}}}
 			if err := im.awaitSilentStreams(t.Context(), "x", epoch, runs); err != nil || runs[0][0].MayContinue != want {
 				t.Errorf("in the epoch %q, MayContinue = %v with the error %v, want %v", epoch, runs[0][0].MayContinue, err, want)
 			}
@@ -459,10 +459,7 @@ func TestAwaitSilentStreams_WaitsForOTLPOfAnyName(t *testing.T) {
 		f.must(err)
 		f.must(f.receiver.commitPoints(f.t.Context(), "", points, nil, report))
 
-		runs := [][]pastdata.Run{
-			{{Span: window.Span{To: f.began}, SignalsTo: f.began}},
-			{{Span: window.Span{To: f.began + 3600}, SignalsTo: f.began + 3600}},
-		}
+		runs := [][]pastdata.Run{{{Span: window.Span{To: f.began}}}, {{Span: window.Span{To: f.began + 3600}}}}
 		f.must(f.awaitSilentStreams(f.t.Context(), "other", "", runs))
 		if !runs[0][0].MayContinue || runs[1][0].MayContinue {
 			f.t.Errorf("MayContinue = %v at the stream's last point and %v later, want true and false", runs[0][0].MayContinue, runs[1][0].MayContinue)

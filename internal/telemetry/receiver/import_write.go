@@ -142,8 +142,8 @@ func (w *importWrite) appendEvents(m *storage.Marked, s *replay.Series) error {
 		}
 	}
 
-	// Without a report, a last value at the start of a wide bucket would pass for coarse, and the next import
-	// would leave the rest of that bucket empty.
+	// The last value may include omitted scrapes. At the start of a wide bucket and without a report, it would
+	// pass for coarse, and the next import would leave the rest of that bucket empty.
 	last, tiers := s.Events[len(s.Events)-1], w.limits.Tiers
 	if s.GoesOn && last.Values != nil && len(tiers) > 1 && tiers[1].Width.Floor(last.Start) == last.Start {
 		m.Reports = append(m.Reports, storage.SeriesReport{Metric: string(s.Metric), Node: s.Node, At: last.Start})

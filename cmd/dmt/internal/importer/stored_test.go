@@ -208,8 +208,6 @@ func checkDrawnHistory(s, old *site, name string, random *rand.Rand) {
 		unclear = []time.Duration{liveFrom, backup, restore}
 		importsUntil = liveFrom.Truncate(old.rowWidth) - every
 		story += fmt.Sprint(", moved in buckets of ", old.rowWidth, ", also after the loss: ", movesAll)
-	} else if last := backup - (backup-first)%every - 1; !s.keepsFleet && last%minute < 10*time.Second {
-		unclear = []time.Duration{last}
 	}
 	isUnclear := func(at time.Duration) bool {
 		return slices.ContainsFunc(unclear, func(t time.Duration) bool { return (at - 1).Truncate(width) == t.Truncate(width) })

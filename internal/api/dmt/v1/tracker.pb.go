@@ -1934,7 +1934,12 @@ type StoredRun struct {
 	FirstRows   []*ImportSpan `protobuf:"bytes,6,rep,name=first_rows,json=firstRows,proto3" json:"first_rows,omitempty"`
 	PreviousTo  int64         `protobuf:"varint,7,opt,name=previous_to,json=previousTo,proto3" json:"previous_to,omitempty"`
 	// A sender or a salvage may still bring the values after the run.
-	MayContinue   bool `protobuf:"varint,8,opt,name=may_continue,json=mayContinue,proto3" json:"may_continue,omitempty"`
+	MayContinue bool `protobuf:"varint,8,opt,name=may_continue,json=mayContinue,proto3" json:"may_continue,omitempty"`
+	// If not 0, the last values may stand for a wide bucket that ends here, as after an export and a load.
+	// last_values and last_rows then describe the last row, like first_values and first_rows.
+	CoarseTo      int64         `protobuf:"varint,9,opt,name=coarse_to,json=coarseTo,proto3" json:"coarse_to,omitempty"`
+	LastValues    uint64        `protobuf:"varint,10,opt,name=last_values,json=lastValues,proto3" json:"last_values,omitempty"`
+	LastRows      []*ImportSpan `protobuf:"bytes,11,rep,name=last_rows,json=lastRows,proto3" json:"last_rows,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2023,6 +2028,27 @@ func (x *StoredRun) GetMayContinue() bool {
 		return x.MayContinue
 	}
 	return false
+}
+
+func (x *StoredRun) GetCoarseTo() int64 {
+	if x != nil {
+		return x.CoarseTo
+	}
+	return 0
+}
+
+func (x *StoredRun) GetLastValues() uint64 {
+	if x != nil {
+		return x.LastValues
+	}
+	return 0
+}
+
+func (x *StoredRun) GetLastRows() []*ImportSpan {
+	if x != nil {
+		return x.LastRows
+	}
+	return nil
 }
 
 // ImportSpan is a span in Unix seconds.
@@ -15476,7 +15502,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fSourceSeries\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x1c\n" +
-	"\tinstances\x18\x03 \x03(\tR\tinstances\"\xfb\x01\n" +
+	"\tinstances\x18\x03 \x03(\tR\tinstances\"\xea\x02\n" +
 	"\tStoredRun\x12\x16\n" +
 	"\x06series\x18\x01 \x01(\rR\x06series\x12\x18\n" +
 	"\apartner\x18\x02 \x01(\x06R\apartner\x12\x12\n" +
@@ -15487,7 +15513,12 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"first_rows\x18\x06 \x03(\v2\x12.dmt.v1.ImportSpanR\tfirstRows\x12\x1f\n" +
 	"\vprevious_to\x18\a \x01(\x03R\n" +
 	"previousTo\x12!\n" +
-	"\fmay_continue\x18\b \x01(\bR\vmayContinue\"0\n" +
+	"\fmay_continue\x18\b \x01(\bR\vmayContinue\x12\x1b\n" +
+	"\tcoarse_to\x18\t \x01(\x03R\bcoarseTo\x12\x1f\n" +
+	"\vlast_values\x18\n" +
+	" \x01(\x04R\n" +
+	"lastValues\x12/\n" +
+	"\tlast_rows\x18\v \x03(\v2\x12.dmt.v1.ImportSpanR\blastRows\"0\n" +
 	"\n" +
 	"ImportSpan\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x03R\x04from\x12\x0e\n" +
@@ -17053,366 +17084,367 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	3,   // 20: dmt.v1.AddValuesRequest.clock:type_name -> dmt.v1.ClockReport
 	26,  // 21: dmt.v1.PlanImportRequest.series:type_name -> dmt.v1.SourceSeries
 	28,  // 22: dmt.v1.StoredRun.first_rows:type_name -> dmt.v1.ImportSpan
-	28,  // 23: dmt.v1.ImportLayout.span:type_name -> dmt.v1.ImportSpan
-	28,  // 24: dmt.v1.ImportSeries.taken:type_name -> dmt.v1.ImportSpan
-	29,  // 25: dmt.v1.ImportSeries.layouts:type_name -> dmt.v1.ImportLayout
-	34,  // 26: dmt.v1.PlanImportResponse.skipped:type_name -> dmt.v1.ImportOutcome
-	27,  // 27: dmt.v1.PlanImportResponse.runs:type_name -> dmt.v1.StoredRun
-	183, // 28: dmt.v1.PlanImportResponse.kept_from_by_width:type_name -> dmt.v1.PlanImportResponse.KeptFromByWidthEntry
-	30,  // 29: dmt.v1.ImportRequest.series:type_name -> dmt.v1.ImportSeries
-	34,  // 30: dmt.v1.ImportResponse.outcomes:type_name -> dmt.v1.ImportOutcome
-	28,  // 31: dmt.v1.ImportResponse.span:type_name -> dmt.v1.ImportSpan
-	38,  // 32: dmt.v1.QueryRequest.only_series:type_name -> dmt.v1.ResultSeries
-	191, // 33: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	191, // 34: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	191, // 35: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	191, // 36: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
-	50,  // 37: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
-	47,  // 38: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
-	40,  // 39: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
-	191, // 40: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	192, // 41: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
-	41,  // 42: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	192, // 43: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	192, // 44: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	191, // 45: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
-	169, // 46: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
-	42,  // 47: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
-	41,  // 48: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
-	39,  // 49: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
-	50,  // 50: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
-	46,  // 51: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	191, // 52: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	191, // 53: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
-	49,  // 54: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	193, // 55: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	193, // 56: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	193, // 57: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	48,  // 58: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
-	49,  // 59: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
-	191, // 60: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	191, // 61: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	191, // 62: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	193, // 63: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	193, // 64: dmt.v1.Result.max:type_name -> google.protobuf.Value
-	60,  // 65: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	194, // 66: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
-	55,  // 67: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
-	54,  // 68: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
-	51,  // 69: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
-	52,  // 70: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	192, // 71: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
-	60,  // 72: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
-	60,  // 73: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
-	53,  // 74: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
-	60,  // 75: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
-	56,  // 76: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
-	57,  // 77: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
-	58,  // 78: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	193, // 79: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	193, // 80: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	193, // 81: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	193, // 82: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	193, // 83: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
-	59,  // 84: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
-	59,  // 85: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	193, // 86: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	193, // 87: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	193, // 88: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	193, // 89: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
-	37,  // 90: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
-	39,  // 91: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
-	68,  // 92: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	192, // 93: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	169, // 94: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
-	66,  // 95: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
-	65,  // 96: dmt.v1.MetricsResponse.label_names:type_name -> dmt.v1.LabelNames
-	67,  // 97: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
-	67,  // 98: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
-	191, // 99: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	191, // 100: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
-	71,  // 101: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	192, // 102: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
-	192, // 103: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	191, // 104: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	191, // 105: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
-	74,  // 106: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
-	41,  // 107: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	192, // 108: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	169, // 109: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
-	191, // 110: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
-	191, // 111: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	191, // 112: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	77,  // 113: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	41,  // 114: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	191, // 115: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	191, // 116: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	191, // 117: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	191, // 118: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	77,  // 119: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	41,  // 120: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
-	78,  // 121: dmt.v1.PlanRemovalRequest.request:type_name -> dmt.v1.QuarantineRequest
-	191, // 122: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
-	191, // 123: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
-	84,  // 124: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	192, // 125: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	191, // 126: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	191, // 127: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	191, // 128: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	191, // 129: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	191, // 130: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	191, // 131: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	191, // 132: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	191, // 133: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	60,  // 134: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	88,  // 135: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	88,  // 136: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	87,  // 137: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	52,  // 138: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	41,  // 139: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	192, // 140: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	192, // 141: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	192, // 142: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	191, // 143: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
-	192, // 144: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
-	169, // 145: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
-	60,  // 146: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	60,  // 147: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	88,  // 148: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	193, // 149: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	193, // 150: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	193, // 151: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	193, // 152: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	92,  // 153: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
-	91,  // 154: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
-	91,  // 155: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
-	95,  // 156: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
-	95,  // 157: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	192, // 158: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	192, // 159: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
-	192, // 160: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	93,  // 161: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
-	94,  // 162: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	192, // 163: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
-	169, // 164: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
-	191, // 165: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	191, // 166: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	191, // 167: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	191, // 168: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
-	41,  // 169: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	191, // 170: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
-	184, // 171: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	185, // 172: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
-	95,  // 173: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
-	95,  // 174: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	186, // 175: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	187, // 176: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
-	95,  // 177: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
-	95,  // 178: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
-	96,  // 179: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
-	96,  // 180: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
-	60,  // 181: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	191, // 182: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	108, // 183: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	109, // 184: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	106, // 185: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	107, // 186: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	105, // 187: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	191, // 188: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	104, // 189: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	99,  // 190: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	100, // 191: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	98,  // 192: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	103, // 193: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	191, // 194: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	188, // 195: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	109, // 196: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	118, // 197: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	191, // 198: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	191, // 199: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	191, // 200: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	118, // 201: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	124, // 202: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	135, // 203: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	130, // 204: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	130, // 205: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	130, // 206: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	134, // 207: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	191, // 208: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	191, // 209: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	191, // 210: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	191, // 211: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	191, // 212: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	191, // 213: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	191, // 214: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	191, // 215: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	109, // 216: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	144, // 217: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	145, // 218: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	150, // 219: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	151, // 220: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	191, // 221: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	154, // 222: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	155, // 223: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	191, // 224: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	108, // 225: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	68,  // 226: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	191, // 227: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	191, // 228: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	193, // 229: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	193, // 230: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	158, // 231: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	51,  // 232: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	52,  // 233: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	193, // 234: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	193, // 235: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	163, // 236: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	162, // 237: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	163, // 238: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	162, // 239: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	189, // 240: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	163, // 241: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	105, // 242: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	163, // 243: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	169, // 244: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
-	170, // 245: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
-	173, // 246: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	174, // 247: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	192, // 248: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	191, // 249: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	191, // 250: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	173, // 251: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	191, // 252: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	181, // 253: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	191, // 254: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	191, // 255: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	192, // 256: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	192, // 257: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	192, // 258: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
-	179, // 259: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
-	192, // 260: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
-	191, // 261: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
-	180, // 262: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
-	180, // 263: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
-	190, // 264: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
-	191, // 265: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
-	191, // 266: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
-	191, // 267: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	182, // 268: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	182, // 269: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	92,  // 270: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	93,  // 271: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	191, // 272: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	191, // 273: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	60,  // 274: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	60,  // 275: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 276: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	23,  // 277: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	37,  // 278: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	37,  // 279: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	61,  // 280: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	63,  // 281: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	69,  // 282: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	69,  // 283: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	72,  // 284: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	75,  // 285: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	78,  // 286: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	43,  // 287: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	80,  // 288: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
-	82,  // 289: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	171, // 290: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	14,  // 291: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	19,  // 292: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	25,  // 293: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
-	32,  // 294: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
-	85,  // 295: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	89,  // 296: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	177, // 297: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	97,  // 298: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	110, // 299: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	112, // 300: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	114, // 301: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	127, // 302: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	128, // 303: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	131, // 304: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	132, // 305: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	136, // 306: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	138, // 307: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	139, // 308: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	116, // 309: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	119, // 310: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	120, // 311: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	140, // 312: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	142, // 313: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	101, // 314: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	152, // 315: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	146, // 316: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	148, // 317: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	160, // 318: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	164, // 319: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	166, // 320: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	4,   // 321: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	159, // 322: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	122, // 323: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	125, // 324: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	175, // 325: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	35,  // 326: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
-	11,  // 327: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	24,  // 328: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	39,  // 329: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	45,  // 330: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	62,  // 331: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	64,  // 332: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	70,  // 333: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	70,  // 334: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	73,  // 335: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	76,  // 336: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	79,  // 337: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	44,  // 338: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	81,  // 339: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
-	83,  // 340: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	172, // 341: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	17,  // 342: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	21,  // 343: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	31,  // 344: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
-	33,  // 345: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
-	86,  // 346: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	90,  // 347: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	178, // 348: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	98,  // 349: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	111, // 350: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	113, // 351: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	115, // 352: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	129, // 353: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	129, // 354: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	133, // 355: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	133, // 356: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	137, // 357: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	137, // 358: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	137, // 359: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	117, // 360: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	118, // 361: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	121, // 362: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	141, // 363: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	143, // 364: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	102, // 365: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	153, // 366: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	147, // 367: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	149, // 368: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	161, // 369: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	165, // 370: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	167, // 371: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	5,   // 372: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	144, // 373: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	123, // 374: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	126, // 375: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	176, // 376: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	36,  // 377: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
-	327, // [327:378] is the sub-list for method output_type
-	276, // [276:327] is the sub-list for method input_type
-	276, // [276:276] is the sub-list for extension type_name
-	276, // [276:276] is the sub-list for extension extendee
-	0,   // [0:276] is the sub-list for field type_name
+	28,  // 23: dmt.v1.StoredRun.last_rows:type_name -> dmt.v1.ImportSpan
+	28,  // 24: dmt.v1.ImportLayout.span:type_name -> dmt.v1.ImportSpan
+	28,  // 25: dmt.v1.ImportSeries.taken:type_name -> dmt.v1.ImportSpan
+	29,  // 26: dmt.v1.ImportSeries.layouts:type_name -> dmt.v1.ImportLayout
+	34,  // 27: dmt.v1.PlanImportResponse.skipped:type_name -> dmt.v1.ImportOutcome
+	27,  // 28: dmt.v1.PlanImportResponse.runs:type_name -> dmt.v1.StoredRun
+	183, // 29: dmt.v1.PlanImportResponse.kept_from_by_width:type_name -> dmt.v1.PlanImportResponse.KeptFromByWidthEntry
+	30,  // 30: dmt.v1.ImportRequest.series:type_name -> dmt.v1.ImportSeries
+	34,  // 31: dmt.v1.ImportResponse.outcomes:type_name -> dmt.v1.ImportOutcome
+	28,  // 32: dmt.v1.ImportResponse.span:type_name -> dmt.v1.ImportSpan
+	38,  // 33: dmt.v1.QueryRequest.only_series:type_name -> dmt.v1.ResultSeries
+	191, // 34: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	191, // 35: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	191, // 36: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	191, // 37: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	50,  // 38: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
+	47,  // 39: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
+	40,  // 40: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
+	191, // 41: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	192, // 42: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	41,  // 43: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	192, // 44: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	192, // 45: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	191, // 46: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
+	169, // 47: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
+	42,  // 48: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
+	41,  // 49: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
+	39,  // 50: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
+	50,  // 51: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
+	46,  // 52: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
+	191, // 53: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	191, // 54: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	49,  // 55: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
+	193, // 56: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	193, // 57: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	193, // 58: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	48,  // 59: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
+	49,  // 60: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
+	191, // 61: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	191, // 62: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	191, // 63: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	193, // 64: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	193, // 65: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	60,  // 66: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
+	194, // 67: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	55,  // 68: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
+	54,  // 69: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
+	51,  // 70: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
+	52,  // 71: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
+	192, // 72: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
+	60,  // 73: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
+	60,  // 74: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
+	53,  // 75: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
+	60,  // 76: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
+	56,  // 77: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
+	57,  // 78: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
+	58,  // 79: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
+	193, // 80: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	193, // 81: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	193, // 82: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	193, // 83: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	193, // 84: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	59,  // 85: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
+	59,  // 86: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
+	193, // 87: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	193, // 88: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	193, // 89: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	193, // 90: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	37,  // 91: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
+	39,  // 92: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
+	68,  // 93: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
+	192, // 94: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	169, // 95: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
+	66,  // 96: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
+	65,  // 97: dmt.v1.MetricsResponse.label_names:type_name -> dmt.v1.LabelNames
+	67,  // 98: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
+	67,  // 99: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
+	191, // 100: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	191, // 101: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	71,  // 102: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
+	192, // 103: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
+	192, // 104: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	191, // 105: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	191, // 106: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	74,  // 107: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
+	41,  // 108: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	192, // 109: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	169, // 110: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
+	191, // 111: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
+	191, // 112: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	191, // 113: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	77,  // 114: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	41,  // 115: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
+	191, // 116: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	191, // 117: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	191, // 118: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	191, // 119: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	77,  // 120: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	41,  // 121: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
+	78,  // 122: dmt.v1.PlanRemovalRequest.request:type_name -> dmt.v1.QuarantineRequest
+	191, // 123: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
+	191, // 124: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
+	84,  // 125: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	192, // 126: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	191, // 127: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	191, // 128: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	191, // 129: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	191, // 130: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	191, // 131: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	191, // 132: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	191, // 133: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	191, // 134: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	60,  // 135: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	88,  // 136: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	88,  // 137: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	87,  // 138: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	52,  // 139: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	41,  // 140: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	192, // 141: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	192, // 142: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	192, // 143: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	191, // 144: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	192, // 145: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	169, // 146: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
+	60,  // 147: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	60,  // 148: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	88,  // 149: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	193, // 150: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	193, // 151: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	193, // 152: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	193, // 153: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	92,  // 154: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
+	91,  // 155: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
+	91,  // 156: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
+	95,  // 157: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	95,  // 158: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	192, // 159: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	192, // 160: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
+	192, // 161: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	93,  // 162: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
+	94,  // 163: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
+	192, // 164: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	169, // 165: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
+	191, // 166: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	191, // 167: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	191, // 168: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	191, // 169: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	41,  // 170: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	191, // 171: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	184, // 172: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	185, // 173: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	95,  // 174: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	95,  // 175: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	186, // 176: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	187, // 177: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	95,  // 178: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
+	95,  // 179: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
+	96,  // 180: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	96,  // 181: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	60,  // 182: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	191, // 183: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	108, // 184: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	109, // 185: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	106, // 186: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	107, // 187: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	105, // 188: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	191, // 189: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	104, // 190: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	99,  // 191: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	100, // 192: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	98,  // 193: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	103, // 194: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	191, // 195: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	188, // 196: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	109, // 197: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	118, // 198: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	191, // 199: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	191, // 200: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	191, // 201: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	118, // 202: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	124, // 203: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	135, // 204: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	130, // 205: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	130, // 206: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	130, // 207: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	134, // 208: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	191, // 209: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	191, // 210: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	191, // 211: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	191, // 212: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	191, // 213: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	191, // 214: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	191, // 215: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	191, // 216: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	109, // 217: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	144, // 218: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	145, // 219: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	150, // 220: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	151, // 221: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	191, // 222: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	154, // 223: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	155, // 224: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	191, // 225: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	108, // 226: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	68,  // 227: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	191, // 228: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	191, // 229: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	193, // 230: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	193, // 231: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	158, // 232: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	51,  // 233: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	52,  // 234: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	193, // 235: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	193, // 236: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	163, // 237: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	162, // 238: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	163, // 239: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	162, // 240: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	189, // 241: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	163, // 242: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	105, // 243: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	163, // 244: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	169, // 245: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
+	170, // 246: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
+	173, // 247: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	174, // 248: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	192, // 249: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	191, // 250: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	191, // 251: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	173, // 252: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	191, // 253: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	181, // 254: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	191, // 255: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	191, // 256: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	192, // 257: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	192, // 258: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	192, // 259: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
+	179, // 260: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
+	192, // 261: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
+	191, // 262: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
+	180, // 263: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
+	180, // 264: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
+	190, // 265: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
+	191, // 266: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
+	191, // 267: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
+	191, // 268: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	182, // 269: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	182, // 270: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	92,  // 271: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	93,  // 272: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	191, // 273: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	191, // 274: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	60,  // 275: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	60,  // 276: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 277: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	23,  // 278: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	37,  // 279: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	37,  // 280: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	61,  // 281: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	63,  // 282: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	69,  // 283: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	69,  // 284: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	72,  // 285: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	75,  // 286: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	78,  // 287: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	43,  // 288: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	80,  // 289: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
+	82,  // 290: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	171, // 291: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	14,  // 292: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	19,  // 293: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	25,  // 294: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
+	32,  // 295: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
+	85,  // 296: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	89,  // 297: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	177, // 298: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	97,  // 299: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	110, // 300: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	112, // 301: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	114, // 302: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	127, // 303: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	128, // 304: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	131, // 305: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	132, // 306: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	136, // 307: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	138, // 308: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	139, // 309: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	116, // 310: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	119, // 311: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	120, // 312: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	140, // 313: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	142, // 314: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	101, // 315: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	152, // 316: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	146, // 317: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	148, // 318: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	160, // 319: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	164, // 320: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	166, // 321: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	4,   // 322: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	159, // 323: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	122, // 324: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	125, // 325: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	175, // 326: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	35,  // 327: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
+	11,  // 328: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	24,  // 329: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	39,  // 330: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	45,  // 331: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	62,  // 332: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	64,  // 333: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	70,  // 334: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	70,  // 335: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	73,  // 336: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	76,  // 337: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	79,  // 338: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	44,  // 339: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	81,  // 340: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
+	83,  // 341: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	172, // 342: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	17,  // 343: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	21,  // 344: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	31,  // 345: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
+	33,  // 346: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
+	86,  // 347: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	90,  // 348: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	178, // 349: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	98,  // 350: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	111, // 351: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	113, // 352: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	115, // 353: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	129, // 354: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	129, // 355: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	133, // 356: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	133, // 357: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	137, // 358: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	137, // 359: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	137, // 360: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	117, // 361: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	118, // 362: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	121, // 363: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	141, // 364: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	143, // 365: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	102, // 366: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	153, // 367: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	147, // 368: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	149, // 369: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	161, // 370: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	165, // 371: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	167, // 372: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	5,   // 373: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	144, // 374: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	123, // 375: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	126, // 376: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	176, // 377: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	36,  // 378: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
+	328, // [328:379] is the sub-list for method output_type
+	277, // [277:328] is the sub-list for method input_type
+	277, // [277:277] is the sub-list for extension type_name
+	277, // [277:277] is the sub-list for extension extendee
+	0,   // [0:277] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
