@@ -136,8 +136,8 @@ func TestQuantile_IntervalsContainTrueValues(t *testing.T) {
 	}
 }
 
-// The test checks the documented figure: for values of one sign, MaxRelativeError is at most 0.544
-// % at precision 7.
+// The test checks the documented figure: for values of one sign, MaxRelativeError is at most
+// 0.543 % at precision 7.
 func TestQuantile_ErrorAtDefaultPrecision(t *testing.T) {
 	worst := 0.0
 	for _, name := range []string{"lognormal", "pareto", "negative", "floats", "rounded floats", "atoms", "bimodal"} {
@@ -152,8 +152,8 @@ func TestQuantile_ErrorAtDefaultPrecision(t *testing.T) {
 			}
 		}
 	}
-	if worst > 0.00544 || worst < 0.004 {
-		t.Errorf("worst claimed error %v, want just below 0.00544", worst)
+	if worst > 0.00543 || worst < 0.004 {
+		t.Errorf("worst claimed error %v, want just below 0.00543", worst)
 	}
 }
 

@@ -38,8 +38,8 @@ const (
 	// encoding version 1, and cannot change without a new version.
 	MaxBins = 4096
 
-	// MinPrecision is the coarsest precision. Intervals are at most ±1.08 %, ±0.54 %, ±0.27 % and
-	// ±0.135 % wide for the precisions 5 to 8.
+	// MinPrecision is the coarsest precision. Intervals are up to 2.19 %, 1.09 %, 0.543 % and
+	// 0.271 % wide for the precisions 5 to 8.
 	MinPrecision = 5
 	// MaxPrecision is the finest precision, which a Recorder uses.
 	MaxPrecision = maxScale

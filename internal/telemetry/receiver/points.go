@@ -146,7 +146,9 @@ func (c *pointCommitter) enqueueByStream(points []intake.Point) {
 		} else {
 			c.updates = append(c.updates, streamUpdate{points: points[i : i+1 : i+1]})
 			u = &c.updates[len(c.updates)-1]
-			u.outcomes, c.updatesByStream[key], c.pendingUpdates = u.outcomesBuffer[:], u, append(c.pendingUpdates, u)
+			u.outcomes = u.outcomesBuffer[:]
+			c.updatesByStream[key] = u
+			c.pendingUpdates = append(c.pendingUpdates, u)
 		}
 		if !p.End && !p.Recheck {
 			c.newestPointTimeByStream[key] = max(c.newestPointTimeByStream[key], p.At)
