@@ -88,7 +88,7 @@ func (st *Stream) adoptIfSameProcess(m Ref, p Point) (bool, error) {
 }
 
 // differsOnlyInHost reports whether the attributes of another sender equal those of the stream's
-// sender, except for the host name.
+// sender, except for the host name. Forked workers may share an instance ID, but differ in process.pid.
 func (id *Identity) differsOnlyInHost(other []uint32) bool {
 	if id.HostAttribute == 0 || len(other) == 0 || len(other) != len(id.Sender.Attributes) || slices.Contains(other, id.HostAttribute) {
 		return false

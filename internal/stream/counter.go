@@ -9,7 +9,7 @@ import (
 
 // A cumulative point normally contains its predecessor, and a lower one shows a restart. The rules
 // count points in that way, as Prometheus does, unless there is evidence of old values. They are the
-// same for OTLP and remote write. comparison.decide has their order, and DESIGN.md explains them
+// same for OTLP and remote write. comparison.decide has their order, and DESIGN.md has an overview
 // under "Rules". testdata/scoreboard.txt shows their effects.
 
 const (

@@ -27,7 +27,7 @@ type evidence struct {
 }
 
 // maxEvidenceHistogramBytes limits a histogram in the evidence, so that the checkpoint still fits
-// into the store. A larger histogram is not kept, and its values are not counted.
+// into the store. A larger histogram is not kept, so its values cannot be held; see holdRise.
 const maxEvidenceHistogramBytes = 8 << 10
 
 func (h *histogram) fitsEvidence() bool { return h.sizeHint() <= maxEvidenceHistogramBytes }

@@ -7,7 +7,7 @@ const sharedLabelsRemedy = "Give each scraper its own prometheus_replica label, 
 
 const pushgatewayRemedy = "If runs of a job replace each other in a Pushgateway, send them by OTLP or with dmt add"
 
-// These are the reasons for the outcome of a valid point. DESIGN.md has the rule behind each.
+// These are the reasons for the outcome of a valid point. docs/counts.md explains the main ones.
 var (
 	ReasonNewValues = outcome.Reason{Kind: outcome.Counted, Code: "new_values"}
 	ReasonRestart   = outcome.Reason{Kind: outcome.Counted, Code: "restart",
