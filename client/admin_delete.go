@@ -5,9 +5,8 @@ import (
 	"errors"
 	"time"
 
-	"google.golang.org/protobuf/types/known/timestamppb"
-
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -72,27 +71,36 @@ type LostResolution struct {
 // Its Limit field suggests a valid span. If the members are too old to tell a name such as
 // worker[1] from a pattern, the reason is "member_too_old". Set NodeSyntax in that case.
 func (c *Client) Delete(ctx context.Context, d Deletion) (*Deleted, error) {
-	all, err := d.NodeSyntax.Check(d.Nodes)
-	if _, metricErr := api.CanonicalSelector(d.Metric); err != nil && metricErr == nil { // a bad metric is reported first
-		return nil, newRefusedError(err, "")
+	r, matches, err := internalClient{c}.Delete(ctx, clienthook.Deletion(d))
+	if err != nil {
+		return nil, err
 	}
-
-	return c.sendRemoval(ctx, d, func(ctx context.Context, request *dmtv1.DeleteRequest) (*Deleted, error) {
-		request.WholeMetric = d.Span.IsAll() && all
-		r, err := callUnary(ctx, c, (*member).Delete, request)
-		done := deletedFromProto(r)
-		done.Aside = r.GetAside()
-		return done, err
-	})
+	done := deletedFromProto(r, matches)
+	done.Aside = r.GetAside()
+	return done, nil
 }
 
-// sendRemoval runs a delete, quarantine or release. send gets the fields that all their requests share.
-func (c *Client) sendRemoval(ctx context.Context, d Deletion, send func(context.Context, *dmtv1.DeleteRequest) (*Deleted, error)) (*Deleted, error) {
+func (c internalClient) Delete(ctx context.Context, d clienthook.Deletion) (r *dmtv1.DeleteResponse, matches []window.NodeMatch, err error) {
+	all, err := d.NodeSyntax.Check(d.Nodes)
+	if _, metricErr := api.CanonicalSelector(d.Metric); err != nil && metricErr == nil { // a bad metric is reported first
+		return nil, nil, newRefusedError(err, "")
+	}
+
+	matches, err = c.sendRemoval(ctx, Deletion(d), func(ctx context.Context, request *dmtv1.DeleteRequest) (_ *dmtv1.NodeMatches, err error) {
+		request.WholeMetric = d.Span.IsAll() && all
+		r, err = callUnary(ctx, c.Client, (*member).Delete, request)
+		return r.GetMatches(), err
+	})
+	return r, matches, err
+}
+
+// sendRemoval runs a delete, quarantine or release, and returns Deleted.Matches. send gets the requests' shared fields.
+func (c *Client) sendRemoval(ctx context.Context, d Deletion, send func(context.Context, *dmtv1.DeleteRequest) (*dmtv1.NodeMatches, error)) ([]window.NodeMatch, error) {
 	metric, err := api.CanonicalSelector(d.Metric)
 	if err != nil {
 		return nil, newRefusedError(err, ReasonBadMetric)
 	}
-	report, err := c.resolveNodePatterns(ctx, &d)
+	isRewritten, matches, err := c.resolveNodePatterns(ctx, &d)
 	if err != nil {
 		return nil, err
 	}
@@ -104,12 +112,14 @@ func (c *Client) sendRemoval(ctx context.Context, d Deletion, send func(context.
 		request.Align = window.Outward.String()
 	}
 
-	done, err := send(commandid.NewContext(ctx, commandid.New()), request)
+	sent, err := send(commandid.NewContext(ctx, commandid.New()), request)
 	if err != nil {
 		return nil, explainRejectedSelector(metric, err)
 	}
-	report(done)
-	return done, nil
+	if !isRewritten {
+		matches = api.NodeMatchesFromProto(sent)
+	}
+	return matches, nil
 }
 
 // explainRejectedSelector replaces the syntax error that an old member reports for a valid selector,
@@ -142,24 +152,11 @@ func (d *Deletion) formatSpan() (last, from, to string) {
 	return "", from, to
 }
 
-// deleteOrQuarantineResponse has the fields that delete and quarantine responses share.
-type deleteOrQuarantineResponse interface {
-	GetFrom() *timestamppb.Timestamp
-	GetTo() *timestamppb.Timestamp
-	GetValues() uint64
-	GetRows() uint64
-	GetNodes() int32
-	GetLost() []*dmtv1.LostResolution
-	GetAppliedIndex() uint64
-	GetUncounted() bool
-	GetMatches() *dmtv1.NodeMatches
-}
-
-func deletedFromProto(r deleteOrQuarantineResponse) *Deleted {
+func deletedFromProto(r api.RemovalResponse, matches []window.NodeMatch) *Deleted {
 	done := &Deleted{
-		From: timeFromProto(r.GetFrom()), To: timeFromProto(r.GetTo()),
+		From: api.TimeOrZero(r.GetFrom()), To: api.TimeOrZero(r.GetTo()),
 		Values: r.GetValues(), Rows: r.GetRows(), Nodes: int(r.GetNodes()), AppliedIndex: r.GetAppliedIndex(), Uncounted: r.GetUncounted(),
-		Matches: api.NodeMatchesFromProto(r.GetMatches()),
+		Matches: matches,
 	}
 	for _, l := range r.GetLost() {
 		done.Lost = append(done.Lost, LostResolution{l.GetFrom().AsTime(), l.GetTo().AsTime(), l.GetWidth()})

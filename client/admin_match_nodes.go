@@ -68,17 +68,15 @@ func (d *Deletion) ambiguousNodeIndex() int {
 // as a pattern. Such a leader would delete the node worker1 instead of worker[1]. If any element is
 // ambiguous, all of d.Nodes is rewritten as patterns, with names escaped.
 //
-// The returned function sets Deleted.Matches for the original elements, which the leader never
-// sees.
-func (c *Client) resolveNodePatterns(ctx context.Context, d *Deletion) (report func(*Deleted), err error) {
+// It then returns Deleted.Matches for the original elements, which the leader never sees.
+func (c *Client) resolveNodePatterns(ctx context.Context, d *Deletion) (isRewritten bool, reported []window.NodeMatch, err error) {
 	if d.ambiguousNodeIndex() < 0 {
-		return func(*Deleted) {}, nil
+		return false, nil, nil
 	}
 	matches, err := c.MatchNodes(ctx, *d)
 	if err != nil {
-		return nil, err
+		return false, nil, err
 	}
-	var reported []window.NodeMatch
 	d.Nodes, d.NodeSyntax = slices.Clone(d.Nodes), window.PatternNodes
 	for i, m := range matches {
 		if !m.Pattern {
@@ -88,5 +86,5 @@ func (c *Client) resolveNodePatterns(ctx context.Context, d *Deletion) (report f
 			reported = append(reported, m)
 		}
 	}
-	return func(done *Deleted) { done.Matches = reported }, nil
+	return true, reported, nil
 }

@@ -45,45 +45,47 @@ type QuarantineInfo struct {
 // Quarantined field set returns them. Quarantine is idempotent, and returns the same errors as
 // Delete.
 func (c *Client) Quarantine(ctx context.Context, q Quarantine) (*Quarantined, error) {
-	return c.sendQuarantineRequest(ctx, q, false)
+	return c.sendQuarantineRequest(ctx, q, clienthook.Quarantine)
 }
 
 // Release makes the selected values visible again, whichever quarantine covers them. The fleet rows
 // are rebuilt from the node rows, and may lose time resolution where fine node rows have expired.
 // The result lists such spans in Lost.
 func (c *Client) Release(ctx context.Context, q Quarantine) (*Quarantined, error) {
-	return c.sendQuarantineRequest(ctx, q, true)
+	return c.sendQuarantineRequest(ctx, q, clienthook.Release)
 }
 
-func (c *Client) sendQuarantineRequest(ctx context.Context, q Quarantine, release bool) (*Quarantined, error) {
-	var r *dmtv1.QuarantineResponse
-	done, err := c.sendRemoval(ctx, q.Deletion, func(ctx context.Context, d *dmtv1.DeleteRequest) (_ *Deleted, err error) {
-		r, err = callUnary(ctx, c, (*member).Quarantine, q.newRequest(d, release))
-		return deletedFromProto(r), err
-	})
+func (c *Client) sendQuarantineRequest(ctx context.Context, q Quarantine, kind clienthook.RemovalKind) (*Quarantined, error) {
+	r, matches, err := internalClient{c}.Quarantine(ctx, clienthook.Removal{Deletion: clienthook.Deletion(q.Deletion), Kind: kind, Reason: q.Reason, By: q.By})
 	if err != nil {
 		return nil, err
 	}
-	return &Quarantined{*done, r.GetUnchanged()}, nil
+	return &Quarantined{*deletedFromProto(r, matches), r.GetUnchanged()}, nil
 }
 
-// newRequest adds the fields of q to the selection d.
-func (q *Quarantine) newRequest(d *dmtv1.DeleteRequest, release bool) *dmtv1.QuarantineRequest {
+func (c internalClient) Quarantine(ctx context.Context, r clienthook.Removal) (res *dmtv1.QuarantineResponse, matches []window.NodeMatch, err error) {
+	matches, err = c.sendRemoval(ctx, Deletion(r.Deletion), func(ctx context.Context, d *dmtv1.DeleteRequest) (_ *dmtv1.NodeMatches, err error) {
+		res, err = callUnary(ctx, c.Client, (*member).Quarantine, newQuarantineRequest(r, d))
+		return res.GetMatches(), err
+	})
+	return res, matches, err
+}
+
+// newQuarantineRequest adds the fields of r to the selection d.
+func newQuarantineRequest(r clienthook.Removal, d *dmtv1.DeleteRequest) *dmtv1.QuarantineRequest {
 	return &dmtv1.QuarantineRequest{
 		Metric: d.Metric, Nodes: d.Nodes, NodeSyntax: d.NodeSyntax,
 		Last: d.Last, From: d.From, To: d.To, Align: d.Align,
-		Release: release, Reason: q.Reason, By: q.By,
+		Release: r.Kind == clienthook.Release, Reason: r.Reason, By: r.By,
 	}
 }
 
-func (c internalClient) PlanRemoval(ctx context.Context, command any, kind clienthook.RemovalKind) (window.Span, error) {
-	q := command.(Quarantine)
-
+func (c internalClient) PlanRemoval(ctx context.Context, r clienthook.Removal) (window.Span, error) {
 	var res *dmtv1.PlanRemovalResponse
-	_, err := c.sendRemoval(ctx, q.Deletion, func(ctx context.Context, d *dmtv1.DeleteRequest) (_ *Deleted, err error) {
-		request := &dmtv1.PlanRemovalRequest{Request: q.newRequest(d, kind == clienthook.Release), Delete: kind == clienthook.Delete}
+	_, err := c.sendRemoval(ctx, Deletion(r.Deletion), func(ctx context.Context, d *dmtv1.DeleteRequest) (_ *dmtv1.NodeMatches, err error) {
+		request := &dmtv1.PlanRemovalRequest{Request: newQuarantineRequest(r, d), Delete: r.Kind == clienthook.Delete}
 		res, err = callUnary(ctx, c.Client, (*member).PlanRemoval, request)
-		return new(Deleted), err
+		return nil, err
 	})
 	return api.OpenSpanFromProto(res.GetFrom(), res.GetTo()), err
 }
@@ -91,17 +93,21 @@ func (c internalClient) PlanRemoval(ctx context.Context, command any, kind clien
 // Quarantines lists the quarantine rules in force and the most recently ended ones, in order of
 // creation.
 func (c *Client) Quarantines(ctx context.Context, read window.Read) ([]QuarantineInfo, error) {
-	r, err := callUnary(ctx, c, (*member).Quarantines, &dmtv1.QuarantinesRequest{Read: read.String(), Partial: c.allowPartial()})
+	r, err := internalClient{c}.Quarantines(ctx, read)
 	if err != nil {
 		return nil, err
 	}
 	list := make([]QuarantineInfo, len(r.GetQuarantines()))
 	for i, q := range r.GetQuarantines() {
 		list[i] = QuarantineInfo{
-			Metric: window.Metric(q.GetMetric()), Nodes: q.GetNodes(), From: timeFromProto(q.GetFrom()), To: timeFromProto(q.GetTo()),
+			Metric: window.Metric(q.GetMetric()), Nodes: q.GetNodes(), From: api.TimeOrZero(q.GetFrom()), To: api.TimeOrZero(q.GetTo()),
 			Release: q.GetRelease(), Reason: q.GetReason(), By: q.GetBy(),
-			Since: q.GetSince().AsTime(), Index: q.GetIndex(), Ended: timeFromProto(q.GetEnded()), Cluster: q.GetCluster(),
+			Since: q.GetSince().AsTime(), Index: q.GetIndex(), Ended: api.TimeOrZero(q.GetEnded()), Cluster: q.GetCluster(),
 		}
 	}
 	return list, nil
+}
+
+func (c internalClient) Quarantines(ctx context.Context, read window.Read) (*dmtv1.QuarantinesResponse, error) {
+	return callUnary(ctx, c.Client, (*member).Quarantines, &dmtv1.QuarantinesRequest{Read: read.String(), Partial: c.allowPartial()})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 )
@@ -78,7 +79,7 @@ func retentionRulesFromResponse(r *dmtv1.RetentionRulesResponse, err error) (Ret
 	for _, n := range r.GetNames() {
 		rules.Names = append(rules.Names, NameRetention{
 			Name: n.GetName(), MaxAge: n.GetMaxAge(), WasMaxAge: n.GetWasMaxAge(),
-			KeptFrom: timeFromProto(n.GetKeptFrom()), DropsValues: n.GetDropsValues(),
+			KeptFrom: api.TimeOrZero(n.GetKeptFrom()), DropsValues: n.GetDropsValues(),
 		})
 	}
 	return rules, reportOldMember(err)

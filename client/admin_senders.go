@@ -44,10 +44,9 @@ type SendersMember struct {
 // Senders returns the outcomes for a metric name, or for all names if it is empty. The counts are
 // the sums over the reachable members, each since its start.
 func (c *Client) Senders(ctx context.Context, name string) (*Senders, error) {
-	name = string([]rune(name)) // replaces invalid UTF-8 in the same way as the members do
-	r, err := callUnary(ctx, c, (*member).Senders, &dmtv1.SendersRequest{Name: name, Partial: c.allowPartial()})
+	r, err := internalClient{c}.Senders(ctx, name)
 	if err != nil {
-		return nil, reportOldMember(err)
+		return nil, err
 	}
 	s := &Senders{}
 	for _, o := range r.GetOutcomes() {
@@ -66,4 +65,10 @@ func (c *Client) Senders(ctx context.Context, name string) (*Senders, error) {
 		s.Members = append(s.Members, source)
 	}
 	return s, nil
+}
+
+func (c internalClient) Senders(ctx context.Context, name string) (*dmtv1.SendersResponse, error) {
+	name = string([]rune(name)) // replaces invalid UTF-8 in the same way as the members do
+	r, err := callUnary(ctx, c.Client, (*member).Senders, &dmtv1.SendersRequest{Name: name, Partial: c.allowPartial()})
+	return r, reportOldMember(err)
 }

@@ -4,8 +4,7 @@ import (
 	"context"
 	"time"
 
-	"google.golang.org/protobuf/types/known/timestamppb"
-
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
@@ -44,20 +43,12 @@ func keptTiersFromProto(r *dmtv1.RetentionResponse) []KeptTier {
 	for _, t := range r.GetTiers() {
 		tiers = append(tiers, KeptTier{
 			Tier:     Tier{Width: t.GetWidth(), KeepNode: t.GetKeepNode(), KeepFleet: t.GetKeepFleet()},
-			NodeFrom: timeFromProto(t.GetNodeFrom()), FleetFrom: timeFromProto(t.GetFleetFrom()),
+			NodeFrom: api.TimeOrZero(t.GetNodeFrom()), FleetFrom: api.TimeOrZero(t.GetFleetFrom()),
 			Was:         Tier{Width: t.GetWidth(), KeepNode: t.GetWasKeepNode(), KeepFleet: t.GetWasKeepFleet()},
-			WasNodeFrom: timeFromProto(t.GetWasNodeFrom()), WasFleetFrom: timeFromProto(t.GetWasFleetFrom()),
+			WasNodeFrom: api.TimeOrZero(t.GetWasNodeFrom()), WasFleetFrom: api.TimeOrZero(t.GetWasFleetFrom()),
 		})
 	}
 	return tiers
-}
-
-// timeFromProto converts an optional timestamp. A missing one becomes the zero time.
-func timeFromProto(t *timestamppb.Timestamp) time.Time {
-	if t == nil {
-		return time.Time{}
-	}
-	return t.AsTime()
 }
 
 // Clock describes the log clock of a cluster and the wall clocks of its members.
@@ -75,19 +66,31 @@ type Clock struct {
 
 // Clock returns the state of the cluster's clocks.
 func (c *Client) Clock(ctx context.Context) (*Clock, error) {
-	return clockFromProto(callUnary(ctx, c, (*member).Clock, &dmtv1.ClockRequest{}))
+	return clockFromProto(internalClient{c}.Clock(ctx))
 }
 
 // AcceptClock confirms a jump of the log clock, so that expiry resumes and deletes the data that is
 // now too old. It does nothing if there was no jump.
 func (c *Client) AcceptClock(ctx context.Context) (*Clock, error) {
-	return clockFromProto(callUnary(ctx, c, (*member).AcceptClock, &dmtv1.AcceptClockRequest{}))
+	return clockFromProto(internalClient{c}.AcceptClock(ctx))
 }
 
 // SetClock moves the log clock back to t when it is ahead of the members' clocks. The cluster
 // rejects the request if it could lose or duplicate values.
 func (c *Client) SetClock(ctx context.Context, t time.Time) (*Clock, error) {
-	return clockFromProto(callUnary(ctx, c, (*member).SetClock, &dmtv1.SetClockRequest{Time: t.UTC().Format(time.RFC3339)}))
+	return clockFromProto(internalClient{c}.SetClock(ctx, t))
+}
+
+func (c internalClient) Clock(ctx context.Context) (*dmtv1.ClockResponse, error) {
+	return callUnary(ctx, c.Client, (*member).Clock, &dmtv1.ClockRequest{})
+}
+
+func (c internalClient) AcceptClock(ctx context.Context) (*dmtv1.ClockResponse, error) {
+	return callUnary(ctx, c.Client, (*member).AcceptClock, &dmtv1.AcceptClockRequest{})
+}
+
+func (c internalClient) SetClock(ctx context.Context, t time.Time) (*dmtv1.ClockResponse, error) {
+	return callUnary(ctx, c.Client, (*member).SetClock, &dmtv1.SetClockRequest{Time: t.UTC().Format(time.RFC3339)})
 }
 
 func clockFromProto(r *dmtv1.ClockResponse, err error) (*Clock, error) {
@@ -95,7 +98,7 @@ func clockFromProto(r *dmtv1.ClockResponse, err error) (*Clock, error) {
 		return nil, err
 	}
 	return &Clock{
-		Log: timeFromProto(r.GetClock()), Expiry: timeFromProto(r.GetExpiryClock()), Held: r.GetHeld(),
-		MembersClock: timeFromProto(r.GetMembersClock()), Members: membersFromProto(r.GetMembers()),
+		Log: api.TimeOrZero(r.GetClock()), Expiry: api.TimeOrZero(r.GetExpiryClock()), Held: r.GetHeld(),
+		MembersClock: api.TimeOrZero(r.GetMembersClock()), Members: membersFromProto(r.GetMembers()),
 	}, nil
 }

@@ -153,14 +153,18 @@ type JoinReply struct {
 // leader. It asks only the addresses passed to New, so a client with one address can check the health
 // of that member.
 func (c *Client) Status(ctx context.Context) (*Status, error) {
-	first := c.conn.members.firstConfigured
-	r, err := callUnaryFunc(ctx, c, func(ctx context.Context, _ *member) (*dmtv1.StatusResponse, error) {
-		return c.conn.fetchStatusFromAnyMember(ctx, first, first, api.ContactAll)
-	})
+	r, err := internalClient{c}.Status(ctx)
 	if err != nil {
 		return nil, err
 	}
 	return statusFromProto(r), nil
+}
+
+func (c internalClient) Status(ctx context.Context) (*dmtv1.StatusResponse, error) {
+	first := c.conn.members.firstConfigured
+	return callUnaryFunc(ctx, c.Client, func(ctx context.Context, _ *member) (*dmtv1.StatusResponse, error) {
+		return c.conn.fetchStatusFromAnyMember(ctx, first, first, api.ContactAll)
+	})
 }
 
 // WriteStatus is like Status, but it fails over to learned members as writes do, and a gateway lists

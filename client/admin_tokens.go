@@ -55,7 +55,7 @@ func (c *Client) Tokens(ctx context.Context) ([]Token, error) {
 	for _, t := range r.GetTokens() {
 		list = append(list, Token{
 			Name: t.GetName(), Role: t.GetRole(), Metrics: t.GetMetrics(), Nodes: t.GetNodes(),
-			Created: timeFromProto(t.GetCreated()), Expires: timeFromProto(t.GetExpires()), OldSecretExpires: timeFromProto(t.GetOldSecretExpires()),
+			Created: api.TimeOrZero(t.GetCreated()), Expires: api.TimeOrZero(t.GetExpires()), OldSecretExpires: api.TimeOrZero(t.GetOldSecretExpires()),
 		})
 	}
 	return list, err

@@ -62,10 +62,9 @@ type MemberUsage struct {
 // Usage returns the cost of metric names on the first member that responds. It needs no leader, and
 // works while writes are rejected.
 func (c *Client) Usage(ctx context.Context, o UsageOptions) (*Usage, error) {
-	pattern := string([]rune(o.Pattern)) // protobuf rejects invalid UTF-8
-	r, err := callUnary(ctx, c, (*member).Usage, &dmtv1.UsageRequest{Pattern: pattern, Limit: o.Limit})
+	r, err := internalClient{c}.Usage(ctx, o.Pattern, o.Limit)
 	if err != nil {
-		return nil, reportOldMember(err)
+		return nil, err
 	}
 
 	u := &Usage{ID: r.GetId(), NameCount: int(r.GetNameCount())}
@@ -86,4 +85,10 @@ func (c *Client) Usage(ctx context.Context, o UsageOptions) (*Usage, error) {
 		}
 	}
 	return u, nil
+}
+
+func (c internalClient) Usage(ctx context.Context, pattern string, limit uint32) (*dmtv1.UsageResponse, error) {
+	pattern = string([]rune(pattern)) // protobuf rejects invalid UTF-8
+	r, err := callUnary(ctx, c.Client, (*member).Usage, &dmtv1.UsageRequest{Pattern: pattern, Limit: limit})
+	return r, reportOldMember(err)
 }

@@ -180,6 +180,8 @@ type Client struct {
 
 	metricsMu   sync.Mutex                 // guards usedMetrics
 	usedMetrics map[window.Metric]struct{} // all metrics used so far, for Options.MaxMetrics
+
+	includesHints bool // see clienthook.Client.IncludeHints
 }
 
 // New returns a client of the cluster whose members are at addrs. Each address is host:port or an

@@ -41,10 +41,15 @@ var (
 // second, whereas other calls retry until their context ends. Interactive programs should call it
 // first, to fail fast. A gateway responds without contacting its clusters.
 func (c *Client) Reach(ctx context.Context) error {
+	_, err := internalClient{c}.Reach(ctx)
+	return err
+}
+
+func (c internalClient) Reach(ctx context.Context) (*dmtv1.StatusResponse, error) {
 	ctx, giveUp := context.WithCancelCause(ctx)
 	defer giveUp(nil)
 	began := time.Now()
-	_, err := callUnaryFunc(ctx, c, func(ctx context.Context, inUse *member) (*dmtv1.StatusResponse, error) {
+	return callUnaryFunc(ctx, c.Client, func(ctx context.Context, inUse *member) (*dmtv1.StatusResponse, error) {
 		res, err := c.conn.fetchStatusFromAnyMember(ctx, inUse, inUse, api.ContactNone)
 		if isConnectError(err) && time.Since(began) > reachGracePeriod {
 			cause := errNoListener
@@ -55,7 +60,6 @@ func (c *Client) Reach(ctx context.Context) error {
 		}
 		return res, err
 	})
-	return err
 }
 
 // isConnectError reports whether err shows that the request was never sent: the connection was

@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -27,6 +28,16 @@ func (c internalClient) Query(ctx context.Context, q window.Query, o clienthook.
 
 func (c internalClient) AvailableNames(ctx context.Context) ([]string, error) {
 	return c.listNames(ctx, &dmtv1.MetricsRequest{OmitRemoving: new(true)})
+}
+
+func (c internalClient) IncludeHints() { c.includesHints = true }
+
+// withHint returns err with the hint of its response, if the client includes hints.
+func (c *Client) withHint(err error, hint *dmtv1.Hint) error {
+	if !c.includesHints || hint == nil {
+		return err
+	}
+	return api.HintError{Err: err, Hint: hint}
 }
 
 func (c internalClient) PlanImport(ctx context.Context, r *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error) {

@@ -79,7 +79,7 @@ func (c *Client) query(ctx context.Context, q window.Query, o clienthook.QueryOp
 		return window.Answer{}, fmt.Errorf("decode response: %w", err)
 	}
 	if len(ans.Results) == 0 {
-		return ans, ErrNoData
+		return ans, c.withHint(ErrNoData, res.GetHint())
 	}
 	return ans, nil
 }
@@ -169,8 +169,7 @@ func (c *Client) listNames(ctx context.Context, request *dmtv1.MetricsRequest) (
 }
 
 func (c *Client) listMetrics(ctx context.Context, request *dmtv1.MetricsRequest) ([]MetricInfo, error) {
-	request.Partial = c.allowPartial()
-	res, err := callUnary(ctx, c, (*member).Metrics, request)
+	res, err := internalClient{c}.Metrics(ctx, request)
 	if err != nil {
 		return nil, err
 	}
@@ -182,6 +181,11 @@ func (c *Client) listMetrics(ctx context.Context, request *dmtv1.MetricsRequest)
 		}
 	}
 	return infos, nil
+}
+
+func (c internalClient) Metrics(ctx context.Context, request *dmtv1.MetricsRequest) (*dmtv1.MetricsResponse, error) {
+	request.Partial = c.allowPartial()
+	return callUnary(ctx, c.Client, (*member).Metrics, request)
 }
 
 // LabelNames returns the sorted names of the labels that any metric with the given name has. Resource labels have
@@ -234,10 +238,6 @@ func callUnaryFunc[R any](ctx context.Context, c *Client, f func(context.Context
 	if err != nil {
 		return nil, err
 	}
-	api.KeepRawResponse(ctx, res)
-	if m, ok := any(res).(interface{ GetHint() *dmtv1.Hint }); ok {
-		api.KeepHint(ctx, m.GetHint())
-	}
 	c.reportPartial(res)
 	return res, nil
 }
@@ -282,8 +282,7 @@ func callWithClock[R any](ctx context.Context, c *Client, clock *waitClock, f fu
 	})
 	if err != nil {
 		detail, _ := api.FromError(err) // nil if there is none
-		api.KeepHint(ctx, detail.GetHint())
-		return zero, rpcErrorToClientError(err)
+		return zero, c.withHint(rpcErrorToClientError(err), detail.GetHint())
 	}
 	return res, nil
 }
@@ -350,7 +349,7 @@ func (c *Client) Outliers(ctx context.Context, q window.OutliersQuery) (window.O
 
 	o.Warnings = append(o.Warnings, warnIgnoredFields(q.Query)...)
 	if o.Nodes == 0 {
-		return o, ErrNoData
+		return o, c.withHint(ErrNoData, res.GetHint())
 	}
 	return o, nil
 }
@@ -437,7 +436,7 @@ func (c *Client) Explain(ctx context.Context, q window.ExplainQuery) (window.Exp
 		e.Warnings = append(e.Warnings, "Query.Align was ignored: the windows were widened to whole buckets")
 	}
 	if e.All.Base.Count == 0 || e.All.Current.Count == 0 {
-		return e, ErrNoData
+		return e, c.withHint(ErrNoData, res.GetHint())
 	}
 	return e, nil
 }

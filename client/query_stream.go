@@ -10,7 +10,9 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/widening"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -43,7 +45,6 @@ func (c *Client) QueryStream(ctx context.Context, q window.Query) iter.Seq2[wind
 			return
 		}
 		defer s.close()
-		api.KeepHint(ctx, s.firstMessage.GetHead().GetHint())
 		c.reportPartial(s.firstMessage.GetHead())
 		if !yield(s.header, nil) {
 			return
@@ -62,7 +63,7 @@ func (c *Client) QueryStream(ctx context.Context, q window.Query) iter.Seq2[wind
 			}
 		}
 		if results == 0 {
-			yield(window.Answer{}, ErrNoData)
+			yield(window.Answer{}, c.withHint(ErrNoData, s.firstMessage.GetHead().GetHint()))
 		}
 	}
 }
@@ -116,40 +117,47 @@ func (s *queryStream) decodePart(m *dmtv1.QueryStreamResponse) (window.Answer, e
 // ErrUnavailable.
 func (c *Client) NodesStream(ctx context.Context, metric string, read window.Read) iter.Seq2[[]NodeInfo, error] {
 	return func(yield func([]NodeInfo, error) bool) {
-		name, err := api.CanonicalSelector(metric)
+		_, err := internalClient{c}.NodesStream(ctx, metric, read, func(part []*dmtv1.NodeInfo) bool { return yield(nodesFromProto(part), nil) })
 		if err != nil {
-			yield(nil, newRefusedError(err, ReasonBadMetric))
-			return
+			yield(nil, err)
 		}
-		request := &dmtv1.NodesRequest{Metric: string(name), Read: read.String(), Partial: c.allowPartial()}
-		r, err := callQueryOrCommand(ctx, c, func(attemptCtx context.Context, m *member) (*responseStream[dmtv1.NodesResponse], error) {
-			return openStream(ctx, attemptCtx, m, (*member).NodesStream, request)
-		})
-		if refused := (*RefusedError)(nil); errors.As(err, &refused) && refused.Reason == connect.CodeUnimplemented.String() {
-			yield(c.Nodes(ctx, metric, read)) // the member is too old for NodesStream, so use Nodes
-			return
-		}
-		if err != nil {
-			yield(nil, explainRejectedSelector(name, err))
-			return
-		}
-		defer r.close()
-		nodes, part := 0, r.firstMessage
-		for part.GetAppliedIndex() == 0 {
-			infos := nodesFromProto(part.GetNodes())
-			nodes += len(infos)
-			if !yield(infos, nil) {
-				return
-			}
-			if part, err = r.next(); err != nil {
-				c.conn.markFailed(r.member)
-				yield(nil, truncatedStreamError(ctx, pluralise(uint64(nodes), "node"), err))
-				return
-			}
-		}
-		api.KeepRawResponse(ctx, part)
-		c.reportPartial(part)
 	}
+}
+
+func (c internalClient) NodesStream(ctx context.Context, metric string, read window.Read, yield func([]*dmtv1.NodeInfo) bool) (*dmtv1.NodesResponse, error) {
+	name, err := api.CanonicalSelector(metric)
+	if err != nil {
+		return nil, newRefusedError(err, ReasonBadMetric)
+	}
+	request := &dmtv1.NodesRequest{Metric: string(name), Read: read.String(), Partial: c.allowPartial()}
+	r, err := callQueryOrCommand(ctx, c.Client, func(attemptCtx context.Context, m *member) (*responseStream[dmtv1.NodesResponse], error) {
+		return openStream(ctx, attemptCtx, m, (*member).NodesStream, request)
+	})
+	if refused := (*RefusedError)(nil); errors.As(err, &refused) && refused.Reason == connect.CodeUnimplemented.String() {
+		all, err := callUnary(ctx, c.Client, (*member).Nodes, request) // the member is too old for NodesStream
+		if err != nil || !yield(all.GetNodes()) {
+			return nil, explainRejectedSelector(name, err)
+		}
+		return all, nil
+	}
+	if err != nil {
+		return nil, explainRejectedSelector(name, err)
+	}
+	defer r.close()
+
+	nodes, part := 0, r.firstMessage
+	for part.GetAppliedIndex() == 0 {
+		nodes += len(part.GetNodes())
+		if !yield(part.GetNodes()) {
+			return nil, nil
+		}
+		if part, err = r.next(); err != nil {
+			c.conn.markFailed(r.member)
+			return nil, truncatedStreamError(ctx, pluralise(uint64(nodes), "node"), err)
+		}
+	}
+	c.reportPartial(part)
+	return part, nil
 }
 
 func nodesFromProto(nodes []*dmtv1.NodeInfo) []NodeInfo {
@@ -184,57 +192,61 @@ type StoredSketch struct {
 // QueryStream.
 func (c *Client) Sketches(ctx context.Context, q window.Query) iter.Seq2[[]StoredSketch, error] {
 	return func(yield func([]StoredSketch, error) bool) {
-		request, err := api.SketchesToProto(q, time.Now())
-		if err != nil {
-			yield(nil, newRefusedError(err, ""))
-			return
-		}
-		if q.Quarantined {
-			c.log.Warn("Query.Quarantined is ignored: the export has the values that are not quarantined", "metric", q.Metric)
-		}
-
-		r, err := callQueryOrCommand(ctx, c, func(attemptCtx context.Context, m *member) (*responseStream[dmtv1.SketchesResponse], error) {
-			return openStream(ctx, attemptCtx, m, (*member).Sketches, request)
+		_, err := internalClient{c}.Sketches(ctx, q, func(part []clienthook.StoredSketch) bool {
+			return yield(lists.Map(part, func(s clienthook.StoredSketch) StoredSketch { return StoredSketch(s) }), nil)
 		})
 		if err != nil {
 			yield(nil, err)
-			return
-		}
-		defer r.close()
-		n, part := 0, r.firstMessage
-		for part.GetAppliedIndex() == 0 {
-			sketches, err := sketchesFromProto(part.GetSketches())
-			if err != nil {
-				yield(nil, fmt.Errorf("decode response: %w", err))
-				return
-			}
-			n += len(sketches)
-			if len(sketches) > 0 && !yield(sketches, nil) {
-				return
-			}
-			if part, err = r.next(); err != nil {
-				c.conn.markFailed(r.member)
-				yield(nil, truncatedStreamError(ctx, pluralise(uint64(n), "sketch"), err))
-				return
-			}
-		}
-		api.KeepRawResponse(ctx, part)
-		api.KeepHint(ctx, part.GetHint())
-		for _, warning := range api.StringsFromProto(part.GetWarnings()) {
-			if widening.IsWarning(warning) {
-				c.log.Warn("the export covers more time than was requested", "metric", q.Metric, "detail", warning)
-			}
-		}
-		if n == 0 {
-			yield(nil, ErrNoData)
 		}
 	}
 }
 
-func sketchesFromProto(messages []*dmtv1.BucketSketch) ([]StoredSketch, error) {
-	sketches := make([]StoredSketch, len(messages))
+func (c internalClient) Sketches(ctx context.Context, q window.Query, yield func([]clienthook.StoredSketch) bool) (*dmtv1.SketchesResponse, error) {
+	request, err := api.SketchesToProto(q, time.Now())
+	if err != nil {
+		return nil, newRefusedError(err, "")
+	}
+	if q.Quarantined {
+		c.log.Warn("Query.Quarantined is ignored: the export has the values that are not quarantined", "metric", q.Metric)
+	}
+
+	r, err := callQueryOrCommand(ctx, c.Client, func(attemptCtx context.Context, m *member) (*responseStream[dmtv1.SketchesResponse], error) {
+		return openStream(ctx, attemptCtx, m, (*member).Sketches, request)
+	})
+	if err != nil {
+		return nil, err
+	}
+	defer r.close()
+	n, part := 0, r.firstMessage
+	for part.GetAppliedIndex() == 0 {
+		sketches, err := sketchesFromProto(part.GetSketches())
+		if err != nil {
+			return nil, fmt.Errorf("decode response: %w", err)
+		}
+		n += len(sketches)
+		if len(sketches) > 0 && !yield(sketches) {
+			return nil, nil
+		}
+		if part, err = r.next(); err != nil {
+			c.conn.markFailed(r.member)
+			return nil, truncatedStreamError(ctx, pluralise(uint64(n), "sketch"), err)
+		}
+	}
+	for _, warning := range api.StringsFromProto(part.GetWarnings()) {
+		if widening.IsWarning(warning) {
+			c.log.Warn("the export covers more time than was requested", "metric", q.Metric, "detail", warning)
+		}
+	}
+	if n == 0 {
+		return part, c.withHint(ErrNoData, part.GetHint())
+	}
+	return part, nil
+}
+
+func sketchesFromProto(messages []*dmtv1.BucketSketch) ([]clienthook.StoredSketch, error) {
+	sketches := make([]clienthook.StoredSketch, len(messages))
 	for i, m := range messages {
-		sketches[i] = StoredSketch{
+		sketches[i] = clienthook.StoredSketch{
 			Metric: window.Metric(m.GetMetric()), Node: m.GetNode(), Sketch: new(sketch.Sketch),
 			Start: time.Unix(m.GetStart(), 0), Width: time.Duration(m.GetWidthS()) * time.Second,
 		}

@@ -10,6 +10,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -33,7 +35,9 @@ a log clock that has run ahead.`,
 		Example: "  dmt clock\n  dmt clock --json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.run(cmd.Context(), s, func(ctx context.Context, c *client.Client) (*client.Clock, error) { return c.Clock(ctx) })
+			return a.run(cmd.Context(), s, func(ctx context.Context, c *client.Client) (*dmtv1.ClockResponse, error) {
+				return clienthook.Of(c).Clock(ctx)
+			})
 		},
 	}
 	a.Flags(cmd)
@@ -70,8 +74,8 @@ alarm cutoff_ahead names.`,
 			if err != nil {
 				return cli.UsageError{Err: err}
 			}
-			return a.run(cmd.Context(), s, func(ctx context.Context, c *client.Client) (*client.Clock, error) {
-				return c.SetClock(ctx, time.Unix(unix, 0))
+			return a.run(cmd.Context(), s, func(ctx context.Context, c *client.Client) (*dmtv1.ClockResponse, error) {
+				return clienthook.Of(c).SetClock(ctx, time.Unix(unix, 0))
 			})
 		},
 	}
@@ -80,9 +84,8 @@ alarm cutoff_ahead names.`,
 	return cmd
 }
 
-func (a *clockArgs) run(ctx context.Context, s cli.Streams, do func(context.Context, *client.Client) (*client.Clock, error)) error {
+func (a *clockArgs) run(ctx context.Context, s cli.Streams, do func(context.Context, *client.Client) (*dmtv1.ClockResponse, error)) error {
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
-		ctx, answer := api.WithRawResponse(ctx)
 		clock, err := do(ctx, c)
 		if err != nil {
 			return err
@@ -91,34 +94,35 @@ func (a *clockArgs) run(ctx context.Context, s cli.Streams, do func(context.Cont
 		if a.Format == "table" {
 			return t.WriteFields(s)
 		}
-		return a.Write(s.Out, t, *answer)
+		return a.Write(s.Out, t, clock)
 	})
 }
 
 // clockTable returns a table with the log clock, the expiry state and each member's wall clock.
-func (a *clockArgs) clockTable(c *client.Clock) cli.Table {
+func (a *clockArgs) clockTable(c *dmtv1.ClockResponse) cli.Table {
+	logClock, membersClock := api.TimeOrZero(c.GetClock()), api.TimeOrZero(c.GetMembersClock())
 	t := cli.Table{Header: []string{"field", "value"}}
-	t.Add("log clock", a.Time(c.Log.Unix()))
+	t.Add("log clock", a.Time(logClock.Unix()))
 	members := "unknown: no quorum of members answers"
-	if !c.MembersClock.IsZero() {
-		members = fmt.Sprintf("%s, %v from the log clock", a.Time(c.MembersClock.Unix()), c.MembersClock.Sub(c.Log).Round(time.Millisecond))
+	if !membersClock.IsZero() {
+		members = fmt.Sprintf("%s, %v from the log clock", a.Time(membersClock.Unix()), membersClock.Sub(logClock).Round(time.Millisecond))
 	}
 	t.Add("members' clock", members)
 	expiry := "goes by the log clock"
-	if c.Held {
-		expiry = fmt.Sprintf(`held at %s since the log clock jumped; see "dmt clock --help"`, a.Time(c.Expiry.Unix()))
+	if c.GetHeld() {
+		expiry = fmt.Sprintf(`held at %s since the log clock jumped; see "dmt clock --help"`, a.Time(api.TimeOrZero(c.GetExpiryClock()).Unix()))
 	}
 	t.Add("expiry", expiry)
-	for _, m := range c.Members {
+	for _, m := range c.GetMembers() {
 		wall := "does not answer"
 		switch {
-		case m.Reachable && c.MembersClock.IsZero():
+		case m.GetReachable() && membersClock.IsZero():
 			wall = "unknown"
-		case m.Reachable:
-			at := c.MembersClock.Add(m.ClockSkew)
-			wall = fmt.Sprintf("%s, %v from the log clock", a.Time(at.Unix()), at.Sub(c.Log).Round(time.Millisecond))
+		case m.GetReachable():
+			at := membersClock.Add(clockSkew(m))
+			wall = fmt.Sprintf("%s, %v from the log clock", a.Time(at.Unix()), at.Sub(logClock).Round(time.Millisecond))
 		}
-		t.Add(m.ID, wall)
+		t.Add(m.GetId(), wall)
 	}
 	return t
 }

@@ -11,6 +11,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -35,7 +37,7 @@ Also compare "dmt clock" with a trusted clock. If the log clock is ahead, reset 
 		Example: "  dmt clock accept --dry-run\n  dmt clock accept",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.run(cmd.Context(), s, func(ctx context.Context, c *client.Client) (*client.Clock, error) { return a.accept(ctx, s, c) })
+			return a.run(cmd.Context(), s, func(ctx context.Context, c *client.Client) (*dmtv1.ClockResponse, error) { return a.accept(ctx, s, c) })
 		},
 	}
 	a.Flags(cmd)
@@ -43,27 +45,24 @@ Also compare "dmt clock" with a trusted clock. If the log clock is ahead, reset 
 	return cmd
 }
 
-func (a *clockAcceptArgs) accept(ctx context.Context, s cli.Streams, c *client.Client) (*client.Clock, error) {
-	clock, err := c.Clock(ctx)
+func (a *clockAcceptArgs) accept(ctx context.Context, s cli.Streams, c *client.Client) (*dmtv1.ClockResponse, error) {
+	clock, err := clienthook.Of(c).Clock(ctx)
 	if err != nil {
 		return nil, err
 	}
 
-	if clock.Held {
-		err = a.listExpiry(ctx, s, c, clock.Log.Unix())
+	if clock.GetHeld() {
+		err = a.listExpiry(ctx, s, c, clock.GetClock().GetSeconds())
 	}
 	if a.dryRun {
-		if err != nil {
-			return nil, err
-		}
-		return c.Clock(ctx) // --json prints the last response
+		return clock, err
 	}
 
 	// The list is only advice, and expiry may be what a cluster in trouble needs.
 	if err != nil {
 		cli.Notef(s.Err, "warning: could not list all that expires: %v", err)
 	}
-	return c.AcceptClock(ctx)
+	return clienthook.Of(c).AcceptClock(ctx)
 }
 
 // listExpiry prints the cutoffs that advance if expiry resumes at a time of the log clock.

@@ -121,15 +121,14 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 		}
 
 		return runRemoval(ctx, s, c, timeout, func(ctx context.Context) error {
-			ctx, answer := api.WithRawResponse(ctx)
-			done, err := c.Delete(ctx, deletion)
+			done, matches, err := clienthook.Of(c).Delete(ctx, clienthook.Deletion(deletion))
 			if err != nil {
 				return err
 			}
-			if done.Aside > 0 {
-				cli.Notef(s.Err, "also deleted %d quarantined values", done.Aside)
+			if done.GetAside() > 0 {
+				cli.Notef(s.Err, "also deleted %d quarantined values", done.GetAside())
 			}
-			return printAffectedCounts(s, &a.Output, "deleted", deletion.Metric, done, *answer)
+			return printAffectedCounts(s, &a.Output, "deleted", deletion.Metric, done, matches)
 		})
 	})
 }
@@ -270,7 +269,7 @@ func (a *deleteArgs) deleteOneByOne(ctx context.Context, s cli.Streams, c *clien
 	if sum.Aside > 0 {
 		m.Aside = proto.Uint64(sum.Aside)
 	}
-	return printAffectedCounts(s, &a.Output, "deleted", d.Metric, &sum, m)
+	return printAffectedCounts(s, &a.Output, "deleted", d.Metric, m, sum.Matches)
 }
 
 // addDeleteResult adds done, the result of deleting from one metric, to the running total in sum.
@@ -336,21 +335,21 @@ func metricsToDelete(ctx context.Context, c *client.Client, sel window.Selector,
 }
 
 // printAffectedCounts prints the nodes, rows and values affected by a delete, quarantine or release.
-func printAffectedCounts(s cli.Streams, o *cli.Output, verb, metric string, done *client.Deleted, m proto.Message) error {
-	querycmd.NoteMatches(s.Err, "--node", done.Matches)
-	if done.Uncounted {
+func printAffectedCounts(s cli.Streams, o *cli.Output, verb, metric string, done api.RemovalResponse, matches []window.NodeMatch) error {
+	querycmd.NoteMatches(s.Err, "--node", matches)
+	if done.GetUncounted() {
 		cli.Notef(s.Err, `%s; the number of affected values is unknown. Queries of the name wait while "dmt status" shows "removing"`, verb)
 	}
-	for _, l := range done.Lost {
-		cli.Notef(s.Err, "from %s to %s, fleet-wide data now has a resolution of %s", o.Time(l.From.Unix()), o.Time(l.To.Unix()), l.Width)
+	for _, l := range done.GetLost() {
+		cli.Notef(s.Err, "from %s to %s, fleet-wide data now has a resolution of %s", o.Time(l.GetFrom().GetSeconds()), o.Time(l.GetTo().GetSeconds()), l.GetWidth())
 	}
 
-	counts := []string{fmt.Sprint(done.Nodes), fmt.Sprint(done.Rows), fmt.Sprint(done.Values)}
-	if done.Uncounted && o.Format == "table" { // programs expect numbers in CSV
+	counts := []string{fmt.Sprint(done.GetNodes()), fmt.Sprint(done.GetRows()), fmt.Sprint(done.GetValues())}
+	if done.GetUncounted() && o.Format == "table" { // programs expect numbers in CSV
 		counts = []string{"-", "-", "-"}
 	}
 
 	t := cli.Table{Header: []string{"metric", "from", "to", "nodes", "rows", "values"}}
-	t.Add(append([]string{metric, o.End(done.From), o.End(done.To)}, counts...)...)
-	return o.Write(s.Out, t, m)
+	t.Add(append([]string{metric, o.End(api.TimeOrZero(done.GetFrom())), o.End(api.TimeOrZero(done.GetTo()))}, counts...)...)
+	return o.Write(s.Out, t, done)
 }

@@ -40,8 +40,8 @@ func (r *removal) selectsAllNodes() bool {
 	return all
 }
 
-func (r *removal) toClientCommand() client.Quarantine {
-	return client.Quarantine{Deletion: toClientDeletion(r.Deletion), Reason: r.reason, By: r.by}
+func (r *removal) toClientCommand() clienthook.Removal {
+	return clienthook.Removal{Deletion: clienthook.Deletion(toClientDeletion(r.Deletion)), Kind: r.kind, Reason: r.reason, By: r.by}
 }
 
 // prompt returns the question before the command.
@@ -173,14 +173,13 @@ func warnOfPromQLMeaning(ctx context.Context, s cli.Streams, c *client.Client, s
 		return
 	}
 
-	ctx = api.WithHints(ctx)
-	metrics, err := c.MetricsOf(ctx, sel.String(), window.Stale)
+	res, err := clienthook.Of(c).Metrics(ctx, &dmtv1.MetricsRequest{Read: window.Stale.String(), Selector: sel.String()})
 	if err != nil {
 		return // the command itself reports a lasting failure
 	}
 
-	sent := api.KeptHint(ctx, sel.String())
-	if sent == nil && len(metrics) > 0 {
+	sent := res.GetHint()
+	if sent == nil && len(res.GetMetrics()) > 0 {
 		sent = nodeHintForOlderRelease(ctx, c, sel)
 	}
 

@@ -42,7 +42,7 @@ type valueCount struct{ all, quarantined uint64 }
 func previewRemoval(ctx context.Context, c *client.Client, r removal) *removalPreview {
 	p := &removalPreview{removal: r, aligned: r.Span}
 
-	span, err := clienthook.Of(c).PlanRemoval(ctx, r.toClientCommand(), r.kind)
+	span, err := clienthook.Of(c).PlanRemoval(ctx, r.toClientCommand())
 	switch {
 	case err == nil:
 		p.aligned, p.isAligned = span, true

@@ -155,7 +155,7 @@ func TestPrintAffectedCounts_ShowsNoUnknownCountAsZeroInATable(t *testing.T) {
 	for format, want := range map[string]string{"table": `- +- +-\n$`, "csv": `,0,0,0\n$`} {
 		var out strings.Builder
 		s := cli.Streams{Out: &out, Err: io.Discard}
-		err := printAffectedCounts(s, &cli.Output{Format: format}, "deleted", "m", &client.Deleted{Uncounted: true}, nil)
+		err := printAffectedCounts(s, &cli.Output{Format: format}, "deleted", "m", &dmtv1.DeleteResponse{Uncounted: true}, nil)
 		if err != nil || !regexp.MustCompile(want).MatchString(out.String()) {
 			t.Errorf("the %s is %q, %v, want it to match %q", format, &out, err, want)
 		}

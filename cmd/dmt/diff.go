@@ -130,7 +130,7 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 			return err1
 		}
 		if d.base.result, err2 = c.Query(ctx, base); err2 != nil && !errors.Is(err2, client.ErrNoData) {
-			return baseQueryError(err2)
+			return cli.WithHintOf(baseQueryError(err2), err1)
 		}
 		d.missingClusters = a.MissingClusters
 		if err := d.compare(); err != nil {
@@ -153,9 +153,9 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 		querycmd.ExplainQuantiles(s.Err, &a.Output, d.current.result, d.base.result)
 		switch {
 		case err1 != nil:
-			return querycmd.NoData(d.current.result)
+			return cli.WithHintOf(querycmd.NoData(d.current.result, err1), err2)
 		case err2 != nil:
-			return fmt.Errorf("base: %w", querycmd.NoData(d.base.result))
+			return fmt.Errorf("base: %w", querycmd.NoData(d.base.result, err2))
 		}
 		return nil
 	})

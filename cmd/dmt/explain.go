@@ -127,9 +127,9 @@ func runExplain(ctx context.Context, s cli.Streams, a *explainArgs, sharedFlags 
 		case werr != nil:
 			return werr
 		case e.All.Current.Count == 0:
-			return querycmd.NoData(window.Answer{Metric: e.Current.Metric, Asked: e.Current.Asked, ExpiredBefore: e.Current.ExpiredBefore})
+			return querycmd.NoData(window.Answer{Metric: e.Current.Metric, Asked: e.Current.Asked, ExpiredBefore: e.Current.ExpiredBefore}, err)
 		case e.All.Base.Count == 0:
-			return fmt.Errorf("base: %w", querycmd.NoData(window.Answer{Metric: e.Base.Metric, Asked: e.Base.Asked, ExpiredBefore: e.Base.ExpiredBefore}))
+			return fmt.Errorf("base: %w", querycmd.NoData(window.Answer{Metric: e.Base.Metric, Asked: e.Base.Asked, ExpiredBefore: e.Base.ExpiredBefore}, err))
 		}
 		return nil
 	})

@@ -16,6 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -85,9 +86,21 @@ func runExport(ctx context.Context, s cli.Streams, a *exportArgs) (err error) {
 
 func exportQuery(ctx context.Context, s cli.Streams, op *cli.Operation, a *exportArgs, q window.Query) error {
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
-		ctx, last := api.WithRawResponse(ctx)
 		covered := a.period.Span
-		parts := widenToBuckets(&covered, c.Sketches(ctx, q))
+		var end *dmtv1.SketchesResponse
+		parts := func(yield func([]clienthook.StoredSketch, error) bool) {
+			var err error
+			end, err = clienthook.Of(c).Sketches(ctx, q, func(part []clienthook.StoredSketch) bool {
+				for _, p := range part {
+					covered.From = min(covered.From, p.Start.Unix())
+					covered.To = max(covered.To, p.Start.Add(p.Width).Unix())
+				}
+				return yield(part, nil)
+			})
+			if err != nil {
+				yield(nil, err)
+			}
+		}
 
 		var err error
 		if a.savePath == "" || a.savePath == "-" {
@@ -99,13 +112,10 @@ func exportQuery(ctx context.Context, s cli.Streams, op *cli.Operation, a *expor
 			a.output.NotePeriod(s.Err, a.period, covered)
 		}
 
-		end, ok := (*last).(*dmtv1.SketchesResponse)
-		if ok {
-			querycmd.WarnUnmatched(s.Err, api.NodeMatchesFromProto(end.GetUnmatched()))
-			querycmd.WarnSenders(s.Err, api.StringsFromProto(end.GetWarnings()))
-		}
+		querycmd.WarnUnmatched(s.Err, api.NodeMatchesFromProto(end.GetUnmatched()))
+		querycmd.WarnSenders(s.Err, api.StringsFromProto(end.GetWarnings()))
 		if errors.Is(err, client.ErrNoData) {
-			return querycmd.NoData(window.Answer{Metric: q.Metric, Asked: q.Span, ExpiredBefore: end.GetExpiredBefore().GetSeconds()})
+			return querycmd.NoData(window.Answer{Metric: q.Metric, Asked: q.Span, ExpiredBefore: end.GetExpiredBefore().GetSeconds()}, err)
 		}
 		if connect.IsWireError(err) && connect.CodeOf(err) == connect.CodeDeadlineExceeded {
 			// The member has aborted the export and said why. The advice for an unreachable one would mislead.
@@ -115,27 +125,12 @@ func exportQuery(ctx context.Context, s cli.Streams, op *cli.Operation, a *expor
 	})
 }
 
-// widenToBuckets yields the parts, and extends span to contain their buckets.
-func widenToBuckets(span *window.Span, parts iter.Seq2[[]client.StoredSketch, error]) iter.Seq2[[]client.StoredSketch, error] {
-	return func(yield func([]client.StoredSketch, error) bool) {
-		for part, err := range parts {
-			for i := range part {
-				span.From = min(span.From, part[i].Start.Unix())
-				span.To = max(span.To, part[i].Start.Add(part[i].Width).Unix())
-			}
-			if !yield(part, err) {
-				return
-			}
-		}
-	}
-}
-
 // exportBufferBytes is the amount of output buffered per write. It equals the capacity of a pipe,
 // so the reader can process one chunk while the next is encoded.
 const exportBufferBytes = 64 << 10
 
 // exportTo writes the parts of an export as JSON lines.
-func exportTo(op *cli.Operation, to io.Writer, metric window.Metric, parts iter.Seq2[[]client.StoredSketch, error]) error {
+func exportTo(op *cli.Operation, to io.Writer, metric window.Metric, parts iter.Seq2[[]clienthook.StoredSketch, error]) error {
 	var lines []byte
 	n := uint64(0)
 	for part, err := range parts {

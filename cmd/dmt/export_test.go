@@ -15,6 +15,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -102,8 +103,8 @@ func TestExport_RoundTrips(t *testing.T) {
 func TestExport_TruncatedOutputCannotBeLoaded(t *testing.T) {
 	values := new(sketch.Sketch)
 	values.AddIntN(7, 3)
-	parts := func(yield func([]client.StoredSketch, error) bool) {
-		yield([]client.StoredSketch{{Metric: "m", Node: "a", Start: time.Unix(1795428000, 0), Width: 10 * time.Second, Sketch: values}}, nil)
+	parts := func(yield func([]clienthook.StoredSketch, error) bool) {
+		yield([]clienthook.StoredSketch{{Metric: "m", Node: "a", Start: time.Unix(1795428000, 0), Width: 10 * time.Second, Sketch: values}}, nil)
 		yield(nil, client.ErrUnavailable)
 	}
 

@@ -89,7 +89,7 @@ func runHeatmap(ctx context.Context, s cli.Streams, a *heatmapArgs) error {
 		}
 		querycmd.NoteCounts(s.Err, &a.Output, answer)
 		if err != nil {
-			return querycmd.NoData(answer)
+			return querycmd.NoData(answer, err)
 		}
 		if a.Format != "table" {
 			return nil
@@ -152,7 +152,7 @@ func runWeekHeatmap(cmd *cobra.Command, s cli.Streams, a *heatmapArgs) error {
 			return err
 		}
 		if a.Data || err != nil {
-			return showAnswer(s, &a.Output, answer)
+			return showAnswer(s, &a.Output, answer, err)
 		}
 
 		querycmd.PrintNotes(s.Err, &a.Output, answer)

@@ -128,7 +128,7 @@ func runHistogram(ctx context.Context, s cli.Streams, a *histogramArgs) error {
 
 		querycmd.NoteCounts(s.Err, &a.Output, answer)
 		if err != nil {
-			return querycmd.NoData(answer)
+			return querycmd.NoData(answer, err)
 		}
 		return nil
 	})

@@ -14,7 +14,6 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
@@ -117,14 +116,8 @@ func inspectFile(ctx context.Context, s cli.Streams, a *inspectArgs, db *storage
 	if err != nil {
 		return backupError(a.file, err)
 	}
-	var infos []client.MetricInfo
-	for _, m := range stored {
-		infos = append(infos, client.MetricInfo{
-			Metric: m.Metric, Count: m.Count, Nodes: m.Nodes, Buckets: m.Buckets, First: time.Unix(m.Span.From, 0), Last: time.Unix(m.Span.To, 0),
-		})
-	}
-	metrics := metricsTable(&a.Output, infos)
-	m := storedFileToProto(db, cluster, state, infos)
+	m := storedFileToProto(db, cluster, state, stored)
+	metrics := metricsTable(&a.Output, m.GetMetrics())
 	if storage.MigrationBytes(a.file) > 0 {
 		m.Size = fileops.Size(a.file) // report the original's size, since db is a migrated copy
 	}
@@ -140,7 +133,7 @@ func inspectFile(ctx context.Context, s cli.Streams, a *inspectArgs, db *storage
 	for _, tier := range m.GetTiers() {
 		t.Add("tier "+tier.GetWidth(), fmt.Sprintf("nodes %s, fleet %s", cmp.Or(tier.GetKeepNode(), "forever"), cmp.Or(tier.GetKeepFleet(), "forever")))
 	}
-	if err := t.WriteFields(s); err != nil || len(infos) == 0 {
+	if err := t.WriteFields(s); err != nil || len(stored) == 0 {
 		return err
 	}
 	if _, err := fmt.Fprintln(s.Out); err != nil {
@@ -149,7 +142,7 @@ func inspectFile(ctx context.Context, s cli.Streams, a *inspectArgs, db *storage
 	return metrics.WriteText(s.Out)
 }
 
-func storedFileToProto(db *storage.DB, cluster storage.Cluster, state storage.FlushedState, infos []client.MetricInfo) *dmtv1.StoredFile {
+func storedFileToProto(db *storage.DB, cluster storage.Cluster, state storage.FlushedState, infos []storage.MetricInfo) *dmtv1.StoredFile {
 	stats := db.Stats()
 	m := &dmtv1.StoredFile{
 		ClusterId: cluster.ID, AppliedIndex: state.Index, Term: state.Term, Clock: timestamppb.New(time.UnixMilli(state.ClockMs)),
@@ -159,7 +152,7 @@ func storedFileToProto(db *storage.DB, cluster storage.Cluster, state storage.Fl
 	for _, info := range infos {
 		m.Metrics = append(m.Metrics, &dmtv1.MetricInfo{
 			Metric: string(info.Metric), Count: info.Count, Nodes: int32(info.Nodes), Buckets: info.Buckets,
-			First: timestamppb.New(info.First), Last: timestamppb.New(info.Last),
+			First: timestamppb.New(time.Unix(info.Span.From, 0)), Last: timestamppb.New(time.Unix(info.Span.To, 0)),
 		})
 	}
 	return m

@@ -9,7 +9,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
-	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
@@ -65,11 +65,10 @@ func (a *joinArgs) fetchServerStatus(ctx context.Context) (*dmtv1.StatusResponse
 		return nil, err
 	}
 	defer func() { _ = c.Close(ctx) }() // the client has no buffered values to lose
-	ctx, answer := api.WithRawResponse(ctx)
-	if _, err := c.Status(ctx); err != nil {
+	st, err := clienthook.Of(c).Status(ctx)
+	if err != nil {
 		return nil, fmt.Errorf("%w: the server at %s does not respond: %w", client.ErrUnavailable, a.server, err)
 	}
-	st := (*answer).(*dmtv1.StatusResponse)
 	if st.GetUuid() == "" {
 		return nil, cli.Failuref("the server at %s is too old to join; upgrade it first", a.server)
 	}

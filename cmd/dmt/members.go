@@ -5,13 +5,14 @@ import (
 	"context"
 	"fmt"
 	"strconv"
+	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
-	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 )
@@ -42,58 +43,56 @@ On a gateway, it lists the members of each cluster, with the exit codes of "dmt 
 
 func runMembers(ctx context.Context, s cli.Streams, a *cli.RequestFlags) error {
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
-		ctx, answer := api.WithRawResponse(ctx)
-		st, err := c.Status(ctx)
+		st, err := clienthook.Of(c).Status(ctx)
 		if err != nil {
 			return err
 		}
-		raw := (*answer).(*dmtv1.StatusResponse)
-		if st.Clusters != nil {
-			return writeGatewayMembers(s, &a.Output, st, raw.GetGateway())
+		if len(st.GetGateway().GetClusters()) > 0 {
+			return writeGatewayMembers(s, &a.Output, st)
 		}
-		messages := lists.Map(raw.GetMembers(), func(m *dmtv1.Member) proto.Message { return m })
+		messages := lists.Map(st.GetMembers(), func(m *dmtv1.Member) proto.Message { return m })
 		if err := a.WriteList(s.Out, membersTable(&a.Output, st), "members", messages); err != nil {
 			return err
 		}
-		for _, a := range st.AlarmDetails {
-			cli.Notef(s.Err, "alarm %s: %s", a.Alarm, a.Text)
+		for _, a := range st.GetAlarmDetails() {
+			cli.Notef(s.Err, "alarm %s: %s", a.GetAlarm(), a.GetText())
 		}
-		if st.FailuresTolerated >= 0 {
-			cli.Notef(s.Err, "the cluster can lose %s", formatFailureTolerance(st.FailuresTolerated))
+		if st.FailuresTolerated != nil {
+			cli.Notef(s.Err, "the cluster can lose %s", formatFailureTolerance(st))
 		}
 		return nil
 	})
 }
 
-func membersTable(o *cli.Output, st *client.Status) cli.Table {
+func membersTable(o *cli.Output, st *dmtv1.StatusResponse) cli.Table {
 	t := cli.Table{Header: []string{"id", "address", "role", "reachable", "applied_index", "free_disk", "clock_skew", "version"}}
-	for _, m := range st.Members {
-		ifReachable := func(s string) string { return dashIfUnknown(o, s, m.Reachable) }
-		t.Add(m.ID, m.Address, memberRole(m), yesNo(m.Reachable), ifReachable(strconv.FormatUint(m.AppliedIndex, 10)),
-			dashIfUnknown(o, o.Bytes(m.FreeDiskBytes), m.Reachable && m.FreeDiskBytes >= 0),
-			dashIfUnknown(o, fmt.Sprint(m.ClockSkew), m.Reachable && st.LeaderID != ""), ifReachable(m.Version))
+	for _, m := range st.GetMembers() {
+		ifReachable := func(s string) string { return dashIfUnknown(o, s, m.GetReachable()) }
+		t.Add(m.GetId(), m.GetAddress(), memberRole(m), yesNo(m.GetReachable()), ifReachable(strconv.FormatUint(m.GetAppliedIndex(), 10)),
+			dashIfUnknown(o, o.Bytes(m.GetFreeDiskBytes()), m.GetReachable() && m.GetFreeDiskBytes() >= 0),
+			dashIfUnknown(o, fmt.Sprint(clockSkew(m)), m.GetReachable() && st.GetLeaderId() != ""), ifReachable(m.GetVersion()))
 	}
 	return t
 }
 
 // writeGatewayMembers lists the members of each cluster of a gateway.
-func writeGatewayMembers(s cli.Streams, o *cli.Output, st *client.Status, raw *dmtv1.GatewayStatus) error {
+func writeGatewayMembers(s cli.Streams, o *cli.Output, st *dmtv1.StatusResponse) error {
 	t := cli.Table{Header: append([]string{"cluster"}, membersTable(o, st).Header...)}
-	for _, c := range st.Clusters {
-		if c.Error != "" {
-			cli.Notef(s.Err, "%s", c.Error)
+	for _, c := range st.GetGateway().GetClusters() {
+		if c.GetError() != "" {
+			cli.Notef(s.Err, "%s", c.GetError())
 		}
-		if c.Status == nil {
+		if c.GetStatus() == nil {
 			continue
 		}
-		for _, row := range membersTable(o, c.Status).Rows {
-			t.Add(append([]string{c.Name}, row...)...)
+		for _, row := range membersTable(o, c.GetStatus()).Rows {
+			t.Add(append([]string{c.GetName()}, row...)...)
 		}
-		for _, a := range c.Status.AlarmDetails {
-			cli.Notef(s.Err, "%s: alarm %s: %s", c.Name, a.Alarm, a.Text)
+		for _, a := range c.GetStatus().GetAlarmDetails() {
+			cli.Notef(s.Err, "%s: alarm %s: %s", c.GetName(), a.GetAlarm(), a.GetText())
 		}
 	}
-	return cmp.Or(o.Write(s.Out, t, raw), clusterFailure(st))
+	return cmp.Or(o.Write(s.Out, t, st.GetGateway()), clusterFailure(st))
 }
 
 // dashIfUnknown returns "-" for an unknown value in a table, and s otherwise. CSV needs no dash,
@@ -105,11 +104,15 @@ func dashIfUnknown(o *cli.Output, s string, known bool) string {
 	return s
 }
 
-func memberRole(m client.Member) string {
+func clockSkew(m *dmtv1.Member) time.Duration {
+	return time.Duration(m.GetClockSkewMs()) * time.Millisecond
+}
+
+func memberRole(m *dmtv1.Member) string {
 	switch {
-	case m.Leader:
+	case m.GetLeader():
 		return "leader"
-	case m.Voter:
+	case m.GetVoter():
 		return "voter"
 	}
 	return "learner" // a learner becomes a voter once it has caught up

@@ -10,6 +10,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -56,27 +58,29 @@ matches any value of the resource labels that it does not mention.`,
 }
 
 func runMetrics(ctx context.Context, s cli.Streams, a *metricsArgs) error {
-	if a.selector != "" { // validate the selector before connecting
-		if _, err := api.SelectorFromProto(a.selector); err != nil {
+	var selector string
+	if a.selector != "" {
+		sel, err := api.SelectorFromProto(a.selector)
+		if err != nil {
 			return err
 		}
+		selector = sel.String()
 	}
 	read, err := window.ParseRead(a.readLevel)
 	if err != nil {
 		return err
 	}
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
-		ctx, answer := api.WithRawResponse(ctx)
-		infos, err := a.list(ctx, c, read)
+		res, err := clienthook.Of(c).Metrics(ctx, &dmtv1.MetricsRequest{Read: read.String(), Selector: selector})
 		if err != nil {
 			return err
 		}
-		if err := a.Write(s.Out, metricsTable(&a.Output, infos), *answer); err != nil {
+		if err := a.Write(s.Out, metricsTable(&a.Output, res.GetMetrics()), res); err != nil {
 			return err
 		}
-		if len(infos) == 0 {
+		if len(res.GetMetrics()) == 0 {
 			if a.selector != "" {
-				return cli.NoMatchError(a.selector)
+				return api.HintError{Err: cli.NoMatchError(a.selector), Hint: res.GetHint()}
 			}
 			return cli.NoDataError("no metrics yet")
 		}
@@ -85,21 +89,15 @@ func runMetrics(ctx context.Context, s cli.Streams, a *metricsArgs) error {
 }
 
 // metricsTable returns a table with one row per metric.
-func metricsTable(o *cli.Output, infos []client.MetricInfo) cli.Table {
+func metricsTable(o *cli.Output, infos []*dmtv1.MetricInfo) cli.Table {
 	t := cli.Table{Header: []string{"metric", "count", "nodes", "buckets", "first", "last"}}
 	for _, m := range infos {
+		metric := window.Metric(m.GetMetric())
 		if o.Format == "table" { // CSV and JSON keep the prefix of resource labels
-			m.Metric = m.Metric.Short()
+			metric = metric.Short()
 		}
-		t.Add(string(m.Metric), strconv.FormatUint(m.Count, 10), o.NodeCount(m.Nodes, m.NodesUpperBound),
-			o.NodeCount(int(m.Buckets), m.NodesUpperBound), o.Time(m.First.Unix()), o.Time(m.Last.Unix()))
+		t.Add(string(metric), strconv.FormatUint(m.GetCount(), 10), o.NodeCount(int(m.GetNodes()), m.GetNodesUpperBound()),
+			o.NodeCount(int(m.GetBuckets()), m.GetNodesUpperBound()), o.Time(m.GetFirst().GetSeconds()), o.Time(m.GetLast().GetSeconds()))
 	}
 	return t
-}
-
-func (a *metricsArgs) list(ctx context.Context, c *client.Client, read window.Read) ([]client.MetricInfo, error) {
-	if a.selector == "" {
-		return c.Metrics(ctx, read)
-	}
-	return c.MetricsOf(ctx, a.selector, read)
 }

@@ -1,18 +1,18 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"io"
-	"iter"
-	"strconv"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -57,19 +57,12 @@ func runNodes(ctx context.Context, s cli.Streams, a *nodesArgs) error {
 		return err
 	}
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
-		ctx, last := api.WithRawResponse(ctx)
-		parts := c.NodesStream(ctx, string(metric), read)
-		if a.Partial && a.Format == "csv" {
-			parts = joinParts(parts) // every row names the missing clusters, but the stream has them at its end
-		}
 		out := cli.NewAsyncWriter(s.Out)
-		found, err := a.writeNodes(out, parts)
+		end, found, err := a.writeNodes(ctx, out, c, metric, read)
 		if werr := out.Close(); werr != nil {
 			return werr
 		}
-		if end, ok := (*last).(*dmtv1.NodesResponse); ok {
-			querycmd.WarnSenders(s.Err, api.StringsFromProto(end.GetWarnings()))
-		}
+		querycmd.WarnSenders(s.Err, api.StringsFromProto(end.GetWarnings()))
 		if err == nil && !found {
 			return cli.NoDataError("no data for " + string(metric))
 		}
@@ -77,49 +70,40 @@ func runNodes(ctx context.Context, s cli.Streams, a *nodesArgs) error {
 	})
 }
 
-// joinParts reads a whole node list, and yields it as one part.
-func joinParts(parts iter.Seq2[[]client.NodeInfo, error]) iter.Seq2[[]client.NodeInfo, error] {
-	return func(yield func([]client.NodeInfo, error) bool) {
-		var all []client.NodeInfo
-		for infos, err := range parts {
-			if err != nil {
-				yield(nil, err)
-				return
-			}
-			all = append(all, infos...)
-		}
-		yield(all, nil)
-	}
-}
-
-// writeNodes streams the node list and reports whether it had any nodes. After an error the output
-// is left unterminated, so that it does not look complete.
-func (a *nodesArgs) writeNodes(to io.Writer, parts iter.Seq2[[]client.NodeInfo, error]) (found bool, err error) {
+// writeNodes streams the node list, returns its final message, and reports whether it had any nodes. After an error
+// the output is left unterminated, so that it does not look complete.
+func (a *nodesArgs) writeNodes(ctx context.Context, to io.Writer, c *client.Client, metric window.Metric,
+	read window.Read,
+) (end *dmtv1.NodesResponse, found bool, err error) {
 	w := cli.PartWriter{Output: &a.Output, To: to, Name: "nodes"}
-	for infos, err := range parts {
-		if err != nil {
-			return found, err
+	isHeld := a.Partial && a.Format == "csv" // every row names the missing clusters, but the stream has them at its end
+
+	var held []*dmtv1.NodeInfo
+	var writeErr error
+	end, err = clienthook.Of(c).NodesStream(ctx, string(metric), read, func(part []*dmtv1.NodeInfo) bool {
+		found = found || len(part) > 0
+		if isHeld {
+			held = append(held, part...)
+		} else {
+			writeErr = a.writePart(&w, part)
 		}
-		found = found || len(infos) > 0
-		if err := a.writePart(&w, infos); err != nil {
-			return found, err
-		}
+		return writeErr == nil
+	})
+	if err == nil && isHeld {
+		writeErr = a.writePart(&w, held)
 	}
-	return found, w.Flush()
+	if err := cmp.Or(err, writeErr); err != nil {
+		return end, found, err
+	}
+	return end, found, w.Flush()
 }
 
-func (a *nodesArgs) writePart(w *cli.PartWriter, infos []client.NodeInfo) error {
+func (a *nodesArgs) writePart(w *cli.PartWriter, infos []*dmtv1.NodeInfo) error {
 	t := cli.Table{Header: []string{"node", "count", "buckets", "first", "last"}}
 	for _, n := range infos {
 		if a.Format != "json" {
-			t.Add(n.Node, strconv.FormatUint(n.Count, 10), strconv.FormatUint(n.Buckets, 10), a.Time(n.First.Unix()), a.Time(n.Last.Unix()))
-			continue
-		}
-		err := w.JSON(&dmtv1.NodeInfo{
-			Node: n.Node, Count: n.Count, Buckets: n.Buckets,
-			First: timestamppb.New(n.First), Last: timestamppb.New(n.Last),
-		})
-		if err != nil {
+			t.Add(n.GetNode(), fmt.Sprint(n.GetCount()), fmt.Sprint(n.GetBuckets()), a.Time(n.GetFirst().GetSeconds()), a.Time(n.GetLast().GetSeconds()))
+		} else if err := w.JSON(n); err != nil {
 			return err
 		}
 	}

@@ -99,7 +99,7 @@ func runOutliers(ctx context.Context, s cli.Streams, a *outliersArgs) error {
 		widths.AddOutliers(&o)
 		querycmd.ExplainWideIntervals(s.Err, &a.Output, &widths)
 		if err != nil {
-			return querycmd.NoData(window.Answer{Metric: o.Metric, Asked: o.Asked, ExpiredBefore: o.ExpiredBefore})
+			return querycmd.NoData(window.Answer{Metric: o.Metric, Asked: o.Asked, ExpiredBefore: o.ExpiredBefore}, err)
 		}
 		return nil
 	})

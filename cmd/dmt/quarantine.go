@@ -105,9 +105,8 @@ func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error 
 		r.By = cmp.Or(r.By, u.Username)
 	}
 	command := removal{Deletion: d, kind: clienthook.Quarantine, reason: r.GetReason(), by: r.GetBy(), now: now}
-	do := (*client.Client).Quarantine
 	if r.GetRelease() {
-		command.kind, do = clienthook.Release, (*client.Client).Release
+		command.kind = clienthook.Release
 	}
 	if proceed, err := a.confirm(ctx, s, &a.RequestFlags, command); !proceed {
 		return err
@@ -115,21 +114,20 @@ func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error 
 
 	q := command.toClientCommand()
 	request := func(ctx context.Context, c *client.Client) error {
-		ctx, answer := api.WithRawResponse(ctx)
-		done, err := do(c, ctx, q)
+		done, matches, err := clienthook.Of(c).Quarantine(ctx, q)
 		if err != nil {
 			return err
 		}
 		switch {
-		case done.Unchanged && r.GetRelease():
+		case done.GetUnchanged() && r.GetRelease():
 			cli.Notef(s.Err, "none of the selected values were quarantined")
 			if d.NodeSyntax == window.AutoNodes && slices.ContainsFunc(d.Nodes, window.AmbiguousNode) {
 				cli.Notef(s.Err, `"dmt quarantine" lists nodes as patterns; to release one as listed, add --node-syntax pattern`)
 			}
-		case done.Unchanged:
+		case done.GetUnchanged():
 			cli.Notef(s.Err, "the selected values were already quarantined")
 		}
-		return printAffectedCounts(s, &a.Output, "done", q.Metric, &done.Deleted, *answer)
+		return printAffectedCounts(s, &a.Output, "done", q.Metric, done, matches)
 	}
 	return a.WithClient(ctx, func(_ context.Context, c *client.Client) error {
 		return runRemoval(ctx, s, c, a.Timeout, func(ctx context.Context) error { return request(ctx, c) })
@@ -143,8 +141,7 @@ func listQuarantines(ctx context.Context, s cli.Streams, a *quarantineArgs) erro
 		return cli.Usagef("METRIC is missing: without it the command lists quarantines, and accepts no selection flags")
 	}
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
-		ctx, answer := api.WithRawResponse(ctx)
-		list, err := c.Quarantines(ctx, window.Linearizable)
+		res, err := clienthook.Of(c).Quarantines(ctx, window.Linearizable)
 		if err != nil {
 			return err
 		}
@@ -153,14 +150,14 @@ func listQuarantines(ctx context.Context, s cli.Streams, a *quarantineArgs) erro
 			t.Header = append(t.Header, "cluster")
 		}
 		var messages []proto.Message
-		for i, q := range list {
-			if !q.Ended.IsZero() && !a.includeEnded {
+		for _, q := range res.GetQuarantines() {
+			if q.GetEnded() != nil && !a.includeEnded {
 				continue
 			}
-			row := []string{string(q.Metric), cmp.Or(strings.Join(q.Nodes, " "), "*"), a.End(q.From), a.End(q.To),
-				a.formatState(&q), a.Time(q.Since.Unix()), q.By, q.Reason, q.Cluster}
+			row := []string{q.GetMetric(), cmp.Or(strings.Join(q.GetNodes(), " "), "*"), a.End(api.TimeOrZero(q.GetFrom())), a.End(api.TimeOrZero(q.GetTo())),
+				a.formatState(q), a.Time(q.GetSince().GetSeconds()), q.GetBy(), q.GetReason(), q.GetCluster()}
 			t.Add(row[:len(t.Header)]...)
-			messages = append(messages, (*answer).(*dmtv1.QuarantinesResponse).GetQuarantines()[i])
+			messages = append(messages, q)
 		}
 		if len(messages) == 0 && a.Format == "table" {
 			cli.Notef(s.Err, "nothing is quarantined")
@@ -170,13 +167,13 @@ func listQuarantines(ctx context.Context, s cli.Streams, a *quarantineArgs) erro
 }
 
 // formatState returns the STATE cell of a quarantine rule, including its end time if it has ended.
-func (a *quarantineArgs) formatState(q *client.QuarantineInfo) string {
+func (a *quarantineArgs) formatState(q *dmtv1.QuarantineInfo) string {
 	state := "quarantined"
-	if q.Release {
+	if q.GetRelease() {
 		state = "released"
 	}
-	if !q.Ended.IsZero() {
-		state += " until " + a.Time(q.Ended.Unix())
+	if q.GetEnded() != nil {
+		state += " until " + a.Time(q.GetEnded().GetSeconds())
 	}
 	return state
 }

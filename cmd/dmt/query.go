@@ -149,15 +149,15 @@ func (a *queryArgs) queryAndShow(s cli.Streams, q window.Query, source querycmd.
 		return err
 	}
 
-	err = showAnswer(s, &a.Output, answer)
+	err = showAnswer(s, &a.Output, answer, err)
 	if note := a.ranking.Note(q, groups); note != "" {
 		cli.Notef(s.Err, "%s", note)
 	}
 	return err
 }
 
-// showAnswer prints a query result to stdout and its notes to stderr.
-func showAnswer(s cli.Streams, o *cli.Output, answer window.Answer) error {
+// showAnswer prints a query result to stdout and its notes to stderr. noData is the error of an empty result.
+func showAnswer(s cli.Streams, o *cli.Output, answer window.Answer, noData error) error {
 	if err := o.Write(s.Out, querycmd.Table(o, answer), api.AnswerToProto(answer)); err != nil {
 		return err
 	}
@@ -166,7 +166,7 @@ func showAnswer(s cli.Streams, o *cli.Output, answer window.Answer) error {
 	coarse.Add(answer.Results)
 	coarse.Write(s.Err, o)
 	if len(answer.Results) == 0 {
-		return querycmd.NoData(answer)
+		return querycmd.NoData(answer, noData)
 	}
 	return nil
 }
@@ -198,7 +198,7 @@ func (a *queryArgs) streamByNode(ctx context.Context, s cli.Streams, q window.Qu
 		querycmd.PrintNotes(s.Err, &a.Output, head)
 		w.Coarse.Write(s.Err, &a.Output)
 		if errors.Is(err, client.ErrNoData) {
-			return querycmd.NoData(head)
+			return querycmd.NoData(head, err)
 		}
 		return err
 	})
@@ -261,7 +261,6 @@ func queryFile(ctx context.Context, s cli.Streams, a *queryArgs) (err error) {
 		return err
 	}
 
-	ctx = api.WithHints(ctx)
 	source := func(q window.Query) iter.Seq2[window.Answer, error] { return onePart(queryBackup(ctx, db, q, now)) }
 	err = a.queryAndShow(s, q, source)
 	if q.Quarantined {
@@ -282,18 +281,19 @@ func queryBackup(ctx context.Context, db *storage.DB, q window.Query, now time.T
 	answer, err := db.Query(ctx, q)
 	if err != nil {
 		err = hints.ExtendError(ctx, q, err)
-		api.KeepHint(ctx, hint.OfError(err))
-		return answer, err
+		return answer, api.HintError{Err: err, Hint: hint.OfError(err)}
 	}
 
 	advice := hints.Advise(ctx, q, now, answer.Results)
-	api.KeepHint(ctx, advice.Hint)
 	answer.Warnings = append(answer.Warnings, advice.Warnings...)
 	answer.Warnings = append(answer.Warnings, display.ExpiryWarnings(answer.Metric, answer.ExpiredBefore)...)
 
 	nodes, err := hint.CheckNodes(ctx, db, q, false)
 	answer.Unmatched = nodes.Unmatched
 	answer.Warnings = append(answer.Warnings, nodes.Warnings...)
+	if err == nil && advice.Hint != nil {
+		err = api.HintError{Err: client.ErrNoData, Hint: advice.Hint}
+	}
 	return answer, err
 }
 

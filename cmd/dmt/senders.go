@@ -10,7 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
-	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/render/display/senderview"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
@@ -66,11 +66,10 @@ and clock_ahead name a node with a wrong clock, and their lag is that clock's er
 
 func runSenders(ctx context.Context, s cli.Streams, a *sendersArgs) error {
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
-		ctx, answer := api.WithRawResponse(ctx)
-		if _, err := c.Senders(ctx, a.name); err != nil {
+		res, err := clienthook.Of(c).Senders(ctx, a.name)
+		if err != nil {
 			return err
 		}
-		res := (*answer).(*dmtv1.SendersResponse)
 		view := senderview.New(res, a.all || a.name != "" || a.Format != "table", a.Time)
 		if view.Folded {
 			view.Notes = append(view.Notes, "Routine rows are added up: pass a NAME or --all to list them.")

@@ -133,7 +133,7 @@ func runSLO(ctx context.Context, s cli.Streams, a *sloArgs) error {
 		a.printNotes(s.Err, r)
 
 		if len(r.answer.Results) == 0 {
-			return querycmd.NoData(r.answer)
+			return querycmd.NoData(r.answer, r.noData)
 		}
 		return r.exitError(a.describeSpan(r.answer), isStated)
 	})

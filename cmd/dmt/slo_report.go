@@ -32,6 +32,7 @@ type sloReport struct {
 
 	now     time.Time     // when the answer arrived
 	answer  window.Answer // with a rule, its good values exclude the failed requests
+	noData  error         // the error of a query without results
 	budgets []errorBudget // one for each result
 	totals  []sloTotal    // one for each group and node
 
@@ -49,7 +50,7 @@ func (r *sloReport) judge(ctx context.Context, c slo.Cluster) error {
 	if err != nil && !errors.Is(err, client.ErrNoData) {
 		return err
 	}
-	r.answer = answer
+	r.answer, r.noData = answer, err
 	r.now = time.Now()
 
 	for _, result := range r.answer.Results {

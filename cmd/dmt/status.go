@@ -12,7 +12,8 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
-	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/render/display/senderview"
 )
 
@@ -72,25 +73,24 @@ Alarms:
 
 func runStatus(ctx context.Context, s cli.Streams, a *cli.RequestFlags) error {
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
-		ctx, answer := api.WithRawResponse(ctx)
-		st, err := c.Status(ctx)
+		st, err := clienthook.Of(c).Status(ctx)
 		if err != nil {
 			return err
 		}
 		var fields cli.Table
 		var failure error
-		if st.Clusters != nil {
+		if len(st.GetGateway().GetClusters()) > 0 {
 			fields, failure = gatewayStatusTable(&a.Output, st), clusterFailure(st)
 		} else {
 			fields = statusTable(&a.Output, st)
-			if st.LeaderID == "" {
+			if st.GetLeaderId() == "" {
 				failure = errNoLeader
 			}
 		}
 		if a.Format == "table" {
 			err = fields.WriteFields(s)
 		} else {
-			err = a.Write(s.Out, fields, *answer)
+			err = a.Write(s.Out, fields, st)
 		}
 		return cmp.Or(err, failure)
 	})
@@ -101,74 +101,74 @@ func runStatus(ctx context.Context, s cli.Streams, a *cli.RequestFlags) error {
 var errNoLeader = cli.ExitError{Code: cli.ExitUnavailable, Err: fmt.Errorf("%w: no leader", client.ErrUnavailable)}
 
 // statusTable returns the status as a table of fields and values.
-func statusTable(o *cli.Output, st *client.Status) cli.Table {
+func statusTable(o *cli.Output, st *dmtv1.StatusResponse) cli.Table {
 	t := cli.Table{Header: []string{"field", "value"}}
-	t.Add("cluster", cmp.Or(st.ClusterID, "none"))
-	if st.History != "" {
-		t.Add("history", st.History)
+	t.Add("cluster", cmp.Or(st.GetClusterId(), "none"))
+	if st.GetHistory() != "" {
+		t.Add("history", st.GetHistory())
 	}
-	t.Add("member", fmt.Sprintf("%s at %s, version %s", st.ID, st.Address, st.Version))
+	t.Add("member", fmt.Sprintf("%s at %s, version %s", st.GetId(), st.GetAddress(), st.GetVersion()))
 	leader := "none"
-	if st.LeaderID != "" {
-		leader = fmt.Sprintf("%s at %s, term %d", st.LeaderID, st.LeaderAddress, st.Term)
+	if st.GetLeaderId() != "" {
+		leader = fmt.Sprintf("%s at %s, term %d", st.GetLeaderId(), st.GetLeaderAddress(), st.GetTerm())
 	}
 	t.Add("leader", leader)
 	up, voters := 0, 0
-	for _, m := range st.Members {
-		if m.Reachable {
+	for _, m := range st.GetMembers() {
+		if m.GetReachable() {
 			up++
 		}
-		if m.Voter {
+		if m.GetVoter() {
 			voters++
 		}
 	}
-	t.Add("members", fmt.Sprintf("%d, %d of them voters, %d reachable", len(st.Members), voters, up))
-	t.Add("can lose", formatFailureTolerance(st.FailuresTolerated))
-	t.Add("applied", fmt.Sprintf("%d of %d committed log entries", st.AppliedIndex, st.CommitIndex))
+	t.Add("members", fmt.Sprintf("%d, %d of them voters, %d reachable", len(st.GetMembers()), voters, up))
+	t.Add("can lose", formatFailureTolerance(st))
+	t.Add("applied", fmt.Sprintf("%d of %d committed log entries", st.GetAppliedIndex(), st.GetCommitIndex()))
 	clock := "none"
-	if st.Clock.Unix() > 0 {
-		clock = o.Time(st.Clock.Unix())
+	if st.GetClock().GetSeconds() > 0 {
+		clock = o.Time(st.GetClock().GetSeconds())
 	}
 	t.Add("clock", clock)
-	if !st.CertificateEnds.IsZero() {
-		t.Add("certificate", fmt.Sprintf("of this member, until %s", o.Time(st.CertificateEnds.Unix())))
+	if st.GetCertificateEnds() != nil {
+		t.Add("certificate", fmt.Sprintf("of this member, until %s", o.Time(st.GetCertificateEnds().GetSeconds())))
 	}
-	t.Add("precision", fmt.Sprint(st.Precision))
-	t.Add("format", fmt.Sprint(st.ClusterFormat))
-	t.Add("data", fmt.Sprintf("%s on disk, %s in memory", cli.Size(st.DataBytes), cli.Size(st.HeadBytes)))
-	if st.ReusableBytes > 0 {
-		t.Add("reusable", cli.Size(st.ReusableBytes)+" of the data on disk")
+	t.Add("precision", fmt.Sprint(st.GetPrecision()))
+	t.Add("format", fmt.Sprint(st.GetClusterFormat()))
+	t.Add("data", fmt.Sprintf("%s on disk, %s in memory", cli.Size(st.GetDataBytes()), cli.Size(st.GetHeadBytes())))
+	if st.GetReusableBytes() > 0 {
+		t.Add("reusable", cli.Size(st.GetReusableBytes())+" of the data on disk")
 	}
-	for _, tier := range st.Tiers {
-		t.Add("tier "+tier.Width, fmt.Sprintf("nodes %s, fleet %s", cmp.Or(tier.KeepNode, "forever"), cmp.Or(tier.KeepFleet, "forever")))
+	for _, tier := range st.GetTiers() {
+		t.Add("tier "+tier.GetWidth(), fmt.Sprintf("nodes %s, fleet %s", cmp.Or(tier.GetKeepNode(), "forever"), cmp.Or(tier.GetKeepFleet(), "forever")))
 	}
-	if st.PendingRemovals > 0 {
-		t.Add("removing", describeRemovalBacklog(st.PendingRemovals))
+	if st.GetPendingRemovals() > 0 {
+		t.Add("removing", describeRemovalBacklog(st.GetPendingRemovals()))
 	}
-	if st.Quarantines > 0 {
-		t.Add("quarantines", fmt.Sprintf("%d in force, see \"dmt quarantine\"", st.Quarantines))
+	if st.GetQuarantines() > 0 {
+		t.Add("quarantines", fmt.Sprintf("%d in force, see \"dmt quarantine\"", st.GetQuarantines()))
 	}
-	for _, h := range st.LogHolds {
-		t.Add("log held", fmt.Sprintf("%s for %s, which needs a snapshot beyond %s", cli.Size(h.Bytes), h.Member, cli.Size(h.LimitBytes)))
+	for _, h := range st.GetLogHolds() {
+		t.Add("log held", fmt.Sprintf("%s for %s, which needs a snapshot beyond %s", cli.Size(h.GetBytes()), h.GetMember(), cli.Size(h.GetLimitBytes())))
 	}
-	for _, h := range st.HeldBack {
-		t.Add("held back", fmt.Sprintf("%s, by %s (too old, unreachable, or with --hold-upgrade)", h.Entry, strings.Join(h.Members, ", ")))
+	for _, h := range st.GetHeldBack() {
+		t.Add("held back", fmt.Sprintf("%s, by %s (too old, unreachable, or with --hold-upgrade)", h.GetEntry(), strings.Join(h.GetMembers(), ", ")))
 	}
-	for _, l := range st.Limits {
+	for _, l := range st.GetLimits() {
 		most := "no limit"
-		if l.Limit > 0 {
-			most = fmt.Sprintf("at most %s", cli.WithThousands(l.Limit))
+		if l.GetLimit() > 0 {
+			most = fmt.Sprintf("at most %s", cli.WithThousands(l.GetLimit()))
 		}
-		t.Add(l.Name, fmt.Sprintf("%s, %s", cli.WithThousands(l.Used), most))
+		t.Add(l.GetName(), fmt.Sprintf("%s, %s", cli.WithThousands(l.GetUsed()), most))
 	}
-	if len(st.ContinuingLoss) > 0 {
-		t.Add("continuing loss", fmt.Sprintf(`in %s; see "dmt senders"`, senderview.LosingNames(st.ContinuingLoss)))
+	if len(st.GetContinuingLoss()) > 0 {
+		t.Add("continuing loss", fmt.Sprintf(`in %s; see "dmt senders"`, senderview.LosingNames(st.GetContinuingLoss())))
 	}
-	t.Add("alarms", cmp.Or(strings.Join(st.Alarms, ", "), "none"))
-	for _, a := range st.AlarmDetails {
-		t.Add(a.Alarm, a.Text)
+	t.Add("alarms", cmp.Or(strings.Join(st.GetAlarms(), ", "), "none"))
+	for _, a := range st.GetAlarmDetails() {
+		t.Add(a.GetAlarm(), a.GetText())
 	}
-	for _, w := range st.Warnings {
+	for _, w := range st.GetWarnings() {
 		t.Add("warning", w)
 	}
 	return t
@@ -176,13 +176,14 @@ func statusTable(o *cli.Output, st *client.Status) cli.Table {
 
 // formatFailureTolerance describes how many more voters can fail before the cluster loses its
 // quorum.
-func formatFailureTolerance(n int) string {
-	switch n {
-	case -1:
+func formatFailureTolerance(st *dmtv1.StatusResponse) string {
+	n := st.GetFailuresTolerated()
+	switch {
+	case st.FailuresTolerated == nil:
 		return "-"
-	case 0:
+	case n == 0:
 		return "no voter: the next one that fails stops it"
-	case 1:
+	case n == 1:
 		return "1 more voter"
 	}
 	return fmt.Sprintf("%d more voters", n)
@@ -190,39 +191,40 @@ func formatFailureTolerance(n int) string {
 
 // gatewayStatusTable returns the status of a gateway, followed by a summary of each cluster. The fields of a
 // cluster start with its name.
-func gatewayStatusTable(o *cli.Output, st *client.Status) cli.Table {
+func gatewayStatusTable(o *cli.Output, st *dmtv1.StatusResponse) cli.Table {
 	t := cli.Table{Header: []string{"field", "value"}}
-	t.Add("gateway", fmt.Sprintf("at %s, version %s", st.Address, st.Version))
-	if !st.CertificateEnds.IsZero() {
-		t.Add("certificate", "of this gateway, until "+o.Time(st.CertificateEnds.Unix()))
+	t.Add("gateway", fmt.Sprintf("at %s, version %s", st.GetAddress(), st.GetVersion()))
+	if st.GetCertificateEnds() != nil {
+		t.Add("certificate", "of this gateway, until "+o.Time(st.GetCertificateEnds().GetSeconds()))
 	}
 	writes := "rejected"
-	if i := slices.IndexFunc(st.Clusters, func(c client.ClusterStatus) bool { return c.Writes }); i >= 0 {
-		writes = "to " + st.Clusters[i].Name
+	clusters := st.GetGateway().GetClusters()
+	if i := slices.IndexFunc(clusters, (*dmtv1.ClusterStatus).GetWrites); i >= 0 {
+		writes = "to " + clusters[i].GetName()
 	}
 	t.Add("writes", writes)
-	t.Add("alarms", cmp.Or(strings.Join(st.Alarms, ", "), "none"))
-	for _, a := range st.AlarmDetails {
-		if !strings.HasPrefix(a.Alarm, "cluster_") { // those repeat the errors below
-			t.Add(a.Alarm, a.Text)
+	t.Add("alarms", cmp.Or(strings.Join(st.GetAlarms(), ", "), "none"))
+	for _, a := range st.GetAlarmDetails() {
+		if !strings.HasPrefix(a.GetAlarm(), "cluster_") { // those repeat the errors below
+			t.Add(a.GetAlarm(), a.GetText())
 		}
 	}
-	for _, w := range st.Warnings {
+	for _, w := range st.GetWarnings() {
 		t.Add("warning", w)
 	}
 	summary := []string{"cluster", "leader", "members", "can lose", "precision", "continuing loss", "alarms", "warning"}
-	for _, c := range st.Clusters {
-		add := func(field, value string) { t.Add(c.Name+": "+field, value) }
-		add("state", c.State)
-		if c.Error != "" {
-			add("error", c.Error)
+	for _, c := range clusters {
+		add := func(field, value string) { t.Add(c.GetName()+": "+field, value) }
+		add("state", c.GetState())
+		if c.GetError() != "" {
+			add("error", c.GetError())
 		}
-		add("addresses", cmp.Or(strings.Join(c.Addresses, ","), "-"))
-		if c.Status == nil {
+		add("addresses", cmp.Or(strings.Join(c.GetAddresses(), ","), "-"))
+		if c.GetStatus() == nil {
 			continue
 		}
-		for _, row := range statusTable(o, c.Status).Rows {
-			if slices.Contains(summary, row[0]) || slices.Contains(c.Status.Alarms, row[0]) {
+		for _, row := range statusTable(o, c.GetStatus()).Rows {
+			if slices.Contains(summary, row[0]) || slices.Contains(c.GetStatus().GetAlarms(), row[0]) {
 				add(row[0], row[1])
 			}
 		}
@@ -232,15 +234,15 @@ func gatewayStatusTable(o *cli.Output, st *client.Status) cli.Table {
 
 // clusterFailure returns an error with the exit code for the states of a gateway's clusters. A denied token
 // says nothing about the health of a cluster.
-func clusterFailure(st *client.Status) error {
+func clusterFailure(st *dmtv1.StatusResponse) error {
 	var problems []string
 	code := cli.ExitUnavailable
-	for _, c := range st.Clusters {
-		if c.State == client.ClusterOK || c.State == client.ClusterDenied {
+	for _, c := range st.GetGateway().GetClusters() {
+		if c.GetState() == client.ClusterOK || c.GetState() == client.ClusterDenied {
 			continue
 		}
-		problems = append(problems, fmt.Sprintf("cluster %s is %s", c.Name, c.State))
-		if c.State != client.ClusterUnavailable {
+		problems = append(problems, fmt.Sprintf("cluster %s is %s", c.GetName(), c.GetState()))
+		if c.GetState() != client.ClusterUnavailable {
 			code = cli.ExitFailure
 		}
 	}

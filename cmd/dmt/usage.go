@@ -11,6 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/render/display/usageview"
 )
@@ -56,14 +57,12 @@ write, and on the leader also of OTLP. The top label is the one with the most va
 
 func runUsage(ctx context.Context, s cli.Streams, a *usageArgs) error {
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
-		ctx, raw := api.WithRawResponse(ctx)
-		if _, err := c.Usage(ctx, client.UsageOptions{Pattern: a.pattern, Limit: uint32(a.limit)}); err != nil {
+		res, err := clienthook.Of(c).Usage(ctx, a.pattern, uint32(a.limit))
+		if err != nil {
 			return err
 		}
-		res := (*raw).(*dmtv1.UsageResponse)
 		report := usageview.New(res)
 
-		var err error
 		if a.Format == "table" {
 			err = writeUsageText(s.Out, report)
 		} else {

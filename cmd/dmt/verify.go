@@ -8,11 +8,11 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
@@ -78,8 +78,7 @@ func runVerify(ctx context.Context, s cli.Streams, a *verifyArgs) error {
 		return err
 	}
 
-	var v *client.Verification
-	ctx, answer := api.WithRawResponse(ctx)
+	var v *dmtv1.VerificationResponse
 	err := a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		begin, cancel := context.WithTimeout(ctx, cli.RequestTimeout)
 		defer cancel()
@@ -97,7 +96,7 @@ func runVerify(ctx context.Context, s cli.Streams, a *verifyArgs) error {
 	if err != nil || a.IsGateway() {
 		return err
 	}
-	if err := a.Write(s.Out, verificationTable(&a.Output, v), copyVerdictToProto(*answer, v)); err != nil {
+	if err := a.Write(s.Out, verificationTable(&a.Output, v), v); err != nil {
 		return err
 	}
 	return verificationError(v)
@@ -109,25 +108,24 @@ func verifyGateway(ctx context.Context, s cli.Streams, a *verifyArgs, c *client.
 	if err != nil {
 		return err
 	}
-	ctx, answer := api.WithRawResponse(ctx)
-	shared, err := c.SharedSeries(ctx)
+	shared, err := clienthook.Of(c).SharedSeries(ctx)
 	if err != nil {
 		return err
 	}
 	t := cli.Table{Header: []string{"metric", "node", "clusters"}}
-	for _, series := range shared.Series {
-		t.Add(string(series.Metric), series.Node, strings.Join(series.Clusters, " "))
+	for _, series := range shared.GetSeries() {
+		t.Add(series.GetMetric(), series.GetNode(), strings.Join(series.GetClusters(), " "))
 	}
-	if err := a.Write(s.Out, t, *answer); err != nil {
+	if err := a.Write(s.Out, t, shared); err != nil {
 		return err
 	}
 	cli.Notef(s.Err, "a gateway verifies no checksums; for those, run:%s", commands)
-	count, since := fmt.Sprint(len(shared.Series)), a.Time(shared.Since.Unix())
-	if len(shared.Series) == 0 {
+	count, since := fmt.Sprint(len(shared.GetSeries())), a.Time(api.TimeOrZero(shared.GetSince()).Unix())
+	if len(shared.GetSeries()) == 0 {
 		cli.Notef(s.Err, "no series has been live in several clusters since %s", since)
 		return nil
 	}
-	if shared.Truncated {
+	if shared.GetTruncated() {
 		count = "more than " + count
 	}
 	return cli.Failuref("%s series live in several clusters since %s, and possibly counted twice; send each to one cluster", count, since)
@@ -148,15 +146,15 @@ const (
 // to stderr. If ctx ends first, it returns the partial result.
 func awaitVerification(
 	ctx context.Context, s cli.Streams, c *client.Client, id string, stallTimeout time.Duration,
-) (*client.Verification, error) {
+) (*dmtv1.VerificationResponse, error) {
 	tick := time.NewTicker(verifyPollInterval)
 	defer tick.Stop()
 	lines := cli.ProgressLines{Streams: s}
 	seen := make(map[string]*memberVerifyProgress) // keyed by member ID
-	var last *client.Verification
+	var last *dmtv1.VerificationResponse
 	for {
 		pollCtx, cancel := context.WithTimeout(ctx, cli.RequestTimeout)
-		v, err := c.Verification(pollCtx, id)
+		v, err := clienthook.Of(c).Verification(pollCtx, id)
 		cancel()
 		if err != nil && last == nil {
 			return nil, err
@@ -166,13 +164,12 @@ func awaitVerification(
 		}
 		last = v
 		pending := false
-		for i := range v.Members {
-			m := &v.Members[i]
-			lines.Update(m.ID, formatVerifyProgress(m))
-			if seen[m.ID] == nil {
-				seen[m.ID] = &memberVerifyProgress{stallTimeout: stallTimeout, lastResponseAt: time.Now(), lastProgressAt: time.Now()}
+		for _, m := range v.Members {
+			lines.Update(m.Id, formatVerifyProgress(m))
+			if seen[m.Id] == nil {
+				seen[m.Id] = &memberVerifyProgress{stallTimeout: stallTimeout, lastResponseAt: time.Now(), lastProgressAt: time.Now()}
 			}
-			pending = seen[m.ID].update(m) || pending
+			pending = seen[m.Id].update(m) || pending
 		}
 		if !pending {
 			stall := progress.StallError{Limit: stallTimeout}
@@ -195,12 +192,12 @@ type memberVerifyProgress struct {
 }
 
 // update records a member's latest report and reports whether to keep waiting for the member.
-func (s *memberVerifyProgress) update(m *client.MemberVerification) bool {
+func (s *memberVerifyProgress) update(m *dmtv1.MemberVerification) bool {
 	if m.Phase == "silent" {
 		return time.Since(s.lastResponseAt) < verifySilentTimeout
 	}
 	s.lastResponseAt = time.Now()
-	if steps := m.Index + m.Rows + m.Records + m.Steps; steps > s.workDone {
+	if steps := m.Index + m.Rows + m.Records + m.GetSteps(); steps > s.workDone {
 		s.workDone, s.lastProgressAt = steps, s.lastResponseAt
 	}
 	return isVerifying(m) && time.Since(s.lastProgressAt) < s.allowedStall(m)
@@ -208,23 +205,23 @@ func (s *memberVerifyProgress) update(m *client.MemberVerification) bool {
 
 // allowedStall returns how long a member may show no progress. Before the first record, it checks all pages,
 // marks and digests. That takes minutes for a large file, and not every stage or release advances a counter.
-func (s *memberVerifyProgress) allowedStall(m *client.MemberVerification) time.Duration {
+func (s *memberVerifyProgress) allowedStall(m *dmtv1.MemberVerification) time.Duration {
 	if m.Phase == "checking" && m.Records == 0 {
 		return max(s.stallTimeout, cli.DefaultStallTimeout)
 	}
 	return s.stallTimeout
 }
 
-func isVerifying(m *client.MemberVerification) bool {
+func isVerifying(m *dmtv1.MemberVerification) bool {
 	return m.Phase == "waiting" || m.Phase == "hashing" || m.Phase == "checking"
 }
 
 // abandonUnfinishedMembers ends a verification early. Each member that is still working gets the
 // given reason as its error. The verdict is then computed from the results so far.
-func abandonUnfinishedMembers(v *client.Verification, reason string) *client.Verification {
+func abandonUnfinishedMembers(v *dmtv1.VerificationResponse, reason string) *dmtv1.VerificationResponse {
 	verdict := client.VerdictIncomplete
-	for i := range v.Members {
-		switch m := &v.Members[i]; {
+	for _, m := range v.Members {
+		switch {
 		case m.Differs:
 			verdict = client.VerdictDiffer
 		case m.DamagedCount > 0 && verdict != client.VerdictDiffer:
@@ -239,19 +236,8 @@ func abandonUnfinishedMembers(v *client.Verification, reason string) *client.Ver
 	return v
 }
 
-// copyVerdictToProto copies the verdict and the member errors of v into the API
-// response, so that JSON output includes the members that timed out.
-func copyVerdictToProto(answer proto.Message, v *client.Verification) proto.Message {
-	r := answer.(*dmtv1.VerificationResponse)
-	r.Verdict = v.Verdict
-	for i, m := range r.Members {
-		m.Error = v.Members[i].Error
-	}
-	return r
-}
-
 // formatVerifyProgress formats a member's verification progress.
-func formatVerifyProgress(m *client.MemberVerification) string {
+func formatVerifyProgress(m *dmtv1.MemberVerification) string {
 	switch m.Phase {
 	case "waiting":
 		return fmt.Sprintf("has applied the log up to entry %d", m.Index)
@@ -268,21 +254,21 @@ func formatVerifyProgress(m *client.MemberVerification) string {
 	return m.Phase
 }
 
-func verificationTable(o *cli.Output, v *client.Verification) cli.Table {
+func verificationTable(o *cli.Output, v *dmtv1.VerificationResponse) cli.Table {
 	t := cli.Table{Header: []string{"member", "address", "result", "index", "hash", "rows", "records", "damaged", "took"}}
 	for _, m := range v.Members {
 		hash := m.Hash
 		if o.Format == "table" && len(hash) > 16 {
 			hash = hash[:16]
 		}
-		t.Add(m.ID, m.Address, memberResultCell(&m), fmt.Sprint(m.Index), hash, fmt.Sprint(m.Rows), fmt.Sprint(m.Records),
-			fmt.Sprint(m.DamagedCount), fmt.Sprint(m.Took.Round(time.Millisecond)))
+		t.Add(m.Id, m.Address, memberResultCell(m), fmt.Sprint(m.Index), hash, fmt.Sprint(m.Rows), fmt.Sprint(m.Records),
+			fmt.Sprint(m.DamagedCount), fmt.Sprint(time.Duration(m.TookMs)*time.Millisecond))
 	}
 	return t
 }
 
 // memberResultCell returns the RESULT cell for one member.
-func memberResultCell(m *client.MemberVerification) string {
+func memberResultCell(m *dmtv1.MemberVerification) string {
 	switch {
 	case m.Differs:
 		return "differs"
@@ -296,24 +282,24 @@ func memberResultCell(m *client.MemberVerification) string {
 
 // verificationError returns an error that lists the differing, corrupt and unverified members, or
 // nil if all are verified.
-func verificationError(v *client.Verification) error {
+func verificationError(v *dmtv1.VerificationResponse) error {
 	var failures, unverified []string
 	for _, m := range v.Members {
-		switch memberResultCell(&m) {
+		switch memberResultCell(m) {
 		case "differs":
-			failures = append(failures, fmt.Sprintf("member %s has different content at log entry %d", m.ID, m.Index))
+			failures = append(failures, fmt.Sprintf("member %s has different content at log entry %d", m.Id, m.Index))
 		case "not verified":
 			why := m.Phase
 			if m.Error != "" {
 				why += ": " + m.Error
 			}
-			unverified = append(unverified, fmt.Sprintf("member %s is not verified (%s)", m.ID, why))
+			unverified = append(unverified, fmt.Sprintf("member %s is not verified (%s)", m.Id, why))
 		}
 		for _, d := range m.Damaged {
-			failures = append(failures, fmt.Sprintf("member %s: corrupt record in %s: %s: %s", m.ID, d.Table, d.Key, d.Error))
+			failures = append(failures, fmt.Sprintf("member %s: corrupt record in %s: %s: %s", m.Id, d.Table, d.Key, d.Error))
 		}
 		if more := int(m.DamagedCount) - len(m.Damaged); more > 0 {
-			failures = append(failures, fmt.Sprintf("member %s: %d more corrupt records", m.ID, more))
+			failures = append(failures, fmt.Sprintf("member %s: %d more corrupt records", m.Id, more))
 		}
 	}
 	text := strings.Join(append(failures, unverified...), "\n")

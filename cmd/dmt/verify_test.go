@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/rogpeppe/go-internal/testscript"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
@@ -27,7 +28,7 @@ func TestProgressTracker_TimesOut(t *testing.T) {
 		f := func(after time.Duration, phase string, index, rows uint64, want bool) {
 			t.Helper()
 			time.Sleep(after)
-			if got := seen.update(&client.MemberVerification{Phase: phase, Index: index, Rows: rows}); got != want {
+			if got := seen.update(&dmtv1.MemberVerification{Phase: phase, Index: index, Rows: rows}); got != want {
 				t.Errorf("%s at entry %d, %d rows, after %v: waited for: %v, want %v", phase, index, rows, after, got, want)
 			}
 		}
@@ -56,7 +57,7 @@ func TestVerifyProgress_WaitsForStagesWithoutRecords(t *testing.T) {
 		f := func(after time.Duration, records, steps uint64, want bool) {
 			t.Helper()
 			time.Sleep(after)
-			if got := seen.update(&client.MemberVerification{Phase: "checking", Index: 9, Records: records, Steps: steps}); got != want {
+			if got := seen.update(&dmtv1.MemberVerification{Phase: "checking", Index: 9, Records: records, Steps: &steps}); got != want {
 				t.Errorf("update with %d records and %d steps after %v = %v, want %v", records, steps, after, got, want)
 			}
 		}
@@ -70,20 +71,12 @@ func TestVerifyProgress_WaitsForStagesWithoutRecords(t *testing.T) {
 }
 
 func TestAbandon_ExcludesUnfinishedMembers(t *testing.T) {
-	done, stuck := client.MemberVerification{ID: "a", Phase: "done"}, client.MemberVerification{ID: "b", Phase: "waiting"}
-	damaged, differs := done, done
+	done, stuck := &dmtv1.MemberVerification{Id: "a", Phase: "done"}, &dmtv1.MemberVerification{Id: "b", Phase: "waiting"}
+	damaged, differs := proto.CloneOf(done), proto.CloneOf(done)
 	damaged.DamagedCount, differs.Differs = 1, true
-	f := func(verdict string, code int, members ...client.MemberVerification) {
+	f := func(verdict string, code int, members ...*dmtv1.MemberVerification) {
 		t.Helper()
-		answer := &dmtv1.VerificationResponse{Verdict: client.VerdictRunning}
-		for _, m := range members {
-			answer.Members = append(answer.Members, &dmtv1.MemberVerification{Id: m.ID, Phase: m.Phase})
-		}
-		v := abandonUnfinishedMembers(&client.Verification{Verdict: client.VerdictRunning, Members: members}, "no progress")
-		copyVerdictToProto(answer, v)
-		if last := answer.Members[len(members)-1]; answer.Verdict != verdict || last.Error != "no progress" {
-			t.Errorf("programs get the verdict %s, %v; want %s and why b was not waited for", answer.Verdict, last, verdict)
-		}
+		v := abandonUnfinishedMembers(proto.CloneOf(&dmtv1.VerificationResponse{Verdict: client.VerdictRunning, Members: members}), "no progress")
 		err := verificationError(v)
 		if v.Verdict != verdict || cli.ExitCode(err) != code || !strings.Contains(err.Error(), "member b is not verified (waiting: no progress)") {
 			t.Errorf("verdict %s, error %v, exit code %d; want %s, b named, %d", v.Verdict, err, cli.ExitCode(err), verdict, code)

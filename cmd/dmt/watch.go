@@ -103,7 +103,6 @@ func (a *watchArgs) checkQuery(ctx context.Context, s cli.Streams, c *client.Cli
 		return err
 	}
 
-	ctx = api.WithHints(ctx)
 	answer, err := c.Query(ctx, q)
 	querycmd.WarnUnmatched(s.Err, answer.Unmatched)
 	if errors.Is(err, client.ErrNoData) || errors.Is(err, client.ErrUnknownMetric) {

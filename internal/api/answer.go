@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"math"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/structpb"
@@ -51,6 +52,14 @@ func TimeOrNil(unix int64) *timestamppb.Timestamp {
 		return nil
 	}
 	return TimeToProto(unix)
+}
+
+// TimeOrZero converts t, and returns the zero time for nil.
+func TimeOrZero(t *timestamppb.Timestamp) time.Time {
+	if t == nil {
+		return time.Time{}
+	}
+	return t.AsTime()
 }
 
 // StringsToProto converts a list of texts. It returns nil for an empty list, so that JSON omits the

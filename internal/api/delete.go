@@ -4,6 +4,9 @@ import (
 	"fmt"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -93,4 +96,17 @@ func resolveSelectionSpan(s window.Span, r selectionRequest, now time.Time) (win
 		s = window.Between(time.Unix(s.From, 0), time.Unix(window.MaxTime, 0))
 	}
 	return s.At(now)
+}
+
+// RemovalResponse has the fields that delete and quarantine responses share.
+type RemovalResponse interface {
+	GetFrom() *timestamppb.Timestamp
+	GetTo() *timestamppb.Timestamp
+	GetValues() uint64
+	GetRows() uint64
+	GetNodes() int32
+	GetLost() []*dmtv1.LostResolution
+	GetAppliedIndex() uint64
+	GetUncounted() bool
+	proto.Message
 }

@@ -128,6 +128,15 @@ type ErrorDetail struct {
 // ShortRetryMs is the RetryAfterMs of transient errors, such as overload or an election.
 const ShortRetryMs = 250
 
+// HintError is Err with the hint of a response, which may be nil. The text is that of Err.
+type HintError struct {
+	Err  error
+	Hint *dmtv1.Hint
+}
+
+func (e HintError) Error() string { return e.Err.Error() }
+func (e HintError) Unwrap() error { return e.Err }
+
 // maxHintBytes limits the hint of an error. gRPC sends it in the trailers, which some clients limit to 8 KiB.
 const maxHintBytes = 1 << 10
 

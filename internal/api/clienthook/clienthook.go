@@ -5,9 +5,11 @@ package clienthook
 
 import (
 	"context"
+	"time"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // Of returns the further methods of client, a *client.Client.
@@ -28,12 +30,36 @@ type Client interface {
 	// AvailableNames is MetricNames without the names for whose delete or quarantine it would have to wait.
 	AvailableNames(context.Context) ([]string, error)
 
+	// These return the raw response, because commands print fields that the types of package client lack.
+	Reach(context.Context) (*dmtv1.StatusResponse, error)
+	Status(context.Context) (*dmtv1.StatusResponse, error)
+	Metrics(context.Context, *dmtv1.MetricsRequest) (*dmtv1.MetricsResponse, error)
+	Senders(ctx context.Context, name string) (*dmtv1.SendersResponse, error)
+	Usage(ctx context.Context, pattern string, limit uint32) (*dmtv1.UsageResponse, error)
+	Quarantines(context.Context, window.Read) (*dmtv1.QuarantinesResponse, error)
+	Verification(ctx context.Context, id string) (*dmtv1.VerificationResponse, error)
+	SharedSeries(context.Context) (*dmtv1.SharedSeriesResponse, error)
+	Clock(context.Context) (*dmtv1.ClockResponse, error)
+	AcceptClock(context.Context) (*dmtv1.ClockResponse, error)
+	SetClock(context.Context, time.Time) (*dmtv1.ClockResponse, error)
+
+	// These pass each part of a stream to yield, and return its final message. That is nil if yield returns false.
+	NodesStream(ctx context.Context, metric string, read window.Read, yield func([]*dmtv1.NodeInfo) bool) (*dmtv1.NodesResponse, error)
+	Sketches(ctx context.Context, q window.Query, yield func([]StoredSketch) bool) (*dmtv1.SketchesResponse, error)
+
+	// IncludeHints wraps the client's errors in an api.HintError if the cluster has sent a hint. This includes
+	// ErrNoData, which users may compare with ==. Call it while no request runs.
+	IncludeHints()
+
 	PlanImport(context.Context, *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error)
 	Import(context.Context, *dmtv1.ImportRequest) (*dmtv1.ImportResponse, error)
 
-	// PlanRemoval returns the span that command would affect now, or its error. The command is a client.Quarantine,
-	// of which a delete uses only the Deletion.
-	PlanRemoval(ctx context.Context, command any, kind RemovalKind) (window.Span, error)
+	// PlanRemoval returns the span that r would affect now, or its error.
+	PlanRemoval(ctx context.Context, r Removal) (window.Span, error)
+
+	// Delete and Quarantine, which also releases, return the raw response and the Matches of a client.Deleted.
+	Delete(context.Context, Deletion) (*dmtv1.DeleteResponse, []window.NodeMatch, error)
+	Quarantine(context.Context, Removal) (*dmtv1.QuarantineResponse, []window.NodeMatch, error)
 
 	// ReportLoss tells the cluster's table of senders of values that were kept from recorder, a *client.Recorder.
 	// It affects no counter or error of the client.
@@ -51,6 +77,31 @@ type Client interface {
 
 	// BeginWith lets a test choose the plain-text addresses that are tried first. Call it before the first request.
 	BeginWith(addrs ...string)
+}
+
+// StoredSketch converts to a client.StoredSketch.
+type StoredSketch struct {
+	Metric window.Metric
+	Node   string
+	Start  time.Time
+	Width  time.Duration
+	Sketch *sketch.Sketch
+}
+
+// Deletion converts to a client.Deletion.
+type Deletion struct {
+	Metric     string
+	Nodes      []string
+	NodeSyntax window.NodeSyntax
+	Span       window.Span
+	Outward    bool
+}
+
+// Removal is a delete, quarantine or release.
+type Removal struct {
+	Deletion
+	Kind       RemovalKind
+	Reason, By string // of a quarantine or release
 }
 
 // RemovalKind is the name of a command that removes values from a metric or from its quarantine.

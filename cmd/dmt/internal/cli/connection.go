@@ -13,7 +13,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
-	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/internal/server/hint"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -72,6 +71,7 @@ func (c *Connection) OpenSender() (*Sender, error) {
 	if err != nil {
 		return nil, BadFlagf("addr", "%w", err)
 	}
+	clienthook.Of(cl.Client).IncludeHints()
 	return cl, nil
 }
 
@@ -117,7 +117,6 @@ func (c *Connection) withClient(ctx context.Context, f func(context.Context, *cl
 	ctx, cancel := c.WithTimeout(ctx)
 	defer cancel()
 	if err = c.WaitForMember(ctx, cl); err == nil {
-		ctx := api.WithHints(ctx)
 		err = outcome(c.Diagnose(ctx, cl, f(ctx, cl)))
 	}
 
@@ -151,9 +150,7 @@ const RequestTimeout = 15 * time.Second
 func (c *Connection) WaitForMember(ctx context.Context, cl *client.Client) error {
 	ctx, cancel := context.WithTimeout(ctx, min(c.Timeout, RequestTimeout))
 	defer cancel()
-	ctx, response := api.WithRawResponse(ctx)
-	err := cl.Reach(ctx)
-	status, _ := (*response).(*dmtv1.StatusResponse)
+	status, err := clienthook.Of(cl).Reach(ctx)
 	c.memberResponded = err == nil
 	c.isGateway = status.GetGateway() != nil
 	if err != nil {
@@ -223,8 +220,7 @@ func (c *Connection) RemoveDefaultTimeout(cmd *cobra.Command) {
 	flag.Usage = "limit on the total time, even with progress (default: none)"
 }
 
-// Diagnose adds hints or similar names to an error that reports missing data. The failed call must have had
-// the context ctx, from api.WithHints.
+// Diagnose adds hints or similar names to an error that reports missing data.
 func (c *Connection) Diagnose(ctx context.Context, cl *client.Client, err error) error {
 	if ExitCode(err) != ExitNoData {
 		return err

@@ -6,6 +6,8 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/server/hint"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -51,8 +53,8 @@ func (e HintedError) Unwrap() error { return e.Err }
 // WithHints returns a HintedError if err reports missing data, and one of the arguments has a hint. It
 // returns other errors unchanged.
 //
-// It takes the hints from the command's responses; see api.WithHints. Where those cannot have one, it calls
-// ask, which returns the hint for a selector that matches no metric.
+// It takes the hints from each api.HintError in err. Where a response cannot have one, it calls ask,
+// which returns the hint for a selector that matches no metric.
 func WithHints(ctx context.Context, args []string, err error, ask func(context.Context, window.Selector) (hint.Hint, bool)) error {
 	empty, isEmpty := errors.AsType[EmptyWindowError](err)
 	isUnknown := errors.Is(err, window.ErrUnknownMetric)
@@ -71,7 +73,7 @@ func WithHints(ctx context.Context, args []string, err error, ask func(context.C
 			continue
 		}
 
-		h, ok := hint.FromProto(api.KeptHint(ctx, sel.String()))
+		h, ok := hint.FromProto(findHint(err, sel))
 		switch {
 		case ok:
 			hinted.IsExplained = !isUnlisted
@@ -91,12 +93,27 @@ func WithHints(ctx context.Context, args []string, err error, ask func(context.C
 	return hinted
 }
 
+// WithHintOf returns err with the hint of cause, which is the error of a request.
+func WithHintOf(err, cause error) error {
+	sent, _ := errors.AsType[api.HintError](cause)
+	return api.HintError{Err: err, Hint: sent.Hint}
+}
+
+// findHint returns the outermost hint in err for sel, or nil.
+func findHint(err error, sel window.Selector) *dmtv1.Hint {
+	sent, ok := errors.AsType[api.HintError](err)
+	if !ok || sent.Hint.GetGiven() == sel.String() {
+		return sent.Hint
+	}
+	return findHint(sent.Err, sel)
+}
+
 // AskForHint returns the cluster's hint for a selector that matches no metric. Hints are optional, so a failed
 // request only results in false.
 func AskForHint(ctx context.Context, cl *client.Client, sel window.Selector) (hint.Hint, bool) {
-	ctx = api.WithHints(ctx)
-	if metrics, err := cl.MetricsOf(ctx, sel.String(), window.Stale); err != nil || len(metrics) > 0 {
+	res, err := clienthook.Of(cl).Metrics(ctx, &dmtv1.MetricsRequest{Read: window.Stale.String(), Selector: sel.String()})
+	if err != nil || len(res.GetMetrics()) > 0 {
 		return hint.Hint{}, false
 	}
-	return hint.FromProto(api.KeptHint(ctx, sel.String()))
+	return hint.FromProto(res.GetHint())
 }

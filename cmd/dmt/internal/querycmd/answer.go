@@ -40,9 +40,10 @@ func WarnSenders(to io.Writer, warnings []string) {
 	}
 }
 
-// NoData returns an error that matches client.ErrNoData and names the queried metric and span.
-func NoData(answer window.Answer) error {
-	return cli.EmptyWindowError{Metric: answer.Metric, Span: answer.Asked, HasExpired: answer.ExpiredBefore != 0}
+// NoData returns an error that matches client.ErrNoData and names the queried metric and span. It has the hint of
+// queryErr.
+func NoData(answer window.Answer, queryErr error) error {
+	return cli.WithHintOf(cli.EmptyWindowError{Metric: answer.Metric, Span: answer.Asked, HasExpired: answer.ExpiredBefore != 0}, queryErr)
 }
 
 // Table returns a table with one row for each quantile, count and statistic of each result.

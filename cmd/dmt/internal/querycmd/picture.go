@@ -143,7 +143,7 @@ func (p *Picture) Query(ctx context.Context, c *client.Client, q window.Query) (
 		answer.Warnings = slices.DeleteFunc(answer.Warnings, widening.IsStepWarning)
 	}
 	if errors.Is(err, client.ErrNoData) {
-		err = NoData(answer)
+		err = NoData(answer, err)
 	}
 	return answer, window.Width(q.Step / time.Second), err
 }
@@ -165,13 +165,14 @@ func coveredSpan(ctx context.Context, c *client.Client, q window.Query) (window.
 	}
 
 	// Only a query of the window itself tells whether its values have expired.
+	allTimeErr := err
 	if !requested.IsAll() {
 		q.Span = requested
 		if answer, err = c.Query(ctx, q); err != nil && !errors.Is(err, client.ErrNoData) {
 			return answer, err
 		}
 	}
-	return answer, NoData(answer)
+	return answer, cli.WithHintOf(NoData(answer, allTimeErr), err)
 }
 
 // maxPoints returns the number of steps that fit in the output.

@@ -127,7 +127,7 @@ func (r *Ranking) Query(source Source, q window.Query) (answer window.Answer, gr
 	})
 	answer.Results = r.cut(first)
 	// Even without data, only the second result describes a calendar step.
-	if err != nil || !q.HasSteps() || groups == 0 && q.CalendarStep == 0 {
+	if err != nil && !errors.Is(err, client.ErrNoData) || !q.HasSteps() || groups == 0 && q.CalendarStep == 0 {
 		return answer, groups, err
 	}
 
@@ -215,9 +215,10 @@ func (r *Ranking) cut(results []window.Result) []window.Result {
 
 func groupOf(r window.Result) string { return display.Labels(r.Labels) + " " + r.Node }
 
-// readParts passes the results of each part to visit, and returns the first part.
-func readParts(parts iter.Seq2[window.Answer, error], visit func([]window.Result)) (first window.Answer, _ error) {
-	for part, err := range parts {
+// readParts passes the results of each part to visit, and returns the first part and the error that ends the parts.
+func readParts(parts iter.Seq2[window.Answer, error], visit func([]window.Result)) (first window.Answer, err error) {
+	var part window.Answer
+	for part, err = range parts {
 		if err != nil && !errors.Is(err, client.ErrNoData) {
 			return first, err
 		}
@@ -226,7 +227,7 @@ func readParts(parts iter.Seq2[window.Answer, error], visit func([]window.Result
 		}
 		visit(part.Results)
 	}
-	return first, nil
+	return first, err
 }
 
 // Note returns a sentence on the groups that --top has left out, or "".

@@ -25,13 +25,14 @@ type UnitFinder func(context.Context, window.Query) (window.Answer, error)
 // unitsOf returns the distinct units of the values in the selector and span of q. If the span has no values, it
 // tries the last hour, and only then all time, which is slow for a long history. It fails with a cli.NoMatchError if
 // neither a metric nor the name gives a unit.
-func (find UnitFinder) unitsOf(ctx context.Context, q window.Query) ([]plot.Unit, error) {
+func (find UnitFinder) unitsOf(ctx context.Context, q window.Query) (_ []plot.Unit, err error) {
 	// Version 0.5.0 has no units in its results, and tells a gateway only the stated ones. These groups show all.
 	q.GroupBy = []string{window.UnitLabel}
 
 	name := q.Metric.Name()
 	for _, q.Span = range []window.Span{q.Span, window.Last(time.Hour), window.All()} {
-		answer, err := find(ctx, q)
+		var answer window.Answer
+		answer, err = find(ctx, q)
 		if errors.Is(err, window.ErrUnknownMetric) {
 			break
 		}
@@ -46,7 +47,7 @@ func (find UnitFinder) unitsOf(ctx context.Context, q window.Query) ([]plot.Unit
 	if unit := plot.UnitOf(name, ""); unit.String() != "" {
 		return []plot.Unit{unit}, nil
 	}
-	return nil, cli.NoMatchError(q.Metric)
+	return nil, cli.WithHintOf(cli.NoMatchError(q.Metric), err)
 }
 
 // olderReleaseTimeout limits the delay that Unit adds to a command. With a smaller value, the sentences about
