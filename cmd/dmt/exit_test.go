@@ -2,6 +2,8 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"os/exec"
@@ -60,5 +62,14 @@ func TestExit_SplitClusterPointsToTheStatus(t *testing.T) {
 	cli.ReportError(&out, nil, fmt.Errorf("%w: %w", client.ErrUnavailable, rejected))
 	if text := out.String(); !strings.Contains(text, "keep the restore") || strings.Contains(text, "Is a cluster running") {
 		t.Errorf("ReportError = %q, want advice about the restore", text)
+	}
+}
+
+func TestExit_HostOutsideTheCertificatePointsToTheHosts(t *testing.T) {
+	var out strings.Builder
+	rejected := &tls.CertificateVerificationError{Err: x509.HostnameError{Certificate: new(x509.Certificate), Host: "db-1"}}
+	cli.ReportError(&out, nil, fmt.Errorf("%w: %w", client.ErrUnavailable, rejected))
+	if text := out.String(); !strings.Contains(text, "dmt cert member HOST") {
+		t.Errorf("ReportError = %q, want advice about the certificate's hosts", text)
 	}
 }

@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -183,6 +184,8 @@ func ReportError(w io.Writer, cmd *cobra.Command, err error) {
 		Notef(w, `"dmt metrics" shows the time range of each metric, and "dmt nodes METRIC" that of each node.`)
 	case errors.Is(err, http.ErrSchemeMismatch):
 		Notef(w, `The member does not use TLS: omit --cert, --key and --ca, or configure certificates on the member.`)
+	case errors.As(err, new(x509.HostnameError)):
+		Notef(w, `Use a host from the member's certificate in --addr, or issue the certificate again with "dmt cert member HOST...".`)
 	case errors.As(err, new(*tls.CertificateVerificationError)):
 		Notef(w, `Check the clocks of both machines, the expiry of the member's certificate, and that --ca is the CA that signed it.`)
 	case IsStall(err):
