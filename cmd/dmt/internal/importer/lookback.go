@@ -3,7 +3,6 @@ package importer
 import (
 	"cmp"
 	"context"
-	"iter"
 	"slices"
 	"unicode/utf8"
 
@@ -11,6 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/importer/source"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -55,12 +55,12 @@ func (s *slice) lookBack(ctx context.Context, from Source) error {
 	return nil
 }
 
-// readNode adds the samples that the node of some streams has in some spans.
-func (s *slice) readNode(ctx context.Context, from Source, streams []*stream, spans iter.Seq[window.Span]) error {
-	for span := range spans {
-		selector := selectAll(streams, s.matchSeriesNames(), s.isTargetLabel)
+// lookAhead adds the samples that a node has in some spans after the slice.
+func (s *slice) lookAhead(ctx context.Context, from Source, node string, spans spanset.Set) error {
+	for span := range spanset.Within(spans, window.Span{From: s.span.To + leadOutSeconds, To: window.MaxTime}) {
+		selector := selectAll(s.byNode[node], s.matchSeriesNames(), s.isTargetLabel)
 		err := readInParts(ctx, from, []source.Selector{selector}, span, func(series source.Series) (err error) {
-			if st := s.streamOf(series.Labels); st != nil && st.Node == streams[0].Node {
+			if st := s.streamOf(series.Labels); st != nil && st.Node == node {
 				_, err = s.add(st, series)
 			}
 			return err

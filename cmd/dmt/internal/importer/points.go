@@ -60,9 +60,9 @@ func (d *decoder) decodeNode(streams []*stream) (tracks []track, _ error) {
 	replicas := make(map[metricstream.Key][]track)
 	var keys []metricstream.Key
 
+	// The choice between replicas needs all their scrapes.
+	mayThin := streams[0].Replica == streams[len(streams)-1].Replica
 	for _, st := range streams {
-		// The choice between replicas needs all their scrapes.
-		mayThin := streams[0].Replica == streams[len(streams)-1].Replica
 		points, err := d.decodeStream(st, mayThin)
 		if err != nil {
 			return nil, err

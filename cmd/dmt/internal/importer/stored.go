@@ -93,11 +93,6 @@ func (n *nameImport) planSlice(ctx context.Context, s *slice) error {
 		}
 	}
 
-	for _, streams := range s.byNode {
-		if err := n.extendCoarseRuns(ctx, streams); err != nil {
-			return sourceError{err}
-		}
-	}
 	if err := n.findUnselectedSeries(ctx, s); err != nil {
 		return sourceError{err}
 	}
@@ -333,8 +328,7 @@ func (n *nameImport) examineNode(ctx context.Context, s *slice, node string, d *
 			firstRows = spanset.Add(firstRows, window.Span{From: r.From - leadInSeconds, To: span.To})
 		}
 	}
-	afterSlice := window.Span{From: s.span.To + leadOutSeconds, To: window.MaxTime}
-	if err := s.readNode(ctx, n.Source, s.byNode[node], spanset.Within(firstRows, afterSlice)); err != nil {
+	if err := s.lookAhead(ctx, n.Source, node, firstRows); err != nil {
 		return nil, err
 	}
 
@@ -359,7 +353,10 @@ func (n *nameImport) examineNode(ctx context.Context, s *slice, node string, d *
 		return nil, err
 	}
 
-	bySeries := groupBySeries(tracks)
+	bySeries := make(map[uint64][]track)
+	for _, t := range tracks {
+		bySeries[t.hash] = append(bySeries[t.hash], t)
+	}
 	for r, hash := range open {
 		r.reachBack(joinReplicas(bySeries[hash]), n.base)
 	}
@@ -378,14 +375,6 @@ func (n *nameImport) examineNode(ctx context.Context, s *slice, node string, d *
 		tracks[i].points = t.points[:t.indexAfter((s.span.To+leadOutSeconds)*1000)]
 	}
 	return tracks, nil
-}
-
-func groupBySeries(tracks []track) map[uint64][]track {
-	bySeries := make(map[uint64][]track)
-	for _, t := range tracks {
-		bySeries[t.hash] = append(bySeries[t.hash], t)
-	}
-	return bySeries
 }
 
 // joinReplicas returns the scrapes of each histogram in time order.
