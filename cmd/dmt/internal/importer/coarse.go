@@ -2,63 +2,54 @@ package importer
 
 import (
 	"context"
+	"fmt"
 	"math"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/importer/source"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // A load stores each wide bucket of an export at its start. A run that ends there looks like one whose scrapes
 // stopped at that moment, and only the number of values in its last row tells the two apart.
 
-// extendCoarseRuns compares the runs of a node's streams with the source, and extends those that end with coarse values.
-func (n *nameImport) extendCoarseRuns(ctx context.Context, streams []*stream) error {
-	var needed spanset.Set
-	for _, st := range streams {
-		for _, r := range n.runs[st.hash] {
-			if !r.mayEndCoarse() {
-				continue
-			}
-			rows := window.Span{From: r.LastRows[0].From, To: r.LastRows[len(r.LastRows)-1].To}
-			needed = spanset.Add(needed, window.Span{From: rows.From - leadInSeconds, To: rows.To + edgeSeconds})
+// maxExcessScrapes is how many scrapes' values the last row of live data may have in excess, as when its sender
+// scraped at other moments than the source. With more, a moved bucket that is nearly empty can count twice.
+const maxExcessScrapes = 3
 
-			// The first point after a hole has the values since the last point before it.
-			for _, other := range n.runs[st.hash] {
-				if other.From == rows.From && other.PreviousTo != 0 {
-					needed = spanset.Add(needed, window.Span{From: other.PreviousTo - leadInSeconds, To: other.PreviousTo})
-				}
-			}
+// extendCoarseRuns compares the runs of a slice's series with the source, and extends those that end with coarse values.
+func (n *nameImport) extendCoarseRuns(ctx context.Context, s *slice) error {
+	// Series that need the same time share their requests.
+	streamsByTime := make(map[string][]*stream)
+	for _, st := range s.streams {
+		if needed := timeOfLastRows(n.runs[st.hash]); len(needed) > 0 {
+			key := fmt.Sprint(needed)
+			streamsByTime[key] = append(streamsByTime[key], st)
 		}
 	}
-	if len(needed) == 0 {
-		return nil
-	}
 
-	s := newSlice(n.histogram, window.Span{}, n.options)
-	if err := s.readNode(ctx, n.Source, streams, slices.Values(needed)); err != nil {
-		return err
-	}
-	d := decoder{skip: func(outcome.Reason, int64) {}}
-	tracks, err := d.decodeNode(s.byNode[streams[0].Node])
-	if err != nil {
-		return err
-	}
-
-	// A moved bucket may have as many values as the hole before it. So each run must be extended before the next is
-	// compared, even if it lies outside the import's window.
-	bySeries := groupBySeries(tracks)
-	for _, st := range streams {
-		runs := n.runs[st.hash]
-		hasReplicas := slices.ContainsFunc(n.options.ReplicaLabels, st.labels.Has)
-		for _, r := range runs {
-			if r.mayEndCoarse() && !r.isLastRowScraped(joinReplicas(bySeries[st.hash]), runs, hasReplicas) {
-				r.extendToCoarseEnd(runs)
+	for _, streams := range streamsByTime {
+		needed := timeOfLastRows(n.runs[streams[0].hash])
+		for group := range slices.Chunk(streams, targetsPerSelector) {
+			histograms, err := n.readTotals(ctx, group, needed)
+			if err != nil {
+				return err
 			}
-			r.CoarseTo = 0
+
+			// A moved bucket may have as many values as the hole before it, so the earlier runs come first.
+			for _, st := range group {
+				runs := n.runs[st.hash]
+				for _, r := range runs {
+					if r.mayEndCoarse() {
+						r.extendTo(r.findEnd(histograms[st.hash], runs, n.base), runs)
+					}
+				}
+			}
 		}
 	}
 	return nil
@@ -66,47 +57,127 @@ func (n *nameImport) extendCoarseRuns(ctx context.Context, streams []*stream) er
 
 func (r *storedRun) mayEndCoarse() bool { return r.CoarseTo > r.To && len(r.LastRows) > 0 }
 
-// isLastRowScraped reports whether the stored scrapes account for the values of the run's last row.
-func (r *storedRun) isLastRowScraped(histograms [][]point, runs []*storedRun, hasReplicas bool) bool {
+// timeOfLastRows returns the time of the scrapes that findEnd needs for some runs.
+func timeOfLastRows(runs []*storedRun) (needed spanset.Set) {
+	for _, r := range runs {
+		if !r.mayEndCoarse() {
+			continue
+		}
+		from := r.LastRows[0].From
+		needed = spanset.Add(needed, window.Span{From: from - leadInSeconds, To: max(r.CoarseTo, r.LastRows[len(r.LastRows)-1].To)})
+
+		// The first point after a hole has the values since the last point before it.
+		for _, x := range runs {
+			if x.From == from && x.PreviousTo != 0 {
+				needed = spanset.Add(needed, window.Span{From: x.PreviousTo - leadInSeconds, To: x.PreviousTo})
+			}
+		}
+	}
+	return needed
+}
+
+// readTotals returns the scrapes of each histogram that feeds the series of some streams, without their buckets.
+func (n *nameImport) readTotals(ctx context.Context, streams []*stream, spans spanset.Set) (map[uint64][][]point, error) {
+	s := newSlice(n.histogram, window.Span{}, n.options)
+
+	// Streams that have ended may have fed the same series, such as earlier instances on its node.
+	dropped := slices.Concat(n.options.MergeRules.LabelsOf(s.name), n.options.ReplicaLabels, []string{nameLabel, remotewrite.DefaultNodeLabel})
+	identifiesSeries := func(label string) bool {
+		return label == n.options.NodeLabel || !slices.Contains(dropped, label)
+	}
+	selector := append(selectAll(streams, s.matchSeriesNames(), identifiesSeries), matchAny(edgeLabel, "", "+Inf"))
+
+	for _, span := range spans {
+		err := readInParts(ctx, n.Source, []source.Selector{selector}, span, func(series source.Series) (err error) {
+			st := s.streamOf(series.Labels)
+			if st != nil && slices.ContainsFunc(streams, func(x *stream) bool { return x.hash == st.hash }) {
+				_, err = s.add(st, series)
+			}
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+
+	histograms := make(map[uint64][][]point)
+	d := decoder{skip: func(outcome.Reason, int64) {}}
+	for _, st := range streams {
+		own := slices.DeleteFunc(slices.Clone(s.byNode[st.Node]), func(x *stream) bool { return x.hash != st.hash })
+		if len(own) == 0 {
+			continue
+		}
+		tracks, err := d.decodeNode(own)
+		if err != nil {
+			return nil, err
+		}
+		histograms[st.hash] = joinReplicas(tracks)
+	}
+	return histograms, nil
+}
+
+// findEnd returns the end of the time whose values the run's last row has.
+func (r *storedRun) findEnd(histograms [][]point, runs []*storedRun, base window.Width) int64 {
 	rows := spanset.Set(lists.Map(r.LastRows, api.ImportSpanFromProto))
+	gainInRows := func(points []point, from int) (sum float64) {
+		for i := from; i < len(points); i++ {
+			if gain, _ := gainAt(points, i); spanset.Contains(rows, secondOf(points[i].atMs)) {
+				sum += gain
+			}
+		}
+		return sum
+	}
 	isMissed := func(p point) bool {
 		return !slices.ContainsFunc(runs, func(x *storedRun) bool { return x.Partner == r.Partner && x.taken.Contains(secondOf(p.atMs)) })
 	}
 
-	var ownGain, liveGain, margin float64
+	excess, liveExcess := float64(r.LastValues), float64(r.LastValues)
+	var nextGains [maxExcessScrapes]float64
+	var nextEnds [maxExcessScrapes]int64
+	hasEarlierScrape := false
 	for _, points := range histograms {
-		t := track{points: points}
-		first, next := t.indexAfter(rows[0].From*1000), t.indexAfter(r.To*1000)
-		for i := 1; i < len(points); i++ {
-			gain, _ := gainAt(points, i)
-			switch at := secondOf(points[i].atMs); {
-			case spanset.Contains(rows, at):
-				ownGain += gain
-			case i == next && at < r.To+edgeSeconds: // no import stores the first scrape after a run
-				margin += gain
-			case i == first-1 && hasReplicas: // another replica scrapes at other moments
-				margin += gain
-			}
-		}
-
 		// Remote write has also stored the values of the scrapes that it missed, or a first total in full.
-		received := slices.DeleteFunc(slices.Clone(points), isMissed)
-		for i, p := range received {
-			if gain, _ := gainAt(received, i); spanset.Contains(rows, secondOf(p.atMs)) {
-				liveGain += gain
+		excess -= gainInRows(points, 1)
+		liveExcess -= gainInRows(slices.DeleteFunc(slices.Clone(points), isMissed), 0)
+
+		t := track{points: points}
+		next := t.indexAfter(r.To * 1000)
+		hasEarlierScrape = hasEarlierScrape || next > 0
+		for i := next; i < min(next+maxExcessScrapes, len(points)); i++ {
+			at := secondOf(points[i].atMs)
+			nextEnds[i-next] = max(nextEnds[i-next], base.Floor(at)+int64(base))
+			if gain, _ := gainAt(points, i); i > 0 && !spanset.Contains(rows, at) {
+				nextGains[i-next] += gain
 			}
 		}
 	}
-	return float64(r.LastValues) <= ownGain+margin || math.Abs(float64(r.LastValues)-liveGain) <= margin
+
+	// A moved bucket often stands alone. It may then precede the first scrape, and a few values may match by chance.
+	isAlone := r.To-r.From <= int64(base)
+	isLive := math.Abs(liveExcess) <= nextGains[0] && (!isAlone || r.LastValues > maxSmallTotal)
+	if isLive || !isAlone && !hasEarlierScrape {
+		return r.To
+	}
+
+	// No import stores the values of the first scrape after a run, so that scrape may cover the rest of the excess.
+	end := r.To
+	for i, gain := range nextGains {
+		if excess -= gain; excess <= 0 {
+			return end
+		}
+		end = min(max(end, nextEnds[i]), r.CoarseTo)
+	}
+	return r.CoarseTo
 }
 
-// extendToCoarseEnd gives the whole of the run's last bucket to the run, and to the first rows that count its values.
-func (r *storedRun) extendToCoarseEnd(runs []*storedRun) {
+// extendTo moves the end of the run, and of the first rows that count its last values.
+func (r *storedRun) extendTo(end int64, runs []*storedRun) {
 	for _, x := range runs {
 		rows := lists.Map(x.FirstRows, api.ImportSpanFromProto)
 		if x.Partner == r.Partner && spanset.Contains(rows, r.To-1) {
-			x.FirstRows = lists.Map(spanset.Add(rows, window.Span{From: r.To, To: r.CoarseTo}), api.ImportSpanToProto)
+			x.FirstRows = lists.Map(spanset.Add(rows, window.Span{From: r.To, To: end}), api.ImportSpanToProto)
 		}
 	}
-	r.To, r.taken.To = r.CoarseTo, r.CoarseTo
+	r.To, r.taken.To = end, end
+	r.CoarseTo = 0
 }

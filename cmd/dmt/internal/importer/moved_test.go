@@ -2,6 +2,7 @@ package importer
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
@@ -60,37 +61,105 @@ func TestRun_FillsAfterLiveDataThatStopsAtAWideBucket(t *testing.T) {
 		resumed := steady(26*hour, 26*hour+offset, 27*hour)
 		last := before[len(before)-1:]
 
-		// Another replica scrapes at other moments, so its last point has values of three scrapes of the source.
+		// Another Prometheus scrapes at other moments, so its last point has values of three scrapes of the source.
 		other := append(steady(22*hour, 22*hour+offset, day-minute), scrape{last[0].at, last[0].total + 5})
 
-		sites := slices.Concat(startSiteOfEachTier(t, false), startSiteOfEachTier(t, true))
+		sites := slices.Concat(startSiteOfEachTier(t, false)[:4], startSiteOfEachTier(t, true)[:4])
 		for i, s := range sites {
-			// A moved series of the same name leaves a record of coarse values.
-			s.keepsFleet = i >= len(sites)/2
 			for name, c := range map[string]struct {
-				live   []scrape
-				labels []string
+				live, source []scrape
+				lostScrapes  int
 			}{
-				"steady":       {live: before},
-				"after_a_hole": {live: slices.Concat(before[:30], last)},
-				"replica":      {live: other, labels: []string{"prometheus_replica", "b"}},
+				"steady":         {before, slices.Concat(before, lost), 1},
+				"after_a_hole":   {slices.Concat(before[:30], last), slices.Concat(before, lost), 1},
+				"gap_in_source":  {before, slices.Concat(before[:110], lost[4:]), 5},
+				"source_is_late": {before, lost, 1},
+				"other_scraper":  {other, slices.Concat(before, lost), 2},
 			} {
+				// A moved series of the same name leaves a record of coarse values.
 				name = fmt.Sprint(name, i)
 				if s.keepsFleet {
 					sites[3].sendLive(name+"_old", lost, "instance", "moved")
 					s.moveFrom(sites[3], name)
 				}
-				pairs := append([]string{"instance", "a"}, c.labels...)
-				s.scraped(name, slices.Concat(before, lost, resumed), pairs...)
-				s.sendLive(name, slices.Concat(c.live, resumed[:1]), pairs...)
+				s.scraped(name, slices.Concat(c.source, resumed), "instance", "a")
+				s.sendLive(name, slices.Concat(c.live, resumed[:1]), "instance", "a")
 
-				// In daily rows, the hole lies within one row. Elsewhere only the first scrape after the run is lost.
 				o := s.options(name, day, 26*hour)
 				o.OnOverlap = func(*NameResult) {}
-				if got, want := mustRun(t, o).Names[0].Values, 10*(len(lost)-1); int(got) != want && s.rowWidth < day {
+				if got, want := int(mustRun(t, o).Names[0].Values), 10*(len(lost)-c.lostScrapes); got < want || got > 10*(len(lost)-1) {
 					t.Errorf("%s in rows of %v: imported %d values, want %d", name, s.rowWidth, got, want)
 				}
 			}
+		}
+	})
+}
+
+// Most moved buckets of rare errors have one value, like the hole before them or an earlier total.
+func TestRun_CountsRareValuesOnceAfterAMove(t *testing.T) {
+	random := rand.New(rand.NewPCG(testenv.Seed(t), 1))
+	testenv.InFakeTime(t, func(t *testing.T) {
+		sites := startSiteOfEachTier(t, false)
+		for round := range testenv.Rounds(12, 100) {
+			s, name := sites[2+round%2], fmt.Sprint("x", round)
+			s.source = new(fakeSource)
+			end := 2*hour + 6*s.rowWidth
+			errorTimes := []time.Duration{30 * minute}
+			for range 1 + random.IntN(4) {
+				errorTimes = append(errorTimes, hour+minute+time.Duration(random.Int64N(int64(6*s.rowWidth))))
+			}
+			slices.Sort(errorTimes)
+
+			var list []scrape
+			for at := time.Duration(1+random.IntN(14)) * time.Second; at < end; at += 30 * time.Second {
+				total, _ := slices.BinarySearch(errorTimes, at)
+				list = append(list, scrape{at, total})
+			}
+			s.scraped(name, list, "instance", "a")
+			s.sendLive(name+"_old", list[120:], "instance", "a")
+			s.moveFrom(s, name)
+
+			// All values after the first hour were moved.
+			if got := mustRun(t, s.options(name, hour, end)).Names[0].Values; got != 0 {
+				t.Errorf("values at %v, moved in buckets of %v: imported %d of them again", errorTimes, s.rowWidth, got)
+			}
+		}
+	})
+}
+
+// The source has no scrape of the pod at the start of its only bucket.
+func TestRun_LeavesTheMovedBucketOfAShortLivedPod(t *testing.T) {
+	testenv.InFakeTime(t, func(t *testing.T) {
+		s := startSiteOfEachTier(t, false)[3]
+		list := steady(80*minute, 80*minute, 110*minute)
+		s.scraped("x", list, "instance", "a")
+		s.sendLive("x_old", list, "instance", "a")
+		s.moveFrom(s, "x")
+
+		if got := mustRun(t, s.options("x", 0, 3*hour)).Names[0].Values; got != 0 {
+			t.Errorf("imported %d values again", got)
+		}
+	})
+}
+
+// The pod that fed the last row has ended, and the newest slice shows only its successor.
+func TestRun_FillsAfterAnEarlierInstanceOfANode(t *testing.T) {
+	testenv.InFakeTime(t, func(t *testing.T) {
+		s := startSiteOfEachTier(t, false)[3]
+		first, second := steady(0, 5*time.Second, 2*hour+5*minute), steady(2*hour+5*minute, 2*hour+5*minute+5*time.Second, 6*hour)
+		s.scraped("x", first, "instance", "p1", "host", "h")
+		s.scraped("x", second, "instance", "p2", "host", "h")
+		s.sendLive("x", slices.Concat(first[:30], first[119:120]), "instance", "h")
+
+		var values [2]uint64
+		for i, to := range []time.Duration{3 * hour, 6 * hour} {
+			o := s.options("x", 2*hour, to)
+			o.DryRun, o.AllowOverlap, o.Cluster = true, true, mergingCluster{o.Cluster}
+			o.OnHole = func(string) {}
+			values[i] = mustRun(t, o).Names[0].Values
+		}
+		if values[0] == 0 || values[1] != values[0]+10*180 {
+			t.Errorf("the first hour has %d values, and four hours %d, want 1,800 more", values[0], values[1])
 		}
 	})
 }

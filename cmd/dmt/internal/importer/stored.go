@@ -93,6 +93,9 @@ func (n *nameImport) planSlice(ctx context.Context, s *slice) error {
 		}
 	}
 
+	if err := n.extendCoarseRuns(ctx, s); err != nil {
+		return sourceError{err}
+	}
 	if err := n.findUnselectedSeries(ctx, s); err != nil {
 		return sourceError{err}
 	}
