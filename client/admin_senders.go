@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
@@ -58,11 +59,7 @@ func (c *Client) Senders(ctx context.Context, name string) (*Senders, error) {
 		})
 	}
 	for _, m := range r.GetMembers() {
-		source := SendersMember{ID: m.GetId(), State: m.GetState()}
-		if m.Since != nil {
-			source.Since = m.GetSince().AsTime()
-		}
-		s.Members = append(s.Members, source)
+		s.Members = append(s.Members, SendersMember{ID: m.GetId(), State: m.GetState(), Since: api.TimeOrZero(m.GetSince())})
 	}
 	return s, nil
 }

@@ -200,11 +200,8 @@ func statusFromProto(r *dmtv1.StatusResponse) *Status {
 		Alarms:      append([]string{}, r.GetAlarms()...),
 		Quarantines: int(r.GetQuarantines()), PendingRemovals: r.GetPendingRemovals(),
 		DataBytes: r.GetDataBytes(), HeadBytes: r.GetHeadBytes(), Version: r.GetVersion(),
-		ReusableBytes:     r.GetReusableBytes(),
+		ReusableBytes: r.GetReusableBytes(), CertificateEnds: api.TimeOrZero(r.GetCertificateEnds()),
 		FailuresTolerated: -1, Warnings: r.GetWarnings(), ClusterFormat: int(r.GetClusterFormat()), ContinuingLoss: r.GetContinuingLoss(),
-	}
-	if r.CertificateEnds != nil {
-		s.CertificateEnds = r.GetCertificateEnds().AsTime()
 	}
 	if r.FailuresTolerated != nil {
 		s.FailuresTolerated = int(r.GetFailuresTolerated())

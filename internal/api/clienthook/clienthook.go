@@ -43,7 +43,7 @@ type Client interface {
 	AcceptClock(context.Context) (*dmtv1.ClockResponse, error)
 	SetClock(context.Context, time.Time) (*dmtv1.ClockResponse, error)
 
-	// These pass each part of a stream to yield, and return its final message. That is nil if yield returns false.
+	// These pass each part of a stream to yield. They return its final message, or nil if yield returns false.
 	NodesStream(ctx context.Context, metric string, read window.Read, yield func([]*dmtv1.NodeInfo) bool) (*dmtv1.NodesResponse, error)
 	Sketches(ctx context.Context, q window.Query, yield func([]StoredSketch) bool) (*dmtv1.SketchesResponse, error)
 
@@ -57,7 +57,7 @@ type Client interface {
 	// PlanRemoval returns the span that r would affect now, or its error.
 	PlanRemoval(ctx context.Context, r Removal) (window.Span, error)
 
-	// Delete and Quarantine, which also releases, return the raw response and the Matches of a client.Deleted.
+	// These return the raw response and the Matches of a client.Deleted. Quarantine also runs a release.
 	Delete(context.Context, Deletion) (*dmtv1.DeleteResponse, []window.NodeMatch, error)
 	Quarantine(context.Context, Removal) (*dmtv1.QuarantineResponse, []window.NodeMatch, error)
 

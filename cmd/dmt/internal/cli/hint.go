@@ -93,7 +93,7 @@ func WithHints(ctx context.Context, args []string, err error, ask func(context.C
 	return hinted
 }
 
-// WithHintOf returns err with the hint of cause, which is the error of a request.
+// WithHintOf adds the hint of cause, the error of a request, to err. Only cause may be nil.
 func WithHintOf(err, cause error) error {
 	sent, _ := errors.AsType[api.HintError](cause)
 	return api.HintError{Err: err, Hint: sent.Hint}
