@@ -106,7 +106,7 @@ func (a *serveArgs) addFlags(cmd *cobra.Command) {
 	f.StringVar(&a.unencryptedConnPolicy, "plain-text", "refuse", "policy for unencrypted connections while certificates or a member secret are introduced: `refuse|accept|dial`")
 	f.StringVar(&a.memberSecret, "member-secret-file", "", "`file` with a shared secret that authenticates members without certificates; reloaded when it changes")
 	f.Uint64Var(&a.snapshotEntries, "snapshot-entries", raftfsm.DefaultSnapshotEntries, "number of log `entries` after which the log is truncated")
-	f.Uint64Var(&a.trailingLogs, "trailing-logs", trailingLogs, "number of log `entries` kept after truncation, up to 32 MiB")
+	f.Uint64Var(&a.trailingLogs, "trailing-logs", trailingLogs, "number of log `entries` kept after truncation, up to 32 MiB, or more for large fleets")
 	cli.DurationVar(f, &a.snapshotInterval, "snapshot-interval", raftfsm.DefaultSnapshotInterval, "interval between checks of the log's size")
 	cli.DurationVar(f, &a.keepLogForAbsentMember, "hold-log", raftfsm.DefaultHoldLog, "maximum time to retain the log for an absent member, so that it needs no snapshot; 0 disables this")
 	cli.DurationVar(f, &a.maxRoundTrip, "max-round-trip", 60*time.Millisecond, "maximum round-trip time between two members, 10ms to 500ms")

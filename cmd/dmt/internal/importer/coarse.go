@@ -121,7 +121,8 @@ func (r *storedRun) findEnd(histograms [][]point, runs []*storedRun, base window
 	rows := spanset.Set(lists.Map(r.LastRows, api.ImportSpanFromProto))
 	gainInRows := func(points []point, from int) (sum float64) {
 		for i := from; i < len(points); i++ {
-			if gain, _ := gainAt(points, i); spanset.Contains(rows, secondOf(points[i].atMs)) {
+			if spanset.Contains(rows, secondOf(points[i].atMs)) {
+				gain, _ := gainAt(points, i)
 				sum += gain
 			}
 		}
@@ -146,7 +147,8 @@ func (r *storedRun) findEnd(histograms [][]point, runs []*storedRun, base window
 		for i := next; i < min(next+maxExcessScrapes, len(points)); i++ {
 			at := secondOf(points[i].atMs)
 			nextEnds[i-next] = max(nextEnds[i-next], base.Floor(at)+int64(base))
-			if gain, _ := gainAt(points, i); i > 0 && !spanset.Contains(rows, at) {
+			if i > 0 && !spanset.Contains(rows, at) {
+				gain, _ := gainAt(points, i)
 				nextGains[i-next] += gain
 			}
 		}
@@ -162,7 +164,8 @@ func (r *storedRun) findEnd(histograms [][]point, runs []*storedRun, base window
 	// No import stores the values of the first scrape after a run, so that scrape may cover the rest of the excess.
 	end := r.To
 	for i, gain := range nextGains {
-		if excess -= gain; excess <= 0 {
+		excess -= gain
+		if excess <= 0 {
 			return end
 		}
 		end = min(max(end, nextEnds[i]), r.CoarseTo)
