@@ -118,7 +118,7 @@ func (n *nameImport) readTotals(ctx context.Context, streams []*stream, spans sp
 
 // findEnd returns the end of the time whose values the run's last row has.
 func (r *storedRun) findEnd(histograms [][]point, runs []*storedRun, base window.Width) int64 {
-	rows := spanset.Set(lists.Map(r.LastRows, api.ImportSpanFromProto))
+	rows := lists.Map(r.LastRows, api.ImportSpanFromProto)
 	gainInRows := func(points []point, from int) (sum float64) {
 		for i := from; i < len(points); i++ {
 			if spanset.Contains(rows, secondOf(points[i].atMs)) {
