@@ -18,7 +18,7 @@ import (
 // A load stores each wide bucket of an export at its start. A run that ends there looks like one whose scrapes
 // stopped at that moment, and only the number of values in its last row tells the two apart.
 
-// maxExcessScrapes is how many scrapes' values the last row of live data may have in excess, as when its sender
+// maxExcessScrapes is how many scrapes' values a run of one live point may have in excess, as when its sender
 // scraped at other moments than the source. With more, a moved bucket that is nearly empty can count twice.
 const maxExcessScrapes = 3
 
@@ -116,6 +116,12 @@ func (n *nameImport) readTotals(ctx context.Context, streams []*stream, spans sp
 	return histograms, nil
 }
 
+// laterScrape joins the scrapes of a series' histograms that are the same number of scrapes after a run.
+type laterScrape struct {
+	gain float64
+	end  int64 // of the last one's base bucket
+}
+
 // findEnd returns the end of the time whose values the run's last row has.
 func (r *storedRun) findEnd(histograms [][]point, runs []*storedRun, base window.Width) int64 {
 	rows := lists.Map(r.LastRows, api.ImportSpanFromProto)
@@ -133,9 +139,8 @@ func (r *storedRun) findEnd(histograms [][]point, runs []*storedRun, base window
 	}
 
 	excess, liveExcess := float64(r.LastValues), float64(r.LastValues)
-	var nextGains [maxExcessScrapes]float64
-	var nextEnds [maxExcessScrapes]int64
-	hasEarlierScrape := false
+	later := make([]laterScrape, 1)
+	coversRows := false
 	for _, points := range histograms {
 		// Remote write has also stored the values of the scrapes that it missed, or a first total in full.
 		excess -= gainInRows(points, 1)
@@ -143,32 +148,39 @@ func (r *storedRun) findEnd(histograms [][]point, runs []*storedRun, base window
 
 		t := track{points: points}
 		next := t.indexAfter(r.To * 1000)
-		hasEarlierScrape = hasEarlierScrape || next > 0
-		for i := next; i < min(next+maxExcessScrapes, len(points)); i++ {
+		coversRows = coversRows || next > 0 && secondOf(points[0].atMs) <= rows[0].From+edgeSeconds
+		for i := next; i < len(points); i++ {
+			if i-next == len(later) {
+				later = append(later, laterScrape{})
+			}
+			s := &later[i-next]
 			at := secondOf(points[i].atMs)
-			nextEnds[i-next] = max(nextEnds[i-next], base.Floor(at)+int64(base))
+			s.end = max(s.end, base.Floor(at)+int64(base))
 			if i > 0 && !spanset.Contains(rows, at) {
 				gain, _ := gainAt(points, i)
-				nextGains[i-next] += gain
+				s.gain += gain
 			}
 		}
 	}
 
 	// A moved bucket often stands alone. It may then precede the first scrape, and a few values may match by chance.
 	isAlone := r.To-r.From <= int64(base)
-	isLive := math.Abs(liveExcess) <= nextGains[0] && (!isAlone || r.LastValues > maxSmallTotal)
-	if isLive || !isAlone && !hasEarlierScrape {
+	isLive := math.Abs(liveExcess) <= later[0].gain && (!isAlone || r.LastValues > maxSmallTotal)
+	if isLive || !isAlone && !coversRows {
 		return r.To
+	}
+	if isAlone {
+		later = later[:min(len(later), maxExcessScrapes)]
 	}
 
 	// No import stores the values of the first scrape after a run, so that scrape may cover the rest of the excess.
 	end := r.To
-	for i, gain := range nextGains {
-		excess -= gain
+	for _, s := range later {
+		excess -= s.gain
 		if excess <= 0 {
 			return end
 		}
-		end = min(max(end, nextEnds[i]), r.CoarseTo)
+		end = min(max(end, s.end), r.CoarseTo)
 	}
 	return r.CoarseTo
 }

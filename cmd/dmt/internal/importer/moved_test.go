@@ -236,3 +236,64 @@ func TestRun_TellsScrapesFromMovedBuckets(t *testing.T) {
 		wantResult(t, s.options("silent", 22*hour, 50*hour), "silent 0 silent_sender after_first_data")
 	})
 }
+
+// The last live point has the values of four or eight scrapes of the source.
+func TestRun_FillsAfterASlowerScraper(t *testing.T) {
+	testenv.InFakeTime(t, func(t *testing.T) {
+		const stop = 2*hour + 5*time.Second
+		scrapeEach := func(interval, from, to time.Duration) (list []scrape) {
+			for at := from; at <= to; at += interval {
+				list = append(list, scrape{at, int(at / time.Second)})
+			}
+			return list
+		}
+		restarted := steady(4*hour, 4*hour, 4*hour+minute)
+
+		for _, s := range startSiteOfEachTier(t, false)[2:4] {
+			for _, interval := range []time.Duration{minute, 2 * minute} {
+				name := fmt.Sprint("x", int(interval/minute))
+				s.scraped(name, scrapeEach(15*time.Second, hour+12*time.Second, 4*hour), "instance", "a")
+				s.scraped(name, restarted, "instance", "a")
+				s.sendLive(name, append(scrapeEach(interval, stop-hour, stop), restarted...), "instance", "a")
+
+				o := s.options(name, 2*hour, 3*hour)
+				o.OnOverlap = func(*NameResult) {}
+				got, want := int(mustRun(t, o).Names[0].Values), int((3*hour-stop)/time.Second)
+				if mayLose := int(interval/time.Second) + 15; got > want || got < want-mayLose {
+					t.Errorf("scrapes each %v in rows of %v: imported %d of %d values, and may lose %d", interval, s.rowWidth, got, want, mayLose)
+				}
+			}
+		}
+	})
+}
+
+// The hourly row has fifteen minutes that the source lacks, and ends where a bucket of ten minutes would lie.
+func TestRun_FillsAfterARowThatIsOlderThanTheSource(t *testing.T) {
+	testenv.InFakeTime(t, func(t *testing.T) {
+		s := startSiteOfEachTier(t, false)[3]
+		list := steady(0, 5*time.Second, 5*hour)
+		s.scraped("x", list[134:], "instance", "a")
+		s.sendLive("x", slices.Concat(list[:150], steady(4*hour, 4*hour+5*time.Second, 4*hour+2*minute)), "instance", "a")
+
+		o := s.options("x", 2*hour+30*minute, 3*hour)
+		o.OnOverlap = func(*NameResult) {}
+		if got := mustRun(t, o).Names[0].Values; got != 280 {
+			t.Errorf("imported %d values, want those of all 29 scrapes but the first", got)
+		}
+	})
+}
+
+// Remote write began late in the only bucket, so the source's first scrapes in it add up to its values too.
+func TestRun_LeavesAMovedBucketThatBeginsLate(t *testing.T) {
+	testenv.InFakeTime(t, func(t *testing.T) {
+		s := startSiteOfEachTier(t, false)[3]
+		list := steady(0, 30*time.Second, 2*hour)
+		s.scraped("x", list, "instance", "a")
+		s.sendLive("x_old", list[105:], "instance", "a")
+		s.moveFrom(s, "x")
+
+		if got := mustRun(t, s.options("x", hour+40*minute, 2*hour)).Names[0].Values; got != 0 {
+			t.Errorf("imported %d values of the moved bucket's time", got)
+		}
+	})
+}
