@@ -236,7 +236,9 @@ func (r *retrier) handleFailure(ctx, turn context.Context, m *member, err error,
 	cutShort := ctx.Err() != nil || connect.CodeOf(err) == connect.CodeDeadlineExceeded
 	hidesCluster := cutShort && classifyError(r.lastErr).reason == api.ReasonClusterUnavailable
 	hidesCause := errors.Is(context.Cause(ctx), context.DeadlineExceeded) && !hasDeadline && connect.IsWireError(r.lastErr)
-	if !hidesCluster && !hidesCause {
+	hasStalled := time.Since(r.lastAttemptAt) >= r.conn.stallLimit
+	hidesRejection := cutShort && !hasStalled && connect.CodeOf(r.lastErr) == connect.CodeResourceExhausted
+	if !hidesCluster && !hidesCause && !hidesRejection {
 		r.lastErr = err
 	}
 
