@@ -88,11 +88,24 @@ func FuzzNext(f *testing.F) {
 		if len(body) == 0 && flags&fuzzScraped != 0 || len(body) > 0 && body[0]&0xf0 == scrapedVersion&0xf0 {
 			activeReplica, _ := LastScrapeOf(checkpoint)
 			p.Replica = max(1, activeReplica) + uint64(len(counts)%2)
+			if p.Start == p.At { // as in the decoder of remote write
+				p.Start = 0
+			}
 		}
 
-		checkSessionCountsOnce(t, checkpoint, p, total, flags)
+		checkSessionCountsOnce(t, withoutExpiredProcesses(checkpoint), p, total, flags)
 		checkFormat1CountsOnce(t, checkpoint, p, total)
 	})
+}
+
+// withoutExpiredProcesses returns the checkpoint as its newest point would have left it.
+func withoutExpiredProcesses(checkpoint []byte) []byte {
+	_, body := Split(checkpoint)
+	processes, err := decodeProcessStates(body)
+	if err != nil || len(processes) < 2 {
+		return checkpoint
+	}
+	return slices.Concat(bytes.TrimSuffix(checkpoint, body), encodeProcessStates(dropExpiredProcessStates(processes)))
 }
 
 // checkSessionCountsOnce applies a point with a total number of values twice.
