@@ -132,8 +132,9 @@ func (s *scanner) readRuns(series pastdata.Series, seam pastdata.Seam) (runs []p
 		// Only streams send reports and end markers, and their values are never coarse.
 		last := r.To - int64(s.cluster.Tiers.Base())
 		isStream := slices.ContainsFunc(live[0], func(l rows.LiveSpan) bool { return l.Last == last && l.Signal != rows.SignalValue })
-		if width := s.widestCoarseAt(last, coarseGrid.coarseSpans); width > s.cluster.Tiers.Base() && !isStream {
+		if width, isRecorded := s.widestCoarseAt(last, coarseGrid.coarseSpans); width > s.cluster.Tiers.Base() && !isStream {
 			r.CoarseTo = last + int64(width)
+			r.CoarseIsRecorded = isRecorded
 			r.LastValues = n
 			r.LastRows = slices.Collect(spanset.Within(seam.Stored, lastRow))
 		}
@@ -142,10 +143,11 @@ func (s *scanner) readRuns(series pastdata.Series, seam pastdata.Seam) (runs []p
 }
 
 // widestCoarseAt returns the largest width of the coarse values that may be stored at a time, or 0.
-func (s *scanner) widestCoarseAt(start int64, recorded coarseSpanList) (width window.Width) {
+func (s *scanner) widestCoarseAt(start int64, recorded coarseSpanList) (width window.Width, isRecorded bool) {
 	for _, c := range recorded {
 		if c.Span.Contains(start) && c.Width.Floor(start) == start {
 			width = max(width, c.Width)
+			isRecorded = true
 		}
 	}
 
@@ -156,7 +158,7 @@ func (s *scanner) widestCoarseAt(start int64, recorded coarseSpanList) (width wi
 			width = max(width, c.Width)
 		}
 	}
-	return width
+	return width, isRecorded
 }
 
 // countValues returns the number of a series' values in some buckets, including the quarantined ones.

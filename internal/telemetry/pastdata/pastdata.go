@@ -35,6 +35,8 @@ type Run struct {
 	FirstRows spanset.Set
 	// CoarseTo is the end of the wide bucket for which the last values may stand, or 0.
 	CoarseTo int64
+	// CoarseIsRecorded is true if the cluster still has a record that some series of the name got that bucket.
+	CoarseIsRecorded bool
 	// LastValues and LastRows are like FirstValues and FirstRows, for the last row. They are set with CoarseTo.
 	LastValues uint64
 	LastRows   spanset.Set

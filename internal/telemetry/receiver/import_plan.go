@@ -325,7 +325,8 @@ func appendRuns(list []*dmtv1.StoredRun, series uint32, partner uint64, runs []p
 		run := &dmtv1.StoredRun{
 			Series: series, Partner: partner, From: r.From, To: r.To, PreviousTo: previousTo, MayContinue: r.MayContinue,
 			FirstValues: r.FirstValues, FirstRows: lists.Map(r.FirstRows, api.ImportSpanToProto),
-			CoarseTo: r.CoarseTo, LastValues: r.LastValues, LastRows: lists.Map(r.LastRows, api.ImportSpanToProto),
+			CoarseTo: r.CoarseTo, CoarseIsRecorded: r.CoarseIsRecorded,
+			LastValues: r.LastValues, LastRows: lists.Map(r.LastRows, api.ImportSpanToProto),
 		}
 		if i > 0 && r.From > now.Add(-replay.QueueDelay).Unix() { // the values of the hole may still be held
 			run.From = runs[i-1].To

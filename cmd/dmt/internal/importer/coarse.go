@@ -16,9 +16,10 @@ import (
 )
 
 // A load stores each wide bucket of an export at its start. A run that ends there looks like one whose scrapes
-// stopped at that moment, and only the number of values in its last row tells the two apart.
+// stopped at that moment. If the cluster has a sign of a load, the number of values in the last row tells which is
+// more likely. Without a sign, the run is live unless no sender could have given the row that number.
 
-// maxExcessScrapes is how many scrapes' values a run of one live point may have in excess, as when its sender
+// maxExcessScrapes is how many scrapes' values a live point that looks moved may have in excess, as when its sender
 // scraped at other moments than the source. With more, a moved bucket that is nearly empty can count twice.
 const maxExcessScrapes = 3
 
@@ -44,6 +45,7 @@ func (n *nameImport) extendCoarseRuns(ctx context.Context, s *slice) error {
 			// A moved bucket may have as many values as the hole before it, so the earlier runs come first.
 			for _, st := range group {
 				runs := n.runs[st.hash]
+				markSigns(runs, n.base)
 				for _, r := range runs {
 					if r.mayEndCoarse() {
 						r.extendTo(r.findEnd(histograms[st.hash], runs, n.base), runs)
@@ -57,21 +59,58 @@ func (n *nameImport) extendCoarseRuns(ctx context.Context, s *slice) error {
 
 func (r *storedRun) mayEndCoarse() bool { return r.CoarseTo > r.To && len(r.LastRows) > 0 }
 
+// isAlone reports whether the run has only one base bucket, as a moved bucket often does.
+func (r *storedRun) isAlone(base window.Width) bool { return r.To-r.From <= int64(base) }
+
+// loadSign tells how clearly the stored times show that a run ends with a moved bucket.
+type loadSign int
+
+const (
+	noSign     loadSign = iota
+	weakSign            // a record of the name, or a run that is alone in the bucket after another
+	strongSign          // a run that is alone follows in the next bucket, or two neighbours are both alone
+)
+
+// markSigns sets the sign of each run. Live data forms a pair only if it stops at a wide bucket twice in a row.
+func markSigns(runs []*storedRun, base window.Width) {
+	mayEndWide := func(r *storedRun) bool { return r.CoarseTo > r.To+edgeSeconds }
+	for i, b := range runs {
+		if b.CoarseIsRecorded {
+			b.sign = weakSign
+		}
+		if i == 0 || runs[i-1].Partner != b.Partner || !mayEndWide(runs[i-1]) || !mayEndWide(b) {
+			continue
+		}
+
+		switch a := runs[i-1]; {
+		case a.isAlone(base) && b.isAlone(base):
+			a.sign, b.sign = strongSign, strongSign
+		case b.isAlone(base) && b.From <= a.CoarseTo:
+			a.sign, b.sign = strongSign, weakSign
+		}
+	}
+}
+
+// liveFrom returns the start of the run's last row, or of the hole whose values a live point in that row may have.
+func (r *storedRun) liveFrom(runs []*storedRun) int64 {
+	from := r.LastRows[0].From
+	for _, x := range runs {
+		if x.Partner == r.Partner && x.PreviousTo != 0 && from-edgeSeconds <= x.From {
+			return min(from, x.PreviousTo)
+		}
+	}
+	return from
+}
+
 // timeOfLastRows returns the time of the scrapes that findEnd needs for some runs.
 func timeOfLastRows(runs []*storedRun) (needed spanset.Set) {
 	for _, r := range runs {
 		if !r.mayEndCoarse() {
 			continue
 		}
-		from := r.LastRows[0].From
+		from, liveFrom := r.LastRows[0].From, r.liveFrom(runs)
 		needed = spanset.Add(needed, window.Span{From: from - leadInSeconds, To: max(r.CoarseTo, r.LastRows[len(r.LastRows)-1].To)})
-
-		// The first point after a hole has the values since the last point before it.
-		for _, x := range runs {
-			if x.From == from && x.PreviousTo != 0 {
-				needed = spanset.Add(needed, window.Span{From: x.PreviousTo - leadInSeconds, To: x.PreviousTo})
-			}
-		}
+		needed = spanset.Add(needed, window.Span{From: liveFrom - leadInSeconds, To: liveFrom})
 	}
 	return needed
 }
@@ -116,6 +155,36 @@ func (n *nameImport) readTotals(ctx context.Context, streams []*stream, spans sp
 	return histograms, nil
 }
 
+// mayEndLive reports whether a sender could have given the last row its values, at whatever moments it scraped.
+func (r *storedRun) mayEndLive(histograms [][]point, runs []*storedRun) bool {
+	var gains, totals float64
+	for _, points := range histograms {
+		t := track{points: points}
+		first := t.indexAfter((r.liveFrom(runs) - edgeSeconds) * 1000)
+		if r.PreviousTo == 0 && r.From == r.LastRows[0].From { // the series' first point has no values, or its total
+			first = max(t.indexAfter(r.From*1000), 1)
+		}
+
+		// The sender may have seen more than the source of a process that has ended.
+		next := t.indexAfter(r.LastRows[len(r.LastRows)-1].To * 1000)
+		if next == len(points) {
+			return true
+		}
+		for i := first; i <= next; i++ {
+			gain, isRestart := gainAt(points, i)
+			if isRestart || gain < 0 {
+				return true
+			}
+			gains += gain
+		}
+		totals += points[next].total
+	}
+
+	// A first point may also have been counted in full.
+	values := float64(r.LastValues)
+	return values <= gains || totals-gains <= values && values <= totals
+}
+
 // laterScrape joins the scrapes of a series' histograms that are the same number of scrapes after a run.
 type laterScrape struct {
 	gain float64
@@ -124,6 +193,14 @@ type laterScrape struct {
 
 // findEnd returns the end of the time whose values the run's last row has.
 func (r *storedRun) findEnd(histograms [][]point, runs []*storedRun, base window.Width) int64 {
+	isAlone := r.isAlone(base)
+	mayBeLive := r.mayEndLive(histograms, runs)
+
+	// A partner may be the sum of several series of the source.
+	if r.sign == noSign && (mayBeLive || r.Partner != 0 && !isAlone) {
+		return r.To
+	}
+
 	rows := lists.Map(r.LastRows, api.ImportSpanFromProto)
 	gainInRows := func(points []point, from int) (sum float64) {
 		for i := from; i < len(points); i++ {
@@ -163,13 +240,14 @@ func (r *storedRun) findEnd(histograms [][]point, runs []*storedRun, base window
 		}
 	}
 
-	// A moved bucket often stands alone. It may then precede the first scrape, and a few values may match by chance.
-	isAlone := r.To-r.From <= int64(base)
+	// A moved bucket that is alone may precede the first scrape, and a few values may match by chance.
 	isLive := math.Abs(liveExcess) <= later[0].gain && (!isAlone || r.LastValues > maxSmallTotal)
-	if isLive || !isAlone && !coversRows {
+	if r.sign != strongSign && (isLive || !isAlone && !coversRows) {
 		return r.To
 	}
-	if isAlone {
+
+	// The values of a moved bucket may be from any part of it. If the bucket or its width is in doubt, skip only the excess.
+	if isAlone || r.sign == strongSign || r.CoarseIsRecorded && !mayBeLive {
 		later = later[:min(len(later), maxExcessScrapes)]
 	}
 
@@ -181,6 +259,11 @@ func (r *storedRun) findEnd(histograms [][]point, runs []*storedRun, base window
 			return end
 		}
 		end = min(max(end, s.end), r.CoarseTo)
+	}
+
+	// Not even a whole bucket explains the excess, so the series also has processes that the source lacks.
+	if r.sign == noSign && !isAlone {
+		return r.To
 	}
 	return r.CoarseTo
 }

@@ -1,12 +1,15 @@
 package importer
 
 import (
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
 
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -44,7 +47,11 @@ func checkFillsAroundAMovedBucket(t *testing.T, keepsFleet bool) {
 
 				mustRun(t, s.options(name, 0, from))
 				mustRun(t, s.options(name, 0, 5*hour))
-				if got, want := s.count(name), len(all)-1; got > want || got < want-3 {
+				want := len(all) - 1
+				if s.takesForLive(old) {
+					want += 3 // the other scrapes of the minute
+				}
+				if got := s.count(name); got > want || got < want-3 {
 					t.Errorf("a bucket of %v moved into rows of %v: the series has %d values, want just under %d", old.rowWidth, s.rowWidth, got, want)
 				}
 			}
@@ -95,13 +102,107 @@ func TestRun_FillsAfterLiveDataThatStopsAtAWideBucket(t *testing.T) {
 	})
 }
 
+// clusterWithoutMoves reports no run that may end with coarse values, like a leader of 0.8.0.
+type clusterWithoutMoves struct{ Cluster }
+
+func (c clusterWithoutMoves) PlanImport(ctx context.Context, r *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error) {
+	res, err := c.Cluster.PlanImport(ctx, r)
+	for _, run := range res.GetRuns() {
+		run.CoarseTo = 0
+	}
+	return res, err
+}
+
+// Two Prometheus servers scrape a target at their own moments. Remote write stops where a moved bucket would lie.
+func TestRun_TakesNoLiveDataForMoved(t *testing.T) {
+	random := rand.New(rand.NewPCG(testenv.Seed(t), 2))
+	draw := func(from, to time.Duration) time.Duration {
+		return from + time.Duration(random.Int64N(int64(to-from))).Truncate(time.Second)
+	}
+	drawInterval := func() time.Duration { return time.Duration([]int{10, 15, 30, 60, 120}[random.IntN(5)]) * time.Second }
+
+	testenv.InFakeTime(t, func(t *testing.T) {
+		const end = 4 * hour
+		sites := startSiteOfEachTier(t, false)[1:4]
+		for round := range testenv.Rounds(60, 1500) {
+			s, name := sites[random.IntN(len(sites))], fmt.Sprint("x", round)
+			s.source = new(fakeSource)
+			stop := 2*hour + []time.Duration{0, minute, 10 * minute}[random.IntN(3)] + draw(time.Second, 10*time.Second)
+			restart := []time.Duration{draw(hour, stop), stop + draw(time.Second, 2*minute), draw(stop, end)}[random.IntN(3)]
+			burst := stop - draw(0, 5*minute)
+			perHour := []int{20, 600, 36_000}[random.IntN(3)]
+
+			totals := []int{random.IntN(2) * 5000} // by second
+			for at := time.Second; at <= end; at += time.Second {
+				total := totals[len(totals)-1] + (perHour+random.IntN(3600))/3600
+				switch at {
+				case restart:
+					total = 0
+				case burst:
+					total += random.IntN(perHour)
+				}
+				totals = append(totals, total)
+			}
+			scrapeUntil := func(last, every time.Duration) (list []scrape) {
+				for at := last % every; at <= last; at += every {
+					list = append(list, scrape{at, totals[at/time.Second]})
+				}
+				return list
+			}
+
+			// The hole may leave only the last point, or a few. The span before it ends at no wide bucket.
+			every := drawInterval()
+			holeFrom := []time.Duration{0, hour + 5*minute, stop - 12*minute, stop}[random.IntN(4)]
+			holeTo := stop - []time.Duration{0, every, draw(0, 5*minute)}[random.IntN(3)]
+			live := slices.DeleteFunc(scrapeUntil(stop, every), func(x scrape) bool { return holeFrom <= x.at && x.at < holeTo })
+			s.sendLive(name, slices.Concat(live, steady(end, end, end+minute)), "instance", "a")
+
+			sourceEvery := drawInterval()
+			s.scraped(name, scrapeUntil(end-draw(0, sourceEvery), sourceEvery), "instance", "a")
+
+			o := s.options(name, 0, end)
+			o.DryRun, o.OnOverlap = true, func(*NameResult) {}
+			got := mustRun(t, o).Names[0].Values
+			o.Cluster = clusterWithoutMoves{o.Cluster}
+			if want := mustRun(t, o).Names[0].Values; got != want {
+				t.Errorf("%s: imported %d values, want %d; %d an hour, rows of %v, scrapes each %v and %v, hole from %v to %v, stop %v, restart %v, burst %v",
+					name, got, want, perHour, s.rowWidth, every, sourceEvery, holeFrom, holeTo, stop, restart, burst)
+			}
+		}
+	})
+}
+
+// The live series has six times the values of the source's, as the sum of several shards or label sets.
+func TestRun_FillsAfterLiveDataWithMoreValuesThanTheSource(t *testing.T) {
+	testenv.InFakeTime(t, func(t *testing.T) {
+		s := startSiteOfEachTier(t, false)[3]
+		f := func(name string, stop time.Duration, sourcePairs ...string) {
+			t.Helper()
+			list := steady(0, 5*time.Second, 4*hour)
+			live := lists.Map(steady(0, 5*time.Second, stop), func(x scrape) scrape { return scrape{x.at, 6 * x.total} })
+			s.scraped(name, list, append(sourcePairs, "instance", "a")...)
+			s.sendLive(name, slices.Concat(live, steady(4*hour, 4*hour, 4*hour+minute)), "instance", "a")
+
+			o := s.options(name, stop, 3*hour)
+			o.DryRun, o.OnOverlap = true, func(*NameResult) {}
+			got := mustRun(t, o).Names[0].Values
+			o.Cluster = clusterWithoutMoves{o.Cluster}
+			if want := mustRun(t, o).Names[0].Values; got != want || want == 0 {
+				t.Errorf("%s: imported %d values, want %d", name, got, want)
+			}
+		}
+		f("shards", 2*hour+30*minute+10*time.Second)
+		f("partner", 2*hour+10*time.Second, "code", "200")
+	})
+}
+
 // Most moved buckets of rare errors have one value, like the hole before them or an earlier total.
 func TestRun_CountsRareValuesOnceAfterAMove(t *testing.T) {
 	random := rand.New(rand.NewPCG(testenv.Seed(t), 1))
 	testenv.InFakeTime(t, func(t *testing.T) {
-		sites := startSiteOfEachTier(t, false)
-		for round := range testenv.Rounds(12, 100) {
-			s, name := sites[2+round%2], fmt.Sprint("x", round)
+		sites := slices.Concat(startSiteOfEachTier(t, false)[2:4], startSiteOfEachTier(t, true)[2:4])
+		for round := range testenv.Rounds(24, 200) {
+			s, name := sites[round%len(sites)], fmt.Sprint("x", round)
 			s.source = new(fakeSource)
 			end := 2*hour + 6*s.rowWidth
 			errorTimes := []time.Duration{30 * minute}
@@ -119,6 +220,21 @@ func TestRun_CountsRareValuesOnceAfterAMove(t *testing.T) {
 			s.sendLive(name+"_old", list[120:], "instance", "a")
 			s.moveFrom(s, name)
 
+			// Without a record, a sole bucket may be a live point with the earlier value. The total is then still right.
+			first, last := list[len(list)-1].at, time.Duration(0)
+			for i := 121; i < len(list); i++ {
+				if list[i].total > list[i-1].total {
+					first, last = min(first, list[i].at), list[i].at
+				}
+			}
+			if !s.keepsFleet && (first-1)/s.rowWidth == (last-1)/s.rowWidth {
+				mustRun(t, s.options(name, 0, end))
+				if got, want := s.count(name), list[len(list)-1].total; got > want {
+					t.Errorf("values at %v, moved in one bucket of %v: the series has %d of %d", errorTimes, s.rowWidth, got, want)
+				}
+				continue
+			}
+
 			// All values after the first hour were moved.
 			if got := mustRun(t, s.options(name, hour, end)).Names[0].Values; got != 0 {
 				t.Errorf("values at %v, moved in buckets of %v: imported %d of them again", errorTimes, s.rowWidth, got)
@@ -132,12 +248,14 @@ func TestRun_LeavesTheMovedBucketOfAShortLivedPod(t *testing.T) {
 	testenv.InFakeTime(t, func(t *testing.T) {
 		s := startSiteOfEachTier(t, false)[3]
 		list := steady(80*minute, 80*minute, 110*minute)
-		s.scraped("x", list, "instance", "a")
-		s.sendLive("x_old", list, "instance", "a")
-		s.moveFrom(s, "x")
+		for name, pairs := range map[string][]string{"own": nil, "partner": {"zone", "z"}} {
+			s.scraped(name, list, append(pairs, "instance", "a")...)
+			s.sendLive(name+"_old", list, "instance", "a")
+			s.moveFrom(s, name)
 
-		if got := mustRun(t, s.options("x", 0, 3*hour)).Names[0].Values; got != 0 {
-			t.Errorf("imported %d values again", got)
+			if got := mustRun(t, s.options(name, 0, 3*hour)).Names[0].Values; got != 0 {
+				t.Errorf("%s: imported %d values again", name, got)
+			}
 		}
 	})
 }
@@ -237,7 +355,7 @@ func TestRun_TellsScrapesFromMovedBuckets(t *testing.T) {
 	})
 }
 
-// The last live point has the values of four or eight scrapes of the source.
+// The last live point has the values of four or eight scrapes of the source. Another series of the name was moved.
 func TestRun_FillsAfterASlowerScraper(t *testing.T) {
 	testenv.InFakeTime(t, func(t *testing.T) {
 		const stop = 2*hour + 5*time.Second
@@ -249,9 +367,11 @@ func TestRun_FillsAfterASlowerScraper(t *testing.T) {
 		}
 		restarted := steady(4*hour, 4*hour, 4*hour+minute)
 
-		for _, s := range startSiteOfEachTier(t, false)[2:4] {
+		for _, s := range slices.Concat(startSiteOfEachTier(t, false)[2:4], startSiteOfEachTier(t, true)[2:4]) {
 			for _, interval := range []time.Duration{minute, 2 * minute} {
 				name := fmt.Sprint("x", int(interval/minute))
+				s.sendLive(name+"_old", steady(0, hour, 3*hour), "instance", "moved")
+				s.moveFrom(s, name)
 				s.scraped(name, scrapeEach(15*time.Second, hour+12*time.Second, 4*hour), "instance", "a")
 				s.scraped(name, restarted, "instance", "a")
 				s.sendLive(name, append(scrapeEach(interval, stop-hour, stop), restarted...), "instance", "a")
@@ -259,7 +379,11 @@ func TestRun_FillsAfterASlowerScraper(t *testing.T) {
 				o := s.options(name, 2*hour, 3*hour)
 				o.OnOverlap = func(*NameResult) {}
 				got, want := int(mustRun(t, o).Names[0].Values), int((3*hour-stop)/time.Second)
-				if mayLose := int(interval/time.Second) + 15; got > want || got < want-mayLose {
+				mayLose := 15
+				if s.keepsFleet { // the record of the other series makes the point pass for moved
+					mayLose += int(interval / time.Second)
+				}
+				if got > want || got < want-mayLose {
 					t.Errorf("scrapes each %v in rows of %v: imported %d of %d values, and may lose %d", interval, s.rowWidth, got, want, mayLose)
 				}
 			}
@@ -283,17 +407,77 @@ func TestRun_FillsAfterARowThatIsOlderThanTheSource(t *testing.T) {
 	})
 }
 
-// Remote write began late in the only bucket, so the source's first scrapes in it add up to its values too.
+// Remote write began late in the first bucket, so the source's first scrapes in it add up to its values too.
+// The first import joins that bucket to the history.
 func TestRun_LeavesAMovedBucketThatBeginsLate(t *testing.T) {
 	testenv.InFakeTime(t, func(t *testing.T) {
+		f := func(s *site, name string, end time.Duration, imports int) {
+			t.Helper()
+			list := steady(0, 30*time.Second, end)
+			s.scraped(name, list, "instance", "a")
+			s.sendLive(name+"_old", list[105:], "instance", "a")
+			s.moveFrom(s, name)
+
+			for i := range imports {
+				if got := mustRun(t, s.options(name, hour+40*minute, end)).Names[0].Values; got != 0 {
+					t.Errorf("%s: import %d has %d values of the moved buckets' time", name, i+1, got)
+				}
+				mustRun(t, s.options(name, 0, hour))
+			}
+		}
+
+		inferred, recorded := startSiteOfEachTier(t, false)[3], startSiteOfEachTier(t, true)[3]
+		f(inferred, "one", 2*hour, 1)
+		f(inferred, "two", 3*hour, 2)
+		f(recorded, "recorded", 2*hour, 2)
+	})
+}
+
+// The first moved bucket has about as many values as the total before it, like a live point that was counted in full.
+func TestRun_LeavesAMovedBucketThatMatchesAnEarlierTotal(t *testing.T) {
+	testenv.InFakeTime(t, func(t *testing.T) {
 		s := startSiteOfEachTier(t, false)[3]
-		list := steady(0, 30*time.Second, 2*hour)
+		list := steady(0, 5*time.Second, 3*hour)
 		s.scraped("x", list, "instance", "a")
-		s.sendLive("x_old", list[105:], "instance", "a")
+		s.sendLive("x_old", list[59:], "instance", "a")
 		s.moveFrom(s, "x")
 
-		if got := mustRun(t, s.options("x", hour+40*minute, 2*hour)).Names[0].Values; got != 0 {
-			t.Errorf("imported %d values of the moved bucket's time", got)
+		if got := mustRun(t, s.options("x", hour, 3*hour)).Names[0].Values; got != 0 {
+			t.Errorf("imported %d values again", got)
+		}
+	})
+}
+
+// Without a record, a bucket of ten minutes at the start of an hour might be the whole hour.
+func TestRun_FillsAfterAMovedBucketOfUnknownWidth(t *testing.T) {
+	testenv.InFakeTime(t, func(t *testing.T) {
+		sites := startSiteOfEachTier(t, false)
+		s, old := sites[3], sites[2]
+		list := steady(0, 30*time.Second, 2*hour)
+		s.scraped("x", list, "instance", "a")
+		old.sendLive("x_old", list[58:69], "instance", "a")
+		s.moveFrom(old, "x")
+
+		mustRun(t, s.options("x", 0, hour))
+		mustRun(t, s.options("x", 0, 2*hour))
+		if got, want := s.count("x"), 10*(len(list)-1); got > want || got < want-10 {
+			t.Errorf("the series has %d values, want %d, or one scrape less", got, want)
+		}
+	})
+}
+
+// The cluster remembers only 16 runs, so it joins the first buckets. They begin before the pod does.
+func TestRun_LeavesMovedBucketsThatWereJoined(t *testing.T) {
+	testenv.InFakeTime(t, func(t *testing.T) {
+		sites := startSiteOfEachTier(t, true)
+		s, old := sites[3], sites[2]
+		list := steady(75*minute, 75*minute+30*time.Second, 4*hour+30*minute)
+		s.scraped("x", list, "instance", "a")
+		old.sendLive("x_old", list, "instance", "a")
+		s.moveFrom(old, "x")
+
+		if got := mustRun(t, s.options("x", 0, 5*hour)).Names[0].Values; got != 0 {
+			t.Errorf("imported %d values again", got)
 		}
 	})
 }

@@ -49,6 +49,7 @@ type storedRun struct {
 	*dmtv1.StoredRun
 	taken     window.Span // the run, and the earlier time whose values it has
 	isSettled bool        // no older slice can extend taken
+	sign      loadSign
 }
 
 // planSlice fetches the stored runs of the series that are new to this import, which has thus stored none of
@@ -89,7 +90,7 @@ func (n *nameImport) planSlice(ctx context.Context, s *slice) error {
 		for _, run := range plan.GetRuns() {
 			x := series[run.GetSeries()]
 			hash := api.HashSeries(window.Metric(x.Metric), x.Node)
-			n.runs[hash] = append(n.runs[hash], &storedRun{run, window.Span{From: run.From, To: run.To}, run.FirstValues == 0})
+			n.runs[hash] = append(n.runs[hash], &storedRun{StoredRun: run, taken: window.Span{From: run.From, To: run.To}, isSettled: run.FirstValues == 0})
 		}
 	}
 

@@ -88,6 +88,11 @@ func (s *site) moveFrom(old *site, name string) {
 	}
 }
 
+// takesForLive is true if the buckets from old are minutes of which s keeps no record. They look like a scrape a minute.
+func (s *site) takesForLive(old *site) bool {
+	return old != nil && old.rowWidth == minute && !s.keepsFleet && s.rowWidth >= minute
+}
+
 // scrape is the total of a histogram at a time, or its end if that is negative.
 type scrape struct {
 	at    time.Duration
@@ -166,6 +171,17 @@ func TestRun_MatchesTheTruthInAnyOrder(t *testing.T) {
 	})
 }
 
+// hasLoneBucket reports whether some spans fill a bucket, but neither of its neighbours.
+func hasLoneBucket(width time.Duration, spans [][2]time.Duration) bool {
+	isFilled := func(from time.Duration) bool {
+		return slices.ContainsFunc(spans, func(s [2]time.Duration) bool { return s[0] < from+width && from < s[1] })
+	}
+	return slices.ContainsFunc(spans, func(s [2]time.Duration) bool {
+		from := s[0].Truncate(width)
+		return !isFilled(from-width) && !isFilled(from+width)
+	})
+}
+
 // checkDrawnHistory draws a target whose errors begin later, how remote write delivers it, and imports of it.
 // A restore leaves the state of a cluster that has never received the time since the backup.
 // If old is not nil, it gets the live data first, and an export moves that to s.
@@ -201,8 +217,8 @@ func checkDrawnHistory(s, old *site, name string, random *rand.Rand) {
 	var unclear []time.Duration
 	width, importsUntil := s.rowWidth, liveFrom
 
-	// Remote write may turn to s at the restore, but would count a first point just before a restart in full.
-	movesAll := random.IntN(2) == 0 || (restart-restore).Abs() < 15*minute
+	// Remote write may turn to s at the restore, but would count a first point in full near a restart or birth.
+	movesAll := random.IntN(2) == 0 || (restart-restore).Abs() < 15*minute || (birth-restore).Abs() < 15*minute
 	if old != nil {
 		width = max(width, old.rowWidth)
 		unclear = []time.Duration{liveFrom, backup, restore}
@@ -267,14 +283,19 @@ func checkDrawnHistory(s, old *site, name string, random *rand.Rand) {
 	}
 
 	runs := importSome(importsUntil)
+	var moved [][2]time.Duration
 	for k, span := range [][2]time.Duration{{liveFrom, backup}, {restore, end}} {
+		isMoved := old != nil && (k == 0 || movesAll)
+		if isMoved {
+			moved = append(moved, span)
+		}
 		for i, code := range codes {
 			pairs := []string{"instance", name, "code", code, extra, "x"}
 			if dropsLabel {
 				pairs = pairs[:4]
 			}
 			scrapes := slices.DeleteFunc(slices.Clone(lists[i]), func(x scrape) bool { return x.at <= span[0] || x.at > span[1] })
-			if old != nil && (k == 0 || movesAll) {
+			if isMoved {
 				old.sendLive(name+"_old", scrapes, pairs...)
 			} else {
 				s.sendLive(name, scrapes, pairs...)
@@ -288,10 +309,22 @@ func checkDrawnHistory(s, old *site, name string, random *rand.Rand) {
 
 	// Each stored run loses a scrape, and a hole of up to 150 s is not seen.
 	mayLose := (runs + 2) * mostPerScrape * int(2+150*time.Second/every)
+
+	// These moves may count twice, as docs/import.md says.
+	mayGain := 0
+	switch {
+	case old == nil:
+	case s.takesForLive(old): // the last minute of both runs
+		mayGain = 2 * mostPerScrape * int(minute/every)
+	case old.rowWidth == minute && s.rowWidth > minute && movesAll: // the last row may have the values of the hole
+		mayGain = mostPerScrape
+	case !s.keepsFleet && s.rowWidth >= old.rowWidth && hasLoneBucket(old.rowWidth, moved):
+		mayGain = mostPerScrape * int(min(old.rowWidth, end)/every)
+	}
 	for range 2 {
 		mustRun(s.t, options(0, end))
 		for i, code := range codes {
-			if got := s.count(fmt.Sprintf("%s{code=%q,*}", name, code)); got > truth[i] || got < truth[i]-mayLose-inUnclearRows[i] {
+			if got := s.count(fmt.Sprintf("%s{code=%q,*}", name, code)); got > truth[i]+mayGain || got < truth[i]-mayLose-inUnclearRows[i] {
 				s.t.Errorf("code %s has %d of %d values, and may lose %d + %d\n%s", code, got, truth[i], mayLose, inUnclearRows[i], story)
 			}
 		}

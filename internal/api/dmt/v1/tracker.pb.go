@@ -1937,11 +1937,13 @@ type StoredRun struct {
 	MayContinue bool `protobuf:"varint,8,opt,name=may_continue,json=mayContinue,proto3" json:"may_continue,omitempty"`
 	// If not 0, the last values may stand for a wide bucket that ends here, as after an export and a load.
 	// last_values and last_rows then describe the last row, like first_values and first_rows.
-	CoarseTo      int64         `protobuf:"varint,9,opt,name=coarse_to,json=coarseTo,proto3" json:"coarse_to,omitempty"`
-	LastValues    uint64        `protobuf:"varint,10,opt,name=last_values,json=lastValues,proto3" json:"last_values,omitempty"`
-	LastRows      []*ImportSpan `protobuf:"bytes,11,rep,name=last_rows,json=lastRows,proto3" json:"last_rows,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	CoarseTo   int64         `protobuf:"varint,9,opt,name=coarse_to,json=coarseTo,proto3" json:"coarse_to,omitempty"`
+	LastValues uint64        `protobuf:"varint,10,opt,name=last_values,json=lastValues,proto3" json:"last_values,omitempty"`
+	LastRows   []*ImportSpan `protobuf:"bytes,11,rep,name=last_rows,json=lastRows,proto3" json:"last_rows,omitempty"`
+	// The cluster still has a record that some series of the name got such a bucket.
+	CoarseIsRecorded bool `protobuf:"varint,12,opt,name=coarse_is_recorded,json=coarseIsRecorded,proto3" json:"coarse_is_recorded,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *StoredRun) Reset() {
@@ -2049,6 +2051,13 @@ func (x *StoredRun) GetLastRows() []*ImportSpan {
 		return x.LastRows
 	}
 	return nil
+}
+
+func (x *StoredRun) GetCoarseIsRecorded() bool {
+	if x != nil {
+		return x.CoarseIsRecorded
+	}
+	return false
 }
 
 // ImportSpan is a span in Unix seconds.
@@ -15502,7 +15511,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fSourceSeries\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x1c\n" +
-	"\tinstances\x18\x03 \x03(\tR\tinstances\"\xea\x02\n" +
+	"\tinstances\x18\x03 \x03(\tR\tinstances\"\x98\x03\n" +
 	"\tStoredRun\x12\x16\n" +
 	"\x06series\x18\x01 \x01(\rR\x06series\x12\x18\n" +
 	"\apartner\x18\x02 \x01(\x06R\apartner\x12\x12\n" +
@@ -15518,7 +15527,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\vlast_values\x18\n" +
 	" \x01(\x04R\n" +
 	"lastValues\x12/\n" +
-	"\tlast_rows\x18\v \x03(\v2\x12.dmt.v1.ImportSpanR\blastRows\"0\n" +
+	"\tlast_rows\x18\v \x03(\v2\x12.dmt.v1.ImportSpanR\blastRows\x12,\n" +
+	"\x12coarse_is_recorded\x18\f \x01(\bR\x10coarseIsRecorded\"0\n" +
 	"\n" +
 	"ImportSpan\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x03R\x04from\x12\x0e\n" +
