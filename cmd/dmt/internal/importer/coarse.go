@@ -156,11 +156,11 @@ func (n *nameImport) readTotals(ctx context.Context, streams []*stream, spans sp
 }
 
 // mayEndLive reports whether a sender could have given the last row its values, at whatever moments it scraped.
-func (r *storedRun) mayEndLive(histograms [][]point, runs []*storedRun) bool {
+func (r *storedRun) mayEndLive(histograms [][]point, liveFrom int64) bool {
 	var gains, totals float64
 	for _, points := range histograms {
 		t := track{points: points}
-		first := t.indexAfter((r.liveFrom(runs) - edgeSeconds) * 1000)
+		first := t.indexAfter((liveFrom - edgeSeconds) * 1000)
 		if r.PreviousTo == 0 && r.From == r.LastRows[0].From { // the series' first point has no values, or its total
 			first = max(t.indexAfter(r.From*1000), 1)
 		}
@@ -194,7 +194,7 @@ type laterScrape struct {
 // findEnd returns the end of the time whose values the run's last row has.
 func (r *storedRun) findEnd(histograms [][]point, runs []*storedRun, base window.Width) int64 {
 	isAlone := r.isAlone(base)
-	mayBeLive := r.mayEndLive(histograms, runs)
+	mayBeLive := r.mayEndLive(histograms, r.liveFrom(runs))
 
 	// A partner may be the sum of several series of the source.
 	if r.sign == noSign && (mayBeLive || r.Partner != 0 && !isAlone) {

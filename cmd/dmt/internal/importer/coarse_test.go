@@ -50,7 +50,7 @@ func TestStoredRun_MayEndLive(t *testing.T) {
 		t.Helper()
 		r := &storedRun{StoredRun: &dmtv1.StoredRun{From: from, To: 3610, PreviousTo: previousTo, LastValues: values}}
 		r.LastRows = append([]*dmtv1.ImportSpan{{From: 3600, To: 3610}}, laterRows...)
-		if got := r.mayEndLive([][]point{points}, []*storedRun{r}); got != want {
+		if got := r.mayEndLive([][]point{points}, r.liveFrom([]*storedRun{r})); got != want {
 			t.Errorf("mayEndLive of %v = %t, want %t; the source ends with %v", r, got, want, points[len(points)-1])
 		}
 	}
