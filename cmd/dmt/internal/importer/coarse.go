@@ -247,7 +247,7 @@ func (r *storedRun) findEnd(histograms [][]point, runs []*storedRun, base window
 	}
 
 	// The values of a moved bucket may be from any part of it. If the bucket or its width is in doubt, skip only the excess.
-	if isAlone || r.sign == strongSign || r.CoarseIsRecorded && !mayBeLive {
+	if isAlone || r.sign == strongSign || r.sign == weakSign && !mayBeLive {
 		later = later[:min(len(later), maxExcessScrapes)]
 	}
 
