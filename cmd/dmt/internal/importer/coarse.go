@@ -16,8 +16,7 @@ import (
 )
 
 // A load stores each wide bucket of an export at its start. A run that ends there looks like one whose scrapes
-// stopped at that moment. If the cluster has a sign of a load, the number of values in the last row tells which is
-// more likely. Without a sign, the run is live unless no sender could have given the row that number.
+// stopped at that moment. The signs of a load and the number of values in the last row tell which is more likely.
 
 // maxExcessScrapes is how many scrapes' values a live point that looks moved may have in excess, as when its sender
 // scraped at other moments than the source. With more, a moved bucket that is nearly empty can count twice.
@@ -191,12 +190,11 @@ type laterScrape struct {
 	end  int64 // of the last one's base bucket
 }
 
-// findEnd returns the end of the time whose values the run's last row has.
+// findEnd returns the end of the time whose values the run's last row has. That is r.To if the run passes for live.
 func (r *storedRun) findEnd(histograms [][]point, runs []*storedRun, base window.Width) int64 {
+	// Without a sign, a row that a sender could have filled is live. So is a long partner, which may sum several series.
 	isAlone := r.isAlone(base)
 	mayBeLive := r.mayEndLive(histograms, r.liveFrom(runs))
-
-	// A partner may be the sum of several series of the source.
 	if r.sign == noSign && (mayBeLive || r.Partner != 0 && !isAlone) {
 		return r.To
 	}
@@ -215,11 +213,11 @@ func (r *storedRun) findEnd(histograms [][]point, runs []*storedRun, base window
 		return !slices.ContainsFunc(runs, func(x *storedRun) bool { return x.Partner == r.Partner && x.taken.Contains(secondOf(p.atMs)) })
 	}
 
+	// Subtract the scrapes in the row's time. Live data also has those that remote write missed, or a first total in full.
 	excess, liveExcess := float64(r.LastValues), float64(r.LastValues)
 	later := make([]laterScrape, 1)
 	coversRows := false
 	for _, points := range histograms {
-		// Remote write has also stored the values of the scrapes that it missed, or a first total in full.
 		excess -= gainInRows(points, 1)
 		liveExcess -= gainInRows(slices.DeleteFunc(slices.Clone(points), isMissed), 0)
 
@@ -240,18 +238,20 @@ func (r *storedRun) findEnd(histograms [][]point, runs []*storedRun, base window
 		}
 	}
 
-	// A moved bucket that is alone may precede the first scrape, and a few values may match by chance.
-	isLive := math.Abs(liveExcess) <= later[0].gain && (!isAlone || r.LastValues > maxSmallTotal)
-	if r.sign != strongSign && (isLive || !isAlone && !coversRows) {
+	// Only a strong sign outweighs a row that is within one scrape of live data, or is older than the source.
+	// But a moved bucket that is alone may match by chance if it has few values, and may precede the first scrape.
+	matchesLive := math.Abs(liveExcess) <= later[0].gain && (!isAlone || r.LastValues > maxSmallTotal)
+	predatesSource := !coversRows && !isAlone
+	if r.sign != strongSign && (matchesLive || predatesSource) {
 		return r.To
 	}
 
-	// The values of a moved bucket may be from any part of it. If the bucket or its width is in doubt, skip only the excess.
+	// A moved bucket's values may be from any part of it. So if the bucket is clear, only a few scrapes may explain the excess.
 	if isAlone || r.sign == strongSign || r.sign == weakSign && !mayBeLive {
 		later = later[:min(len(later), maxExcessScrapes)]
 	}
 
-	// No import stores the values of the first scrape after a run, so that scrape may cover the rest of the excess.
+	// Take the scrapes that add up to the excess, except the last one, because no import stores the first after a run.
 	end := r.To
 	for _, s := range later {
 		excess -= s.gain
@@ -261,7 +261,7 @@ func (r *storedRun) findEnd(histograms [][]point, runs []*storedRun, base window
 		end = min(max(end, s.end), r.CoarseTo)
 	}
 
-	// Not even a whole bucket explains the excess, so the series also has processes that the source lacks.
+	// Some excess remains, so take the whole bucket. But a long run without a sign has processes that the source lacks.
 	if r.sign == noSign && !isAlone {
 		return r.To
 	}
