@@ -14,6 +14,45 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
+// scrapeAndMove adds all scrapes of a target to the source. It sends some of them to old, which may be s, by remote
+// write, and moves those to s. Only the source has the labels in sourcePairs.
+func (s *site) scrapeAndMove(name string, all []scrape, old *site, moved []scrape, sourcePairs ...string) {
+	s.t.Helper()
+	s.scraped(name, all, append(sourcePairs, "instance", "a")...)
+	old.sendLive(name+"_old", moved, "instance", "a")
+	s.moveFrom(old, name)
+}
+
+// importValues imports a name, and returns the number of new values.
+func (s *site) importValues(name string, from, to time.Duration) uint64 {
+	s.t.Helper()
+	return mustRun(s.t, s.options(name, from, to)).Names[0].Values
+}
+
+// dryRunWithAndWithoutMoves returns the number of values that an import would store, and that of one which takes
+// every run for live. Both may report an overlap.
+func (s *site) dryRunWithAndWithoutMoves(name string, from, to time.Duration) (with, without uint64) {
+	s.t.Helper()
+	o := s.options(name, from, to)
+	o.DryRun = true
+	o.OnOverlap = func(*NameResult) {}
+	with = mustRun(s.t, o).Names[0].Values
+
+	o.Cluster = clusterWithoutMoves{o.Cluster}
+	return with, mustRun(s.t, o).Names[0].Values
+}
+
+// clusterWithoutMoves reports no run that may end with coarse values, like a leader of 0.8.0.
+type clusterWithoutMoves struct{ Cluster }
+
+func (c clusterWithoutMoves) PlanImport(ctx context.Context, r *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error) {
+	res, err := c.Cluster.PlanImport(ctx, r)
+	for _, run := range res.GetRuns() {
+		run.CoarseTo = 0
+	}
+	return res, err
+}
+
 // The moved data is one bucket, which the first import joins to the history before it.
 func TestRun_FillsAroundAMovedBucket(t *testing.T) {
 	t.Run("recorded", func(t *testing.T) { checkFillsAroundAMovedBucket(t, true) })
@@ -41,9 +80,7 @@ func checkFillsAroundAMovedBucket(t *testing.T, keepsFleet bool) {
 						moved = append(moved, all[len(all)-1])
 					}
 				}
-				s.scraped(name, all, "instance", "a")
-				old.sendLive(name+"_old", moved, "instance", "a")
-				s.moveFrom(old, name)
+				s.scrapeAndMove(name, all, old, moved)
 
 				mustRun(t, s.options(name, 0, from))
 				mustRun(t, s.options(name, 0, 5*hour))
@@ -102,17 +139,6 @@ func TestRun_FillsAfterLiveDataThatStopsAtAWideBucket(t *testing.T) {
 	})
 }
 
-// clusterWithoutMoves reports no run that may end with coarse values, like a leader of 0.8.0.
-type clusterWithoutMoves struct{ Cluster }
-
-func (c clusterWithoutMoves) PlanImport(ctx context.Context, r *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error) {
-	res, err := c.Cluster.PlanImport(ctx, r)
-	for _, run := range res.GetRuns() {
-		run.CoarseTo = 0
-	}
-	return res, err
-}
-
 // Two Prometheus servers scrape a target at their own moments. Remote write stops where a moved bucket would lie.
 func TestRun_TakesNoLiveDataForMoved(t *testing.T) {
 	random := rand.New(rand.NewPCG(testenv.Seed(t), 2))
@@ -160,11 +186,7 @@ func TestRun_TakesNoLiveDataForMoved(t *testing.T) {
 			sourceEvery := drawInterval()
 			s.scraped(name, scrapeUntil(end-draw(0, sourceEvery), sourceEvery), "instance", "a")
 
-			o := s.options(name, 0, end)
-			o.DryRun, o.OnOverlap = true, func(*NameResult) {}
-			got := mustRun(t, o).Names[0].Values
-			o.Cluster = clusterWithoutMoves{o.Cluster}
-			if want := mustRun(t, o).Names[0].Values; got != want {
+			if got, want := s.dryRunWithAndWithoutMoves(name, 0, end); got != want {
 				t.Errorf("%s: imported %d values, want %d; %d an hour, rows of %v, scrapes each %v and %v, hole from %v to %v, stop %v, restart %v, burst %v",
 					name, got, want, perHour, s.rowWidth, every, sourceEvery, holeFrom, holeTo, stop, restart, burst)
 			}
@@ -183,11 +205,7 @@ func TestRun_FillsAfterLiveDataWithMoreValuesThanTheSource(t *testing.T) {
 			s.scraped(name, list, append(sourcePairs, "instance", "a")...)
 			s.sendLive(name, slices.Concat(live, steady(4*hour, 4*hour, 4*hour+minute)), "instance", "a")
 
-			o := s.options(name, stop, 3*hour)
-			o.DryRun, o.OnOverlap = true, func(*NameResult) {}
-			got := mustRun(t, o).Names[0].Values
-			o.Cluster = clusterWithoutMoves{o.Cluster}
-			if want := mustRun(t, o).Names[0].Values; got != want || want == 0 {
+			if got, want := s.dryRunWithAndWithoutMoves(name, stop, 3*hour); got != want || want == 0 {
 				t.Errorf("%s: imported %d values, want %d", name, got, want)
 			}
 		}
@@ -216,9 +234,7 @@ func TestRun_CountsRareValuesOnceAfterAMove(t *testing.T) {
 				total, _ := slices.BinarySearch(errorTimes, at)
 				list = append(list, scrape{at, total})
 			}
-			s.scraped(name, list, "instance", "a")
-			s.sendLive(name+"_old", list[120:], "instance", "a")
-			s.moveFrom(s, name)
+			s.scrapeAndMove(name, list, s, list[120:])
 
 			// Without a record, a sole bucket may be a live point with the earlier value. The total is then still right.
 			first, last := list[len(list)-1].at, time.Duration(0)
@@ -236,7 +252,7 @@ func TestRun_CountsRareValuesOnceAfterAMove(t *testing.T) {
 			}
 
 			// All values after the first hour were moved.
-			if got := mustRun(t, s.options(name, hour, end)).Names[0].Values; got != 0 {
+			if got := s.importValues(name, hour, end); got != 0 {
 				t.Errorf("values at %v, moved in buckets of %v: imported %d of them again", errorTimes, s.rowWidth, got)
 			}
 		}
@@ -249,11 +265,9 @@ func TestRun_LeavesTheMovedBucketOfAShortLivedPod(t *testing.T) {
 		s := startSiteOfEachTier(t, false)[3]
 		list := steady(80*minute, 80*minute, 110*minute)
 		for name, pairs := range map[string][]string{"own": nil, "partner": {"zone", "z"}} {
-			s.scraped(name, list, append(pairs, "instance", "a")...)
-			s.sendLive(name+"_old", list, "instance", "a")
-			s.moveFrom(s, name)
+			s.scrapeAndMove(name, list, s, list, pairs...)
 
-			if got := mustRun(t, s.options(name, 0, 3*hour)).Names[0].Values; got != 0 {
+			if got := s.importValues(name, 0, 3*hour); got != 0 {
 				t.Errorf("%s: imported %d values again", name, got)
 			}
 		}
@@ -290,7 +304,7 @@ func TestRun_FillsAfterARowThatBeginsWithABaseline(t *testing.T) {
 		s.scraped("x", list, "instance", "a")
 		s.sendLive("x", slices.Concat(list[130:150], steady(4*hour, 4*hour+5*time.Second, 4*hour+2*minute)), "instance", "a")
 
-		if got := mustRun(t, s.options("x", 2*hour+30*minute, 3*hour)).Names[0].Values; got != 280 {
+		if got := s.importValues("x", 2*hour+30*minute, 3*hour); got != 280 {
 			t.Errorf("imported %d values, want those of all 29 scrapes but the first", got)
 		}
 	})
@@ -302,9 +316,7 @@ func TestRun_FillsUpToMovedBucketsInFinerRows(t *testing.T) {
 		sites := startSiteOfEachTier(t, true)
 		s, old := sites[0], sites[2]
 		list := steady(0, 30*time.Second, 10*hour)
-		s.scraped("x", list, "instance", "a")
-		old.sendLive("x_old", list[118:], "instance", "a")
-		s.moveFrom(old, "x")
+		s.scrapeAndMove("x", list, old, list[118:])
 
 		mustRun(t, s.options("x", 0, 10*hour))
 		if got, want := s.count("x"), 10*(len(list)-1); got != want {
@@ -414,12 +426,10 @@ func TestRun_LeavesAMovedBucketThatBeginsLate(t *testing.T) {
 		f := func(s *site, name string, end time.Duration, imports int) {
 			t.Helper()
 			list := steady(0, 30*time.Second, end)
-			s.scraped(name, list, "instance", "a")
-			s.sendLive(name+"_old", list[105:], "instance", "a")
-			s.moveFrom(s, name)
+			s.scrapeAndMove(name, list, s, list[105:])
 
 			for i := range imports {
-				if got := mustRun(t, s.options(name, hour+40*minute, end)).Names[0].Values; got != 0 {
+				if got := s.importValues(name, hour+40*minute, end); got != 0 {
 					t.Errorf("%s: import %d has %d values of the moved buckets' time", name, i+1, got)
 				}
 				mustRun(t, s.options(name, 0, hour))
@@ -438,11 +448,9 @@ func TestRun_LeavesAMovedBucketThatMatchesAnEarlierTotal(t *testing.T) {
 	testenv.InFakeTime(t, func(t *testing.T) {
 		s := startSiteOfEachTier(t, false)[3]
 		list := steady(0, 5*time.Second, 3*hour)
-		s.scraped("x", list, "instance", "a")
-		s.sendLive("x_old", list[59:], "instance", "a")
-		s.moveFrom(s, "x")
+		s.scrapeAndMove("x", list, s, list[59:])
 
-		if got := mustRun(t, s.options("x", hour, 3*hour)).Names[0].Values; got != 0 {
+		if got := s.importValues("x", hour, 3*hour); got != 0 {
 			t.Errorf("imported %d values again", got)
 		}
 	})
@@ -454,9 +462,7 @@ func TestRun_FillsAfterAMovedBucketOfUnknownWidth(t *testing.T) {
 		sites := startSiteOfEachTier(t, false)
 		s, old := sites[3], sites[2]
 		list := steady(0, 30*time.Second, 2*hour)
-		s.scraped("x", list, "instance", "a")
-		old.sendLive("x_old", list[58:69], "instance", "a")
-		s.moveFrom(old, "x")
+		s.scrapeAndMove("x", list, old, list[58:69])
 
 		mustRun(t, s.options("x", 0, hour))
 		mustRun(t, s.options("x", 0, 2*hour))
@@ -472,11 +478,9 @@ func TestRun_LeavesMovedBucketsThatWereJoined(t *testing.T) {
 		sites := startSiteOfEachTier(t, true)
 		s, old := sites[3], sites[2]
 		list := steady(75*minute, 75*minute+30*time.Second, 4*hour+30*minute)
-		s.scraped("x", list, "instance", "a")
-		old.sendLive("x_old", list, "instance", "a")
-		s.moveFrom(old, "x")
+		s.scrapeAndMove("x", list, old, list)
 
-		if got := mustRun(t, s.options("x", 0, 5*hour)).Names[0].Values; got != 0 {
+		if got := s.importValues("x", 0, 5*hour); got != 0 {
 			t.Errorf("imported %d values again", got)
 		}
 	})
