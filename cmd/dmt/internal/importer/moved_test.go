@@ -53,6 +53,7 @@ func (c clusterWithoutMoves) PlanImport(ctx context.Context, r *dmtv1.PlanImport
 	return res, err
 }
 
+// Two imports give the series all its values but those of three scrapes at most, for each width of bucket and row.
 // The moved data is one bucket, which the first import joins to the history before it.
 func TestRun_FillsAroundAMovedBucket(t *testing.T) {
 	t.Run("recorded", func(t *testing.T) { checkFillsAroundAMovedBucket(t, true) })
@@ -96,6 +97,7 @@ func checkFillsAroundAMovedBucket(t *testing.T, keepsFleet bool) {
 	})
 }
 
+// The import fills the hole after live data, except for the first scrapes that each case may lose.
 // The live data stops in the first ten seconds of a day, where a moved bucket of any width would lie.
 func TestRun_FillsAfterLiveDataThatStopsAtAWideBucket(t *testing.T) {
 	testenv.InFakeTime(t, func(t *testing.T) {
@@ -139,6 +141,7 @@ func TestRun_FillsAfterLiveDataThatStopsAtAWideBucket(t *testing.T) {
 	})
 }
 
+// After any live data, the import stores as many values as one that knows of no moves.
 // Two Prometheus servers scrape a target at their own moments. Remote write stops where a moved bucket would lie.
 func TestRun_TakesNoLiveDataForMoved(t *testing.T) {
 	random := rand.New(rand.NewPCG(testenv.Seed(t), 2))
@@ -194,6 +197,7 @@ func TestRun_TakesNoLiveDataForMoved(t *testing.T) {
 	})
 }
 
+// The import stores as many values as one that knows of no moves, although the last row has a large excess.
 // The live series has six times the values of the source's, as the sum of several shards or label sets.
 func TestRun_FillsAfterLiveDataWithMoreValuesThanTheSource(t *testing.T) {
 	testenv.InFakeTime(t, func(t *testing.T) {
@@ -214,6 +218,7 @@ func TestRun_FillsAfterLiveDataWithMoreValuesThanTheSource(t *testing.T) {
 	})
 }
 
+// The import stores no moved value again, even if the buckets are nearly empty.
 // Most moved buckets of rare errors have one value, like the hole before them or an earlier total.
 func TestRun_CountsRareValuesOnceAfterAMove(t *testing.T) {
 	random := rand.New(rand.NewPCG(testenv.Seed(t), 1))
@@ -259,6 +264,7 @@ func TestRun_CountsRareValuesOnceAfterAMove(t *testing.T) {
 	})
 }
 
+// The import stores nothing of a pod whose whole life was moved, to its own series or to a partner.
 // The source has no scrape of the pod at the start of its only bucket.
 func TestRun_LeavesTheMovedBucketOfAShortLivedPod(t *testing.T) {
 	testenv.InFakeTime(t, func(t *testing.T) {
@@ -274,6 +280,7 @@ func TestRun_LeavesTheMovedBucketOfAShortLivedPod(t *testing.T) {
 	})
 }
 
+// The import fills the hour after live data alike, whether its window ends there or three hours later.
 // The pod that fed the last row has ended, and the newest slice shows only its successor.
 func TestRun_FillsAfterAnEarlierInstanceOfANode(t *testing.T) {
 	testenv.InFakeTime(t, func(t *testing.T) {
@@ -296,6 +303,7 @@ func TestRun_FillsAfterAnEarlierInstanceOfANode(t *testing.T) {
 	})
 }
 
+// The import fills the half hour after live data, except for its first scrape.
 // The hourly row lacks the values before the first live point, and ends where a bucket of ten minutes would lie.
 func TestRun_FillsAfterARowThatBeginsWithABaseline(t *testing.T) {
 	testenv.InFakeTime(t, func(t *testing.T) {
@@ -310,6 +318,7 @@ func TestRun_FillsAfterARowThatBeginsWithABaseline(t *testing.T) {
 	})
 }
 
+// The import fills the time before the moved buckets, so that the series has each value exactly once.
 // The first six minutes of the run end within a bucket, so the comparison must go on to the end of that bucket.
 func TestRun_FillsUpToMovedBucketsInFinerRows(t *testing.T) {
 	testenv.InFakeTime(t, func(t *testing.T) {
@@ -325,6 +334,7 @@ func TestRun_FillsUpToMovedBucketsInFinerRows(t *testing.T) {
 	})
 }
 
+// Two adjacent imports lose only the first scrape of each, although the first import is thinned.
 // The last scrape of the first window has the values of omitted ones from the minute before.
 func TestRun_FillsAfterAThinnedWindow(t *testing.T) {
 	testenv.InFakeTime(t, func(t *testing.T) {
@@ -346,6 +356,7 @@ func TestRun_FillsAfterAThinnedWindow(t *testing.T) {
 	})
 }
 
+// The import continues after an earlier import, and leaves all the time after a silent sender.
 // These series end in the first ten seconds of a day, like a moved one.
 func TestRun_TellsScrapesFromMovedBuckets(t *testing.T) {
 	testenv.InFakeTime(t, func(t *testing.T) {
@@ -367,6 +378,7 @@ func TestRun_TellsScrapesFromMovedBuckets(t *testing.T) {
 	})
 }
 
+// The import fills the hour after live data but for one scrape of the source, and one of the sender if there is a record.
 // The last live point has the values of four or eight scrapes of the source. Another series of the name was moved.
 func TestRun_FillsAfterASlowerScraper(t *testing.T) {
 	testenv.InFakeTime(t, func(t *testing.T) {
@@ -403,6 +415,7 @@ func TestRun_FillsAfterASlowerScraper(t *testing.T) {
 	})
 }
 
+// The import fills the half hour after live data, except for its first scrape.
 // The hourly row has fifteen minutes that the source lacks, and ends where a bucket of ten minutes would lie.
 func TestRun_FillsAfterARowThatIsOlderThanTheSource(t *testing.T) {
 	testenv.InFakeTime(t, func(t *testing.T) {
@@ -419,6 +432,7 @@ func TestRun_FillsAfterARowThatIsOlderThanTheSource(t *testing.T) {
 	})
 }
 
+// No import stores values in the time of the moved buckets.
 // Remote write began late in the first bucket, so the source's first scrapes in it add up to its values too.
 // The first import joins that bucket to the history.
 func TestRun_LeavesAMovedBucketThatBeginsLate(t *testing.T) {
@@ -443,6 +457,7 @@ func TestRun_LeavesAMovedBucketThatBeginsLate(t *testing.T) {
 	})
 }
 
+// The import stores nothing in the time of the moved buckets.
 // The first moved bucket has about as many values as the total before it, like a live point that was counted in full.
 func TestRun_LeavesAMovedBucketThatMatchesAnEarlierTotal(t *testing.T) {
 	testenv.InFakeTime(t, func(t *testing.T) {
@@ -456,6 +471,7 @@ func TestRun_LeavesAMovedBucketThatMatchesAnEarlierTotal(t *testing.T) {
 	})
 }
 
+// The import fills the rest of the hour after a moved bucket, and loses one scrape at most.
 // Without a record, a bucket of ten minutes at the start of an hour might be the whole hour.
 func TestRun_FillsAfterAMovedBucketOfUnknownWidth(t *testing.T) {
 	testenv.InFakeTime(t, func(t *testing.T) {
@@ -472,6 +488,7 @@ func TestRun_FillsAfterAMovedBucketOfUnknownWidth(t *testing.T) {
 	})
 }
 
+// The import stores nothing of a series that was moved in full.
 // The cluster remembers only 16 runs, so it joins the first buckets. They begin before the pod does.
 func TestRun_LeavesMovedBucketsThatWereJoined(t *testing.T) {
 	testenv.InFakeTime(t, func(t *testing.T) {
