@@ -78,6 +78,35 @@ func TestShutdown_CompletesRequestsInFlight(t *testing.T) {
 	})
 }
 
+// Shutdown closes the connection of a client that has stopped sending, and reports no error.
+func TestShutdown_OutlastsAPausedUpload(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		srv, err := startServer(t, server.Options{Listen: "127.0.0.1:0", Raft: raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer srv.Kill()
+		conn, err := networkOf(t).DialContext(t.Context(), "tcp", srv.Addr())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		header := "POST /dmt.v1.Tracker/Ingest HTTP/1.1\r\nHost: " + srv.Addr() + "\r\nContent-Type: application/json\r\nContent-Length: 2400\r\n\r\n"
+		if _, err := io.WriteString(conn, header+strings.Repeat(" ", 1200)); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(2 * time.Second)
+
+		if err := srv.Shutdown(t.Context()); err != nil {
+			t.Errorf("Shutdown = %v, want nil", err)
+		}
+		if response, _ := io.ReadAll(conn); len(response) > 0 { // the error of a closed connection varies
+			t.Errorf("the client received %q, want no response", response)
+		}
+	})
+}
+
 func TestHealth_ReadinessNeedsALeader(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
