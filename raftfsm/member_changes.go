@@ -209,7 +209,7 @@ func (n *Node) checkJoinerDataAndFormats(ctx context.Context, j Join) error {
 	if n.o.Peers == nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
+	ctx, cancel := context.WithTimeout(ctx, n.o.quorumRPCTimeout()) // for two requests in turn
 	defer cancel()
 	h, err := n.checkAdvertisedAddress(ctx, j)
 	if err != nil {

@@ -1,6 +1,7 @@
 package raftfsm
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -236,6 +237,38 @@ func TestLink_SlowCommitShowsProgress(t *testing.T) {
 		time.Sleep(500 * time.Millisecond)
 		if at := leader.SlowReplicationAt(); !at.IsZero() {
 			t.Errorf("SlowReplicationAt = %v after the commit, want zero", at)
+		}
+	})
+}
+
+// distantPeers also delays Hello requests.
+type distantPeers struct{ delayedPeers }
+
+func (p distantPeers) Hello(ctx context.Context, addr string, me Hello) (Hello, error) {
+	return callDelayed(ctx, p.delayedPeers, addr, func(ctx context.Context, addr string) (Hello, error) { return p.Peers.Hello(ctx, addr, me) })
+}
+
+func (p distantPeers) Heartbeat(ctx context.Context, addr string) (Heartbeat, error) {
+	h, err := p.delayedPeers.Heartbeat(ctx, addr)
+	return h, cmp.Or(ctx.Err(), err)
+}
+
+// The leader sends a joining server two requests in turn, which take a second together.
+func TestLink_JoinAtTheLongestRoundTrip(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := newLinkedCluster(t, func(o *Options) {
+			o.Peers = distantPeers{o.Peers.(delayedPeers)}
+			o.TimeoutScale = float64(MaxRoundTrip) / float64(RoundTrip)
+		})
+		c.links.setRoundTrip(MaxRoundTrip + time.Millisecond)
+		for _, m := range c.members {
+			m.start()
+		}
+		time.Sleep(time.Minute)
+		for _, m := range c.members {
+			if s := m.running().Status(); !s.Ready {
+				t.Errorf("%s is waiting for %s, want it ready", m.id, s.WaitingFor)
+			}
 		}
 	})
 }
