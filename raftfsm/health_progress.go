@@ -97,6 +97,15 @@ func (t *stallTracker) tryYield(silence time.Duration) bool {
 	return true
 }
 
+// restartSilence makes a current silence last for the given time from now on.
+func (t *stallTracker) restartSilence(silence time.Duration) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if now := time.Now(); now.Before(t.silentUntil) {
+		t.silentUntil = now.Add(silence)
+	}
+}
+
 func (t *stallTracker) isSilent() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -169,7 +178,7 @@ func (n *Node) checkLeaderProgress() {
 	quorum := len(n.voters())/2 + 1
 	stalledFor := n.stall.record(progressSample{term, applied}, idle < quorum || isTransferring)
 	couldDoBetter := cutOff >= quorum || ahead >= quorum && stalledFor >= applyStallLimit
-	if couldDoBetter && n.stall.tryYield(yieldElectionTimeouts*n.raft.ReloadableConfig().ElectionTimeout) {
+	if couldDoBetter && n.stall.tryYield(yieldElectionTimeouts*n.o.electionTimeout()) {
 		n.log.Warn("leader makes no progress, and yields", "for", stalledFor, "applied_index", applied, "followers_cut_off", cutOff)
 	}
 }

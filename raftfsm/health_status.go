@@ -226,7 +226,7 @@ func (n *Node) explainNoLeader(s Status) string {
 	case reached < quorum:
 		return fmt.Sprintf("no quorum: %s reaches %d of %d voters, itself included, and %d are needed; start the others, or if they are lost for good, see \"dmt recover --help\"", s.ID, reached, voters, quorum)
 	default:
-		return fmt.Sprintf("%s reaches %d of %d voters, which is a quorum: an election is in progress", s.ID, reached, voters)
+		return fmt.Sprintf("%s reaches %d of %d voters, which is a quorum: an election is in progress%s", s.ID, reached, voters, n.describeSlowVotes())
 	}
 }
 

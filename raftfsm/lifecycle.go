@@ -244,10 +244,13 @@ func (n *Node) openRaft() error {
 		machine = n.o.wrapFSM(machine)
 	}
 	stable := &raftshim.StableStore{StableStore: n.logStore}
+	if n.o.wrapStableStore != nil {
+		stable.StableStore = n.o.wrapStableStore(n.logStore)
+	}
 	n.shim = raftshim.NewTransport(network, raftshim.Config{
 		Member: transportAdapter{n}, Log: n.logStore, State: transportAdapter{n}, Stable: stable, Stopping: n.ctx.Done(),
-		LocalID: n.localID, HeartbeatInterval: heartbeatInterval, MaxUnappliedBytes: n.o.maxUnappliedBytes,
-		OnSnapshotStall: n.abortSnapshotFrom,
+		LocalID: n.localID, HeartbeatInterval: heartbeatInterval, ElectionTimeout: config.ElectionTimeout,
+		MaxUnappliedBytes: n.o.maxUnappliedBytes, OnSnapshotStall: n.abortSnapshotFrom, OnSlowVote: n.logSlowVote,
 	})
 	if err := n.replayCommittedLog(); err != nil {
 		return errors.Join(err, n.shim.Close())
@@ -278,9 +281,8 @@ func (n *Node) raftConfig() *raft.Config {
 	c := raft.DefaultConfig()
 	c.LocalID = n.localID
 	c.Logger = hclogslog.New(n.log, "raft")
-	scale := func(d time.Duration) time.Duration { return time.Duration(float64(d) * n.o.TimeoutScale) }
-	c.HeartbeatTimeout = scale(c.HeartbeatTimeout)
-	c.ElectionTimeout = scale(c.ElectionTimeout)
+	c.HeartbeatTimeout = n.o.electionTimeout()
+	c.ElectionTimeout = n.o.electionTimeout()
 	// Reads do not rely on the leader lease (see ConfirmLeader), so it may be as long as Raft
 	// allows.
 	c.LeaderLeaseTimeout = c.HeartbeatTimeout
@@ -311,7 +313,7 @@ func (n *Node) start() {
 		tasks: &n.tasks, o: n.o, dir: n.dir, log: n.log, db: n.db, logStore: n.logStore, raft: n.raft,
 		view: &n.clusterView, memberHealth: &n.memberHealth, isSuspended: n.fsm.suspended.Load,
 		diskReserve: n.diskReserve, canInstallOurSnapshots: n.canInstallOurSnapshots,
-		onSnapshot: func() { n.counters.snapshotsTaken.Add(1) },
+		onSnapshot: func() { n.counters.snapshotsTaken.Add(1) }, setTrailingLogs: n.shim.SetTrailingLogs,
 	}
 	n.backgroundLoops.Go(func() { n.proposer.Run(n.raft) })
 	n.backgroundLoops.Go(n.observeRaft)
@@ -333,6 +335,7 @@ func (n *Node) observeRaft() {
 	seen := make(chan raft.Observation, 64)
 	observer := raft.NewObserver(seen, false, func(o *raft.Observation) bool {
 		n.counters.observe(o.Data)
+		n.observeElection(o.Data)
 		switch o.Data.(type) {
 		case raft.RaftState, raft.LeaderObservation, raft.PeerObservation:
 			return true

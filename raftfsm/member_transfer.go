@@ -5,11 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/logstore"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
@@ -28,17 +30,17 @@ func (n *Node) Transfer(ctx context.Context, id string) error {
 		return nil
 	}
 	defer n.prepareStepDown(ctx)()
-	ctx, cancel := context.WithTimeout(ctx, readDeadline)
+	attemptsCtx, cancel := context.WithTimeout(ctx, readDeadline)
 	defer cancel()
 	for _, target := range targets {
 		// Try the candidates in turn, because one may lag, for example after a restart.
-		err = n.transferLeadershipTo(ctx, target)
+		err = n.transferLeadershipTo(attemptsCtx, target)
 		if err == nil || n.raft.State() != raft.Leader {
 			return n.waitNextLeader(ctx)
 		}
 		n.log.Debug("transfer failed", "to", target.ID, "error", err)
 	}
-	return n.membershipError(ctx, err)
+	return n.membershipError(attemptsCtx, err)
 }
 
 // BeforeStepDown sets a function that runs before this member transfers its leadership or removes
@@ -55,19 +57,31 @@ func (n *Node) prepareStepDown(ctx context.Context) (done func()) {
 	return func() {}
 }
 
-// transferLeadershipTo transfers leadership to one voter. Writes are rejected meanwhile.
+// transferLeadershipTo transfers leadership to one voter. Writes are rejected once that has nearly caught up.
 //
 // It asks Raft for the transfer only once the target has the whole log, because Raft's own wait for
 // a lagging target is unsafe. A failed wait leaves a request in the queue of the target's
 // replication goroutine. A second wait then blocks on that queue, for ever if this member steps
 // down. The member would reject all writes in every later term (hashicorp/raft#696).
 func (n *Node) transferLeadershipTo(ctx context.Context, target raft.Server) error {
+	// While writes continue, the target can have as long as any disk that works. Its appends then show how long
+	// the last entries may take.
+	if err := n.waitUntilReplicated(ctx, target.ID, n.raft.LastIndex(), logstore.StallThreshold); err != nil {
+		return err
+	}
+	twoAppends := min(2*n.shim.Link(target.ID).AppendTook, logstore.StallThreshold)
+
 	defer n.proposer.BeginTransfer()()
 	for {
-		if err := n.waitUntilReplicated(ctx, target.ID); err != nil {
+		if err := n.waitUntilReplicated(ctx, target.ID, wholeLog, twoAppends); err != nil {
 			return err
 		}
+
+		askedAt := time.Now()
 		err := n.awaitFuture(ctx, func() raft.Future { return n.raft.LeadershipTransferToServer(target.ID, target.Address) })
+		if err != nil && !n.shim.Link(target.ID).TransferAcceptedAt.Before(askedAt) {
+			n.waitUntilDeposed(ctx, target.ID)
+		}
 		// retry while Raft is still finishing a previous attempt
 		if !errors.Is(err, raft.ErrLeadershipTransferInProgress) {
 			return err
@@ -78,22 +92,47 @@ func (n *Node) transferLeadershipTo(ctx context.Context, target raft.Server) err
 	}
 }
 
-// waitUntilReplicated waits until a follower has the leader's whole log. It gives the follower one
-// election timeout from the end of the leader's last append.
-func (n *Node) waitUntilReplicated(ctx context.Context, follower raft.ServerID) error {
-	term, timeout := n.raft.CurrentTerm(), n.raft.ReloadableConfig().ElectionTimeout
-	deadline := time.Now().Add(timeout)
+// maxCandidacyDelay is how long the target of a transfer may take to store its term and vote, which is six
+// syncs. A larger value rejects writes for longer if its disk hangs, and a smaller one fails on slower disks.
+const maxCandidacyDelay = 3 * time.Second
+
+// waitUntilDeposed waits for the election of a target that has accepted a transfer. Raft gives up after one election
+// timeout, although the target may only be waiting for its disk. A write in that time would cost it the election.
+func (n *Node) waitUntilDeposed(ctx context.Context, target raft.ServerID) {
+	for n.raft.State() == raft.Leader {
+		link := n.shim.Link(target)
+		if link.HeartbeatFailed || time.Since(link.TransferAcceptedAt) > maxCandidacyDelay {
+			return
+		}
+		if n.pause(ctx, transferPollInterval, nil) != nil {
+			return
+		}
+	}
+}
+
+// wholeLog is an index that stands for the end of the log, including an append in progress.
+const wholeLog = math.MaxUint64
+
+// waitUntilReplicated waits until a follower has the log up to index. It allows one election timeout, counted from
+// the end of any append that the index includes. A follower that responds to heartbeats also gets diskTime.
+func (n *Node) waitUntilReplicated(ctx context.Context, follower raft.ServerID, index uint64, diskTime time.Duration) error {
+	term, began := n.raft.CurrentTerm(), time.Now()
 	for {
+		timeout := n.o.electionTimeout()
+		if !n.shim.Link(follower).HeartbeatFailed {
+			timeout += diskTime
+		}
+
 		switch {
 		case n.raft.State() != raft.Leader || n.raft.CurrentTerm() != term:
 			return raft.ErrNotLeader
-		case n.logStore.IsAppending():
-			deadline = time.Now().Add(timeout)
-		case n.shim.MatchIndex(follower, term) >= n.raft.LastIndex():
+		case index == wholeLog && n.logStore.IsAppending():
+			began = time.Now()
+		case n.shim.MatchIndex(follower, term) >= min(index, n.raft.LastIndex()):
 			return nil
-		case time.Now().After(deadline):
+		case time.Since(began) > timeout:
 			id := roster.MemberID(follower)
-			return fmt.Errorf("leadership transfer timeout: member %q did not receive the latest log entries within %v", id, timeout)
+			return fmt.Errorf("leadership transfer timeout: member %q did not receive the latest log entries within %v", id, timeout.Round(time.Millisecond))
 		case n.shim.TakeAppendFailure(follower):
 			// Raft retries a failed request only with the next entry, or after one to two seconds.
 			n.proposer.RequestTick()
@@ -109,7 +148,8 @@ func (n *Node) waitUntilReplicated(ctx context.Context, follower raft.ServerID) 
 const transferPollInterval = 2 * time.Millisecond
 
 // nextLeaderTimeout limits the wait for the first contact from the next leader after a leadership
-// transfer. The contact takes milliseconds, unless the next leader is being stopped too.
+// transfer. It counts from the end of this member's vote. The contact then takes milliseconds, unless the
+// next leader has a slower disk or is being stopped too.
 const nextLeaderTimeout = 2 * time.Second
 
 // waitNextLeader waits until another member is known to be the leader. Raft reports a transfer as
@@ -117,19 +157,21 @@ const nextLeaderTimeout = 2 * time.Second
 // member. A caller that closed its listener at that point would never learn where to forward
 // requests.
 func (n *Node) waitNextLeader(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, nextLeaderTimeout)
-	defer cancel()
+	deadline := time.Now().Add(nextLeaderTimeout)
 	for {
-		changed := n.stateChanged.wait()
 		if _, leader := n.raft.LeaderWithID(); leader != "" && leader != n.localID {
 			return nil
 		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return fmt.Errorf("%w: no election finished after the leadership transfer: %w", ErrNoLeader, ctx.Err())
-		case <-n.ctx.Done():
-			return ErrClosed
+		if n.shim.IsVoting() {
+			deadline = time.Now().Add(nextLeaderTimeout)
+		}
+
+		err := n.pause(ctx, transferPollInterval, nil)
+		if err == nil && time.Now().After(deadline) {
+			err = context.DeadlineExceeded
+		}
+		if err != nil {
+			return noLeaderUnlessClosed(fmt.Errorf("no election finished after the leadership transfer: %w", err))
 		}
 	}
 }

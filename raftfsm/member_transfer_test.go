@@ -177,3 +177,100 @@ func TestTransfer_ToMemberThatHasJustInstalledASnapshot(t *testing.T) {
 		}
 	})
 }
+
+// Each transfer follows at once on an election or a write, and makes its target the leader.
+func TestTransfer_OnSlowDisks(t *testing.T) {
+	f := func(name string, sync time.Duration, isSlow func(isTarget bool) bool) {
+		t.Run(name, func(t *testing.T) {
+			withSlowDisks(t, 3, func(t *testing.T, c *testCluster, disks *slowDisks) {
+				for i, target := range c.followers() {
+					leader := c.leader().running()
+					for _, m := range c.members {
+						disks.set(0, m)
+						if isSlow(m == target) {
+							disks.set(sync, m)
+						}
+					}
+					timeUntilWrite(c, uint64(i+1))
+
+					err := leader.Transfer(t.Context(), target.id)
+					if next, _ := leader.Leader(); err != nil || next != target.id {
+						t.Fatalf("Transfer(%s) = %v, and %q leads", target.id, err, next)
+					}
+				}
+			})
+		})
+	}
+
+	f("all", simMaxSync, func(bool) bool { return true })
+	f("all, slower than supported", 450*time.Millisecond, func(bool) bool { return true })
+	f("only the target", 450*time.Millisecond, func(isTarget bool) bool { return isTarget })
+}
+
+// Writes arrive steadily, so the target has two slow appends ahead of it when they stop.
+func TestTransfer_OnSlowDisksUnderSteadyWrites(t *testing.T) {
+	withSlowDisks(t, 3, func(t *testing.T, c *testCluster, disks *slowDisks) {
+		n, target := c.leader().running(), c.followers()[0]
+		disks.set(simMaxSync, target)
+		var writer sync.WaitGroup
+		defer writer.Wait()
+		writer.Go(func() {
+			for seq := uint64(1); seq <= 40; seq++ {
+				_, _ = n.Ingest(t.Context(), []storage.Batch{testBatch(t, 1, seq, "n", 1)}) // the transfer rejects some
+				time.Sleep(50 * time.Millisecond)
+			}
+		})
+		time.Sleep(500 * time.Millisecond)
+
+		err := n.Transfer(t.Context(), target.id)
+		if next, _ := n.Leader(); err != nil || next != target.id {
+			t.Errorf("Transfer(%s) = %v, and %q leads", target.id, err, next)
+		}
+	})
+}
+
+// A transfer to a faulty target fails, and keeps the leader from writing no longer than necessary.
+func TestTransfer_ToFaultyTargetEndsInTime(t *testing.T) {
+	const hang = 20 * time.Second
+	f := func(name string, fault func(*testCluster, *slowDisks, *testMember), maxTime, maxRejection time.Duration) {
+		t.Run(name, func(t *testing.T) {
+			withSlowDisks(t, 3, func(t *testing.T, c *testCluster, disks *slowDisks) {
+				n, target := c.leader().running(), c.followers()[0]
+				fault(c, disks, target)
+
+				var transfer sync.WaitGroup
+				transfer.Go(func() {
+					began := time.Now()
+					if err := n.Transfer(t.Context(), target.id); err == nil || time.Since(began) > maxTime {
+						t.Errorf("Transfer(%s) = %v after %v, want an error within %v", target.id, err, time.Since(began), maxTime)
+					}
+				})
+				time.Sleep(50 * time.Millisecond)
+				if took := timeUntilWrite(c, 2); took > maxRejection {
+					t.Errorf("writes were rejected for %v, want at most %v", took, maxRejection)
+				}
+				transfer.Wait()
+				disks.set(0, target)
+			})
+		})
+	}
+
+	f("lags and hangs", func(c *testCluster, disks *slowDisks, target *testMember) {
+		disks.set(hang, target)
+		timeUntilWrite(c, 1)
+	}, 2500*time.Millisecond, 50*time.Millisecond)
+
+	f("lags and is down", func(c *testCluster, _ *slowDisks, target *testMember) {
+		target.kill()
+		timeUntilWrite(c, 1)
+	}, 400*time.Millisecond, 50*time.Millisecond)
+
+	f("accepts and hangs", func(_ *testCluster, disks *slowDisks, target *testMember) {
+		disks.set(hang, target)
+	}, maxCandidacyDelay+100*time.Millisecond, maxCandidacyDelay+200*time.Millisecond)
+
+	f("accepts and is cut off", func(c *testCluster, disks *slowDisks, target *testMember) {
+		disks.set(simMaxSync, target)
+		time.AfterFunc(20*time.Millisecond, func() { c.partition(target) })
+	}, time.Second, time.Second)
+}

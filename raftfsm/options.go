@@ -170,6 +170,8 @@ type Options struct {
 	logOptions       raftlog.Options         // test hook: replaces the files of the log
 	sharedEntryBytes int                     // benchmark hook: 1 gives each write its own log entry
 
+	wrapStableStore func(raft.StableStore) raft.StableStore // test hook: wraps the store of the term and the vote
+
 	freeDiskBytes     func(dir string) int64 // test hook: returns the free disk space in bytes
 	maxUnappliedBytes int64                  // limit on committed but unapplied entries; 0 means defaultMaxUnappliedBytes
 }
@@ -230,6 +232,11 @@ func (o Options) withDefaults() Options {
 		o.MinFreeDisk = o.defaultMinFreeDisk(datadir.VolumeSizeBytes(o.Dir))
 	}
 	return o
+}
+
+// electionTimeout returns Raft's election timeout, which is also its heartbeat timeout and its lease.
+func (o Options) electionTimeout() time.Duration {
+	return time.Duration(float64(time.Second) * o.TimeoutScale)
 }
 
 // quorumRPCTimeout returns the timeout for an RPC that takes several round trips, such as a

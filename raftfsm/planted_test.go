@@ -91,7 +91,12 @@ var plantedBugs = []struct{ name, file, before, bug, storageTest string }{
 	},
 	{
 		name: "raft: a transfer does not wait for its target", file: "raftfsm/member_transfer.go",
-		before: "deadline := time.Now().Add(timeout)",
+		before: "term, began := n.raft.CurrentTerm(), time.Now()",
+		bug:    "return nil",
+	},
+	{
+		name: "raft: the election timer runs during syncs", file: "raftfsm/internal/raftshim/election.go",
+		before: "config.ElectionTimeout = timeout",
 		bug:    "return nil",
 	},
 }

@@ -191,7 +191,7 @@ func (n *Node) sinceContact() time.Duration {
 		if followed := n.shim.QuorumFollowedAt(n.otherVoters()); followed.After(last) {
 			last = followed
 		}
-		if time.Since(last) < n.raft.ReloadableConfig().HeartbeatTimeout {
+		if time.Since(last) < n.o.electionTimeout() {
 			return 0
 		}
 	}

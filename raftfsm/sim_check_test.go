@@ -240,7 +240,7 @@ func (s *sim) checkEnd() {
 func (s *sim) waitForLinearizableRead(m *simMember) bool {
 	deadline := time.Now().Add(30 * time.Second)
 	for !s.failed() {
-		_, err := simQueryCounts(m.running(), window.Linearizable, time.Second)
+		_, err := simQueryCounts(m.running(), window.Linearizable, s.scale(time.Second))
 		if err == nil {
 			return true
 		}

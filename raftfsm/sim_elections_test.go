@@ -51,8 +51,12 @@ func (s *sim) checkEveryMemberCanLead() {
 	}
 }
 
-// makeLeader transfers leadership to m, and reports whether m has then committed a command.
+// makeLeader transfers leadership to m, and reports whether m has then committed a command. If m would
+// pass the leadership on because of its disk, any member may commit.
 func (s *sim) makeLeader(m *simMember) bool {
+	if s.isTooSlowToLead(m) {
+		return s.commitAnywhere()
+	}
 	return s.retry("commit with "+m.id+" as leader", func(ctx context.Context) error {
 		err := m.running().AcceptClock(ctx)
 		if err != nil {
@@ -64,7 +68,7 @@ func (s *sim) makeLeader(m *simMember) bool {
 
 // transfer attempts a leadership transfer.
 func (s *sim) transfer(from, to *simMember) {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), s.scale(time.Second))
 	defer cancel()
 	s.log.Info("transfer", "from", from.id, "to", to.id, "error", from.running().Transfer(ctx, to.id))
 }

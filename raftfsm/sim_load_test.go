@@ -118,7 +118,7 @@ func (s *sim) verify(rnd *rand.Rand, stop <-chan struct{}) {
 		if n == nil {
 			continue
 		}
-		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), s.scale(2*time.Second))
 		id, _, err := n.Verify(ctx)
 		cancel()
 		for range 10 {
@@ -172,7 +172,7 @@ func (s *sim) send(name simBatchID, rnd *rand.Rand, applied *bool) bool {
 		return true
 	}
 	n := s.randomNode(rnd)
-	within := 100*time.Millisecond + time.Duration(rnd.Int64N(int64(1900*time.Millisecond)))
+	within := s.scale(100*time.Millisecond + time.Duration(rnd.Int64N(int64(1900*time.Millisecond))))
 	lost := rnd.IntN(20) == 0
 	if n == nil {
 		return false
@@ -223,7 +223,7 @@ func (s *sim) delete(rnd *rand.Rand, stop <-chan struct{}) {
 		if n == nil {
 			continue
 		}
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), s.scale(time.Second))
 		if _, err := n.Delete(ctx, d); err == nil {
 			s.deletes.Add(1)
 		} else if !simWriteMayFail(err) {
@@ -286,7 +286,7 @@ func (s *sim) repeatLast(settled []simBatchID, deadline time.Time) {
 func (s *sim) read(rnd *rand.Rand, stop <-chan struct{}) {
 	for s.rest(rnd, simReadGap, stop) {
 		n := s.randomNode(rnd)
-		level, within := window.Linearizable, 100*time.Millisecond+time.Duration(rnd.Int64N(int64(1900*time.Millisecond)))
+		level, within := window.Linearizable, s.scale(100*time.Millisecond+time.Duration(rnd.Int64N(int64(1900*time.Millisecond))))
 		if rnd.IntN(10) == 0 {
 			level = window.Stale
 		}

@@ -40,7 +40,7 @@ func (s *sim) mark(rnd *rand.Rand, stop <-chan struct{}) {
 			continue
 		}
 		before, count, err := simMarkCount(n.Store())
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), s.scale(time.Second))
 		var outs []storage.Outcome
 		if err == nil {
 			outs, err = n.IngestMarked(ctx, []storage.Marked{{

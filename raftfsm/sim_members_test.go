@@ -44,6 +44,7 @@ func (s *sim) addMember() *simMember {
 	defer s.mu.Unlock()
 	id := string(rune('a' + s.created))
 	m := &simMember{id: id, addr: id + ":1", dir: filepath.Join(s.dir, id)}
+	m.sync = s.plan.slowness.syncs[s.created%simMaxMembers]
 	s.created++
 	s.current = append(s.current, m)
 	return m

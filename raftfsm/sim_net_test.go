@@ -17,7 +17,8 @@ import (
 // Peers RPCs (simPeers). The seed determines the outcome of the n-th message on each link.
 type simNet struct {
 	seed   uint64
-	rpc    time.Duration  // timeout of an RPC
+	rpc    time.Duration // timeout of an RPC
+	slow   simSlowness
 	calls  goroutineGroup // messages in flight
 	closed chan struct{}
 	trace  *simTrace
@@ -74,7 +75,7 @@ type simDelivery struct {
 
 func newSimNet(seed uint64) *simNet {
 	return &simNet{
-		seed: seed, rpc: simRPC, closed: make(chan struct{}), conditions: simCalm, trace: newSimTrace(),
+		seed: seed, rpc: simRPC, slow: newSimSlowness(seed), closed: make(chan struct{}), conditions: simCalm, trace: newSimTrace(),
 		pauses: rand.New(rand.NewPCG(seed, 2)),
 		ends:   make(map[string]*simTransport), nodes: make(map[string]func() *Node),
 		links: make(map[[2]string]*simLink), handshakes: make(map[[2]string]bool),
@@ -119,6 +120,7 @@ func (n *simNet) nextDelivery(from, to string) simDelivery {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	f := n.link(from, to).next(n.conditions)
+	f.delay += n.slow.roundTrip / 2
 	n.trace.record(from, to)
 	n.sent++
 	if f.lost {

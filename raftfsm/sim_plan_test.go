@@ -79,6 +79,7 @@ type simPlan struct {
 	flushEvery time.Duration // flush interval of the state
 	flushTakes time.Duration // maximum duration of a flush
 
+	slowness     simSlowness
 	conditions   simConditions // state of the network between its faults
 	net, members []simFault
 }
@@ -95,6 +96,7 @@ func newSimPlan(seed uint64) simPlan {
 		flushEvery: 200*time.Millisecond + time.Duration(rnd.Int64N(int64(2*time.Second))),
 		flushTakes: time.Duration(rnd.Int64N(int64(200 * time.Millisecond))),
 	}
+	p.slowness = newSimSlowness(seed)
 	p.conditions = simCalm
 	if seed%4 == 0 {
 		p.conditions.loss = simHeavyLoss
@@ -123,6 +125,9 @@ func (p simPlan) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "seed %d: %d trailing logs, a snapshot every %d entries, a flush every %v that takes up to %v, %.1f %% loss\n",
 		p.seed, p.trailing, p.snapshots, p.flushEvery.Round(time.Millisecond), p.flushTakes.Round(time.Millisecond), 100*p.conditions.loss)
+	if p.slowness.isSlow() {
+		fmt.Fprintf(&b, "  %v\n", p.slowness)
+	}
 	for _, track := range [][]simFault{p.net, p.members} {
 		for _, f := range track {
 			fmt.Fprintf(&b, "  %v\n", f)

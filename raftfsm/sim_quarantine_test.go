@@ -35,7 +35,7 @@ func (s *sim) quarantine(rnd *rand.Rand, stop <-chan struct{}) {
 		if n == nil {
 			continue
 		}
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), s.scale(time.Second))
 		if _, err := n.Quarantine(ctx, q); err == nil {
 			s.quarantines.Add(1)
 		} else if !simWriteMayFail(err) {

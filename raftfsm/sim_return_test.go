@@ -199,9 +199,10 @@ func (s *sim) stopsWith(m *simMember, want error) {
 func (s *sim) describeMembers() (text string) {
 	for _, m := range s.members() {
 		if n := m.running(); n != nil {
+			stopped, _ := m.stopped.Load().(simStopped)
 			text += fmt.Sprintf("\n%s: %v in term %d, last index %d, committed %d, differences %q, stopped with %v",
 				m.id, n.raft.State(), n.raft.CurrentTerm(), n.raft.LastIndex(), n.logStore.Committed(),
-				n.divergence.alarmTexts(n.currentServers()), m.stopped.Load())
+				n.divergence.alarmTexts(n.currentServers()), stopped.error)
 		}
 	}
 	return text
@@ -267,7 +268,7 @@ func (s *sim) tryMembers(call func(context.Context, *Node) error) error {
 		if n == nil {
 			continue
 		}
-		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), s.scale(2*time.Second))
 		err = call(ctx, n)
 		cancel()
 		if err == nil || errors.Is(err, ErrUnknownMember) {

@@ -109,7 +109,7 @@ func (s *sim) commitPoint(number uint64) {
 func (s *sim) relay(rnd *rand.Rand, stop <-chan struct{}) {
 	for s.rest(rnd, simPointGap, stop) {
 		if n := s.randomNode(rnd); n != nil {
-			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+			ctx, cancel := context.WithTimeout(context.Background(), s.scale(time.Second))
 			if _, err := s.sendPoint(ctx, n, latestSimPoint()); err != nil && !simWriteMayFail(err) {
 				s.fail("point at %s: %w", n.ID(), err)
 			}

@@ -22,7 +22,7 @@ import (
 
 var (
 	simSeed  = flag.Uint64("dmt.seed", 0, "simulate this seed only, and print its plan")
-	simSeeds = flag.Int("dmt.seeds", 0, "simulate this many seeds; 0 is 2, 4 with DMT_TEST_FULL=1, or 1 with -short")
+	simSeeds = flag.Int("dmt.seeds", 0, "simulate this many seeds; 0 is 3, 4 with DMT_TEST_FULL=1, or 1 with -short")
 	simFrom  = flag.Uint64("dmt.from", 1, "the first of these seeds")
 )
 
@@ -33,7 +33,7 @@ func simSeedList() []uint64 {
 	}
 	n := *simSeeds
 	if n == 0 {
-		n = testenv.Rounds(2, 4)
+		n = testenv.Rounds(3, 4)
 		if testing.Short() {
 			n = 1
 		}
@@ -79,8 +79,9 @@ type sim struct {
 
 type simMember struct {
 	id, addr, dir string
-	disk          atomic.Int64 // extra latency of a log append in nanoseconds
-	short         atomic.Bool  // the member is low on disk space
+	sync          time.Duration // lasting latency of a sync
+	disk          atomic.Int64  // extra latency of a log append in nanoseconds
+	short         atomic.Bool   // the member is low on disk space
 	isDamaged     atomic.Bool
 	damageCount   atomic.Int32
 	mayBeRemoved  atomic.Bool  // it is joining, or its removal has been requested
@@ -147,6 +148,9 @@ func (s *sim) run() {
 	s.retirePods()
 	var tracks, load sync.WaitGroup
 	stop := s.startLoad(&load)
+	if s.plan.slowness.isSlow() {
+		s.failOver()
+	}
 	s.runElections()
 	if s.plan.seed%2 == 0 {
 		s.stallLeader()
@@ -215,7 +219,7 @@ func (s *sim) failed() bool { return s.hasFailed.Load() }
 func (s *sim) retry(goal string, attempt func(context.Context) error) bool {
 	deadline := time.Now().Add(simDuration + time.Minute)
 	for !s.failed() {
-		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), s.scale(2*time.Second))
 		err := attempt(ctx)
 		cancel()
 		if err == nil {
@@ -276,7 +280,11 @@ func (s *sim) start(m *simMember) {
 		logOptions:   raftlog.Options{OpenFile: openSparse},
 		onOpened:     func(db *storage.DB) { s.slowDownFlushes(m, db) },
 		wrapFSM:      func(f raft.FSM) raft.FSM { return &simFSM{f.(raft.BatchingFSM), s, m} },
-		beforeAppend: func() { s.net.sleep(simLatency + time.Duration(m.disk.Load())) },
+		beforeAppend: func() { s.net.sleep(simLatency + m.sync + time.Duration(m.disk.Load())) },
+		wrapStableStore: func(store raft.StableStore) raft.StableStore {
+			return slowStableStore{store, func() { time.Sleep(m.sync) }}
+		},
+		TimeoutScale: s.plan.slowness.timeoutScale(),
 		Now: func() time.Time {
 			s.net.pauseIfCalledBy(".nextEntryClockMs") // between admitting a write and passing it to Raft
 			return time.Now()
@@ -326,8 +334,8 @@ func (s *sim) stop(m *simMember) {
 // slowDownFlushes makes each flush of db take the time given by the plan.
 func (s *sim) slowDownFlushes(m *simMember, db *storage.DB) {
 	m.db = db
-	takes := int64(s.plan.flushTakes)
-	*onFrozen(db) = func() { s.net.sleep(time.Duration(takes)) }
+	takes := s.plan.flushTakes + 2*m.sync
+	*onFrozen(db) = func() { s.net.sleep(takes) }
 }
 
 // onFrozen returns a pointer to the test hook of storage that a flush calls between freezing the

@@ -177,6 +177,10 @@ func (t *simTransport) call(id raft.ServerID, to raft.ServerAddress, timeout tim
 			t.net.exchange(t.addr, addr, second) // the response to a duplicate is discarded
 		})
 	}
+	// A request that is lost by chance keeps the short timeout, as if its connection were reset.
+	if t.net.slow.isSlow() && !c.there.lost && !c.back.lost {
+		timeout += simSlowRPC
+	}
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	select {

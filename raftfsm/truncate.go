@@ -35,6 +35,7 @@ type truncator struct {
 
 	canInstallOurSnapshots func(formats map[string]uint32) bool
 	onSnapshot             func()
+	setTrailingLogs        func(count uint64) error
 	isSuspended            func() bool  // reports whether the state machine still needs the log
 	diskReserve            func() int64 // returns the real free space that this member needs
 
@@ -194,9 +195,7 @@ func (t *truncator) snapshotKeepingLogFrom(ctx context.Context, keep uint64) err
 		return fmt.Errorf("raftfsm: snapshot: %w", ctx.Err())
 	}
 
-	rc := t.raft.ReloadableConfig()
-	rc.TrailingLogs = t.trailingEntryCount()
-	if err := t.raft.ReloadConfig(rc); err != nil {
+	if err := t.setTrailingLogs(t.trailingEntryCount()); err != nil {
 		return fmt.Errorf("raftfsm: snapshot: %w", err)
 	}
 	// Make logStore stop the truncation at the index keep. Raft's TrailingLogs cannot do that: it

@@ -132,7 +132,7 @@ func (p *Proposer) Commit(ctx context.Context, c Command) ([]storage.Outcome, er
 }
 
 // BeginTransfer rejects writes and commands until end is called, so that the target of a leadership
-// transfer can catch up. Ticks are rare and still pass.
+// transfer can catch up and win its election. Periodic ticks are postponed, and requested ones still pass.
 func (p *Proposer) BeginTransfer() (end func()) {
 	p.activeTransfers.Add(1)
 	return func() { p.activeTransfers.Add(-1) }
@@ -207,7 +207,8 @@ func (p *Proposer) Run(r Raft) {
 				}
 				continue
 			case <-idle.C:
-				if p.proposeFirstEntriesOfTerm() && time.Since(p.lastProposalAt) >= p.cfg.TickInterval {
+				isDue := p.proposeFirstEntriesOfTerm() && time.Since(p.lastProposalAt) >= p.cfg.TickInterval
+				if isDue && p.activeTransfers.Load() == 0 {
 					p.propose(codec.EncodeTick(p.cfg.NextClockMs()), nil)
 				}
 				continue

@@ -140,6 +140,21 @@ func TestProposer_ExclusiveCommandIsAloneInFlight(t *testing.T) {
 	})
 }
 
+func TestProposer_TransferPostponesPeriodicTicks(t *testing.T) {
+	withProposer(t, 0, func(t *testing.T, p *Proposer, l *fakeLeader) {
+		end := p.BeginTransfer()
+		time.Sleep(2 * p.cfg.TickInterval)
+		if log := l.log()[2:]; len(log) != 0 {
+			t.Errorf("entries during the transfer = %+v, want none", log)
+		}
+		end()
+		time.Sleep(p.cfg.TickInterval / 2)
+		if log := l.log()[2:]; len(log) != 1 || log[0].Kind != storage.KindTick {
+			t.Errorf("entries after the transfer = %+v, want a Tick", log)
+		}
+	})
+}
+
 func TestProposer_TransferRejectsWritesButNotTicks(t *testing.T) {
 	withProposer(t, 0, func(t *testing.T, p *Proposer, l *fakeLeader) {
 		end := p.BeginTransfer()

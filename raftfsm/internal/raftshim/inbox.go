@@ -47,6 +47,8 @@ type inbox struct {
 	network Network
 	raft    Raft
 	toRaft  chan raft.RPC
+	// reports whether pre-votes must be rejected; see election.go
+	isVoting func() bool
 	// heartbeats that Raft's main loop must handle, because they may change the term or the role
 	slowPathHeartbeats chan raft.RPC
 	// wakes the inbox to check again whether it can advance the commit index to pending
@@ -78,6 +80,10 @@ func (in *inbox) run(ctx context.Context) {
 	for {
 		select {
 		case rpc := <-requests:
+			if _, isPreVote := rpc.Command.(*raft.RequestPreVoteRequest); isPreVote && in.isVoting() {
+				rpc.Respond(&raft.RequestPreVoteResponse{Term: in.raft.CurrentTerm()}, nil)
+				continue
+			}
 			in.deliverWithBackpressure(ctx, in.limitSnapshotStalls(rpc))
 		case rpc := <-in.slowPathHeartbeats:
 			in.deliver(ctx, rpc)

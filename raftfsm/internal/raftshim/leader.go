@@ -29,6 +29,9 @@ type followerState struct {
 	commitIndexInFlight bool // a request that only carries the commit index is in flight
 	probeInFlight       bool // a heartbeat of ConfirmLeader is in flight
 
+	lastAppendTook     time.Duration // see Link
+	transferAcceptedAt time.Time
+
 	address raft.ServerAddress // address at which the follower last accepted a heartbeat
 	// last heartbeat that the follower accepted; it is the template for requests that only send the
 	// commit index
@@ -109,6 +112,9 @@ func (t *Transport) send(id raft.ServerID, to raft.ServerAddress, req *raft.Appe
 	t.updateFollower(id, func(p *followerState) {
 		if err == nil && resp.Term <= req.Term && sentAt.After(p.followedAt) {
 			p.followedAt = sentAt
+		}
+		if err == nil && resp.Success && len(req.Entries) > 0 {
+			p.lastAppendTook = time.Since(sentAt)
 		}
 	})
 	return err
@@ -268,14 +274,13 @@ func (t *Transport) InstallSnapshot(
 	return err
 }
 
-// RequestPreVote implements raft.WithPreVote. A silenced member does not stand for election.
-func (t *Transport) RequestPreVote(
-	id raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
-) error {
-	if err := t.cfg.Member.CheckSend(id, false); err != nil {
-		return err
+// TimeoutNow implements raft.Transport. It tells the target of a leadership transfer to start an election.
+func (t *Transport) TimeoutNow(id raft.ServerID, to raft.ServerAddress, req *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
+	err := t.Network.TimeoutNow(id, to, req, resp)
+	if err == nil {
+		t.updateFollower(id, func(p *followerState) { p.transferAcceptedAt = time.Now() })
 	}
-	return t.Network.RequestPreVote(id, to, req, resp)
+	return err
 }
 
 // Link holds the outcomes of the leader's last requests to a follower. A slow request does not fail
@@ -283,12 +288,18 @@ func (t *Transport) RequestPreVote(
 type Link struct {
 	HeartbeatFailed bool
 	AppendFailed    bool // also set by a failed snapshot
+
+	AppendTook         time.Duration // from sending the last accepted entries to the response
+	TransferAcceptedAt time.Time     // when the follower last agreed to start an election
 }
 
 // Link returns the state of the link to a follower.
 func (t *Transport) Link(id raft.ServerID) Link {
 	p := t.follower(id)
-	return Link{HeartbeatFailed: p.lastHeartbeatFailed, AppendFailed: p.lastAppendFailed}
+	return Link{
+		HeartbeatFailed: p.lastHeartbeatFailed, AppendFailed: p.lastAppendFailed,
+		AppendTook: p.lastAppendTook, TransferAcceptedAt: p.transferAcceptedAt,
+	}
 }
 
 // TakeAppendFailure reports whether Raft's last append to a follower has failed. It reports each

@@ -13,12 +13,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 )
 
-// Raft is the part of *raft.Raft that a Transport observes.
+// Raft is the part of *raft.Raft that a Transport uses.
 type Raft interface {
 	State() raft.RaftState
 	CurrentTerm() uint64
 	CommitIndex() uint64
 	LeaderWithID() (raft.ServerAddress, raft.ServerID)
+	ReloadableConfig() raft.ReloadableConfig
+	ReloadConfig(raft.ReloadableConfig) error
 }
 
 // Member is the owner of a Transport.
@@ -68,10 +70,14 @@ type Config struct {
 
 	LocalID           raft.ServerID
 	HeartbeatInterval time.Duration // time between two heartbeats to a follower
+	ElectionTimeout   time.Duration // must equal that of Raft's initial configuration
 	MaxUnappliedBytes int64         // backlog of the state machine above which new entries are delayed
 
 	// OnSnapshotStall must close the connections from a leader whose snapshot has stopped arriving.
 	OnSnapshotStall func(leader raft.ServerID, cause error)
+	// OnSlowVote is called when a member, which may be this one, took longer than ElectionTimeout to vote. It must
+	// not call the Transport.
+	OnSlowVote func(id raft.ServerID, took time.Duration)
 }
 
 // Transport corrects the requests that Raft sends and receives. It is safe for concurrent use.
@@ -85,16 +91,22 @@ type Transport struct {
 
 	probeReturned chan struct{} // wakes ConfirmLeader when a peer is ready for another probe
 
+	election election
+
 	mu           sync.Mutex // guards followerByID and its values; held while calling Member.Go
 	followerByID map[raft.ServerID]*followerState
 }
 
 // NewTransport wraps network. Raft receives no request until Start is called.
 func NewTransport(network Network, cfg Config) *Transport {
-	return &Transport{
+	t := &Transport{
 		Network: network, cfg: cfg, inbox: newInbox(network, cfg),
 		probeReturned: make(chan struct{}, 1), followerByID: make(map[raft.ServerID]*followerState),
+		election: election{waitUntilByVoter: make(map[raft.ServerID]time.Time), voteTimeByID: make(map[raft.ServerID]time.Duration)},
 	}
+	t.inbox.isVoting = t.IsVoting
+	cfg.Stable.onNewTerm = func(commit time.Duration) { t.recordVoteTime(cfg.LocalID, commitsPerVote*commit) }
+	return t
 }
 
 // Start passes requests to r until stop is called. Raft needs requests until it has shut down.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -27,20 +28,42 @@ import (
 type StableStore struct {
 	raft.StableStore
 
+	onNewTerm  func(commit time.Duration) // called after a higher term was stored; may be nil
+	writeCount atomic.Int32               // writes in progress
+	votedTerm  atomic.Uint64              // the latest term in which this process has stored a vote
+
 	mu          sync.Mutex    // held to raise highestTerm, and while Raft handles a heartbeat outside its main loop
 	highestTerm atomic.Uint64 // the highest term that Raft has begun to store
 }
 
 // SetUint64 implements raft.StableStore. Raft calls it before it adopts a term.
 func (s *StableStore) SetUint64(key []byte, value uint64) error {
+	s.writeCount.Add(1)
+	defer s.writeCount.Add(-1)
+
 	// Lock only if the term rises. Raft's heartbeat handler already holds mu, and may store the
 	// same term again when it ends a pre-vote. Locking for that call would deadlock.
-	if bytes.Equal(key, raftlog.CurrentTermKey) && value > s.highestTerm.Load() {
+	isNewTerm := bytes.Equal(key, raftlog.CurrentTermKey) && value > s.highestTerm.Load()
+	if isNewTerm {
 		s.mu.Lock()
 		s.highestTerm.Store(value)
 		s.mu.Unlock()
 	}
-	return s.StableStore.SetUint64(key, value)
+
+	began := time.Now()
+	err := s.StableStore.SetUint64(key, value)
+	if isNewTerm && s.onNewTerm != nil {
+		s.onNewTerm(time.Since(began))
+	}
+	return err
+}
+
+// Set implements raft.StableStore. Raft calls it only as the last step of storing a vote.
+func (s *StableStore) Set(key, value []byte) error {
+	s.writeCount.Add(1)
+	defer s.writeCount.Add(-1)
+	defer s.votedTerm.Store(s.highestTerm.Load())
+	return s.StableStore.Set(key, value)
 }
 
 // runIfTermCurrent calls f only if the given term is Raft's current term, and reports whether it
