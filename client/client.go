@@ -276,8 +276,10 @@ func (c *Client) Flush(ctx context.Context) error {
 // ingested by the cluster or on disk in the spool. Without Sync, values become durable shortly
 // after their bucket ends. It returns ErrNoSpool if the client has no spool.
 //
-// If the disk fills later, the client empties the spool once the cluster acknowledges a batch, and
-// sends its values from memory. A crash loses those that are not sent yet.
+// There are two exceptions. Values that are dropped at Options.MaxPendingBytes do not make Sync fail;
+// Flush and OnDrop report them. And if the disk fills later, the client empties the spool once the
+// cluster acknowledges a batch. It then sends all of the spool's values from memory, without waiting
+// for a flush. A crash during that drain loses the rest.
 func (c *Client) Sync(ctx context.Context) error {
 	return c.sender.syncSpool(ctx)
 }

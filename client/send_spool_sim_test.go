@@ -30,7 +30,7 @@ import (
 //   - None is ingested twice.
 //   - While the cluster responds, a new value arrives. So does the backlog, unless the file cannot be cleared.
 //   - A value that Sync or Close called durable is lost only at the memory limit, or if the process ends after the file
-//     was cleared. The file is cleared only after an acknowledgement.
+//     was cleared. The file is cleared only after an acknowledgement, and its values then wait for no flush.
 //
 // A seed decides the faults, but not the order in which goroutines meet them.
 func TestSpool_SurvivesDiskErrorsKillsAndOutages(t *testing.T) {
@@ -85,6 +85,7 @@ type nodeSim struct {
 	isDurable       []bool // by value: the client has promised that it survives a kill
 	mayBeDropped    []bool // by value
 	firstOfProcess  int    // first value of the present process
+	clearedValues   []int  // those that the present process has cleared from the file
 	clearCount      int
 	clearsAtPromise int // clearCount when the client last wrote all values to the file
 }
@@ -138,7 +139,7 @@ func (n *nodeSim) startProcess() {
 		HTTPClient:      n.network,
 		Logger:          slog.New(slog.DiscardHandler),
 		OnDrop:          n.checkDrop,
-		FlushEvery:      []time.Duration{time.Second, 10 * time.Second, time.Minute}[n.steps.IntN(3)],
+		FlushEvery:      []time.Duration{time.Second, 10 * time.Second, time.Minute, time.Hour}[n.steps.IntN(4)],
 		MaxInFlight:     1 + n.steps.IntN(4),
 		MaxPendingBytes: []int64{4 << 10, 1 << 20}[n.steps.IntN(2)],
 	})
@@ -151,6 +152,7 @@ func (n *nodeSim) startProcess() {
 		n.isDead, n.stepsUntilKill = false, 0
 		n.loadedVersion = 0
 		n.firstOfProcess = len(n.ingestCounts)
+		n.clearedValues = nil
 	})
 
 	if err := c.sender.openStore(&simStore{nodeSim: n}, "sim", true); err != nil {
@@ -221,7 +223,7 @@ func valuesInRecord(r record.Record) (values uint64) {
 }
 
 func (n *nodeSim) step() {
-	switch n.steps.IntN(12) {
+	switch n.steps.IntN(13) {
 	case 0, 1:
 		n.locked(func() { n.disk = diskState(n.steps.IntN(4)) })
 	case 2:
@@ -233,6 +235,11 @@ func (n *nodeSim) step() {
 		n.checkDelivery()
 	case 6, 7:
 		withdrawLargeBatches(n.client, n.steps.IntN(3) > 0)
+	case 8: // the disk fills while durable values may wait for their flush
+		n.addValues(2)
+		n.sync()
+		n.locked(func() { n.disk = diskFull })
+		n.checkDelivery()
 	default:
 		for range 1 + n.steps.IntN(6) {
 			n.addValues(1 + n.steps.IntN(2))
@@ -292,6 +299,12 @@ func (n *nodeSim) checkDelivery() {
 	n.locked(func() { n.isOutage, n.isFlaky = false, false })
 	time.Sleep(3 * time.Minute)
 	synctest.Wait()
+	n.checkClearedValues()
+
+	if flushEvery := n.client.options.FlushEvery; flushEvery > time.Minute {
+		time.Sleep(flushEvery + flushEvery/10)
+		synctest.Wait()
+	}
 
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -302,6 +315,21 @@ func (n *nodeSim) checkDelivery() {
 		isKnown := value >= n.firstOfProcess || n.isDurable[value]
 		if isKnown && n.ingestCounts[value] == 0 && !n.mayBeDropped[value] {
 			n.t.Errorf("value %d has not arrived, with disk state %d", value, n.disk)
+		}
+	}
+}
+
+// checkClearedValues checks that the values of a cleared file have arrived, although their flush may not be due.
+func (n *nodeSim) checkClearedValues() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.disk == diskReadOnly {
+		return // they may be in a later file, which holds them back
+	}
+
+	for _, value := range n.clearedValues {
+		if n.ingestCounts[value] == 0 && !n.mayBeDropped[value] {
+			n.t.Errorf("value %d was cleared from the spool, but has not arrived; FlushEvery is %v", value, n.client.options.FlushEvery)
 		}
 	}
 }
@@ -356,21 +384,49 @@ func (n *nodeSim) admitBatch(b *dmtv1.Batch) error {
 }
 
 func (n *nodeSim) countEntry(e *dmtv1.Entry) (rejection string) {
-	var s sketch.Sketch
-	if err := s.UnmarshalBinary(e.GetSketch()); err != nil {
-		n.t.Error(err)
-	}
-
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for bin := range s.Bins() {
-		value := int(bin.Lower.Float64())*simMetrics + int(e.GetMetric()[1]-'0')
-		n.ingestCounts[value] += int(bin.Count)
+	for _, value := range n.decodeValues(e.GetMetric(), e.GetSketch()) {
+		n.ingestCounts[value]++
 		if n.ingestCounts[value] > 1 {
 			n.t.Errorf("value %d was ingested %d times", value, n.ingestCounts[value])
 		}
 	}
 	return ""
+}
+
+// decodeValues returns the values of a sketch, each as often as it occurs.
+func (n *nodeSim) decodeValues(metric string, encoded []byte) (values []int) {
+	var s sketch.Sketch
+	if err := s.UnmarshalBinary(encoded); err != nil {
+		n.t.Error(err)
+	}
+
+	for bin := range s.Bins() {
+		for range bin.Count {
+			values = append(values, int(bin.Lower.Float64())*simMetrics+int(metric[1]-'0'))
+		}
+	}
+	return values
+}
+
+// listValues returns the values of a file.
+func (n *nodeSim) listValues(file simFile) (values []int) {
+	var entries []record.Entry
+	for key, value := range file {
+		r, _ := record.Decode([]byte(key), value) // Load reports an error
+		switch r := r.(type) {
+		case *record.Delta:
+			entries = append(entries, r.Entry)
+		case *record.Batch:
+			entries = append(entries, r.Entries...)
+		}
+	}
+
+	for _, e := range entries {
+		values = append(values, n.decodeValues(e.Metric, e.Sketch)...)
+	}
+	return values
 }
 
 // simStore is the record.Store of a nodeSim.
@@ -452,8 +508,14 @@ func (s *simStore) Clear() (changed bool, err error) {
 		s.t.Error("Clear without a response of the cluster")
 	}
 
+	before := s.versions[s.loadedVersion:]
 	changed, err = s.write(simFile{}, s.disk == diskReadOnly)
 	s.mayCommit = false
+	if err == nil {
+		for _, file := range before {
+			s.clearedValues = append(s.clearedValues, s.listValues(file)...)
+		}
+	}
 	if changed {
 		s.clearCount++
 	}

@@ -142,7 +142,8 @@ func (s *sender) startNextProducer() {
 }
 
 // clearStaleSpool empties a stale file, so that its values can be sent from memory. A crash then
-// loses them. So it is called only after an acknowledgement, when they can leave at once.
+// loses them. So it is called only after an acknowledgement, when they can leave at once, and the
+// caller then starts the queued batches.
 func (s *sender) clearStaleSpool() {
 	mayClear := func() bool {
 		s.mu.Lock()
@@ -183,6 +184,11 @@ func (s *sender) clearStaleSpool() {
 	if err == nil {
 		sp.staleFile = staleFile{}
 		s.log.Warn("spool has been emptied, sending its values from memory", "dir", sp.dir)
+
+		// These values were durable, and their flush may be an hour away.
+		for a := range s.sources {
+			a.moveDeltasToSendQueue()
+		}
 	} else if !sp.hasLoggedClearError {
 		sp.hasLoggedClearError = true
 		s.log.Error("spool cannot be emptied, its values wait until the disk is writable", "dir", sp.dir, "error", err)

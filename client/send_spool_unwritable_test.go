@@ -72,6 +72,40 @@ func TestSpool_BacklogLeavesAFullDiskAfterARestart(t *testing.T) {
 	})
 }
 
+func TestSpool_EmptiedValuesDoNotWaitForTheirFlush(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newSpoolFixture(t)
+		c := l.start(t, Options{FlushEvery: time.Hour, Logger: slog.New(slog.DiscardHandler)})
+		defer clienthook.Of(c).Kill()
+		rec := c.Recorder("n1", RecorderOptions{})
+		rec.AddInt("synced", 1)
+		c.MedianTracker("synced").AddValue("n2", 1)
+		if err := c.Sync(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+
+		l.failRewrites(t, syscall.ENOSPC)
+		c.sender.mu.Lock()
+		c.sender.spool.resetChanges(true)
+		c.sender.mu.Unlock()
+		if err := c.Sync(t.Context()); !errors.Is(err, syscall.ENOSPC) {
+			t.Errorf("Sync on a full disk = %v, want ENOSPC", err)
+		}
+		synctest.Wait()
+		if n := l.f.valueCount("synced"); n != 2 {
+			t.Errorf("%d values arrived at once, want 2", n)
+		}
+
+		// The interval still holds for later values.
+		rec.AddInt("later", 1)
+		time.Sleep(30 * time.Minute)
+		if n := l.f.valueCount("later"); n != 0 {
+			t.Errorf("%d later values arrived before their flush, want 0", n)
+		}
+	})
+}
+
 // The cluster sends its status, but the backlog could not leave.
 func TestSpool_FullDiskKeepsTheBacklogWithoutAnAcknowledgement(t *testing.T) {
 	t.Parallel()
