@@ -16,7 +16,7 @@ import (
 )
 
 // Load implements record.Store. It only reads the file, which may be corrupt. Commits go to the file
-// that the next Rewrite creates.
+// that the next Rewrite creates. A system error fails Load, because the file may be intact.
 func (f *spoolFile) Load(add func(record.Record)) (corruption []error, err error) {
 	if err := f.openAndLock(); err != nil {
 		return nil, err
@@ -37,13 +37,18 @@ func (f *spoolFile) Load(add func(record.Record)) (corruption []error, err error
 			Timeout:  lockTimeout,
 			OpenFile: func(string, int, os.FileMode) (*os.File, error) { return f.osFile, nil },
 		})
-		return err
+		return fileops.ExplainBoltOpen(f.path(FileName), err)
 	})
 	switch {
 	case err == nil:
-		f.readRecords(info.Size(), add, report)
+		if err := f.readRecords(info.Size(), add, report); err != nil {
+			return nil, wrapError(err)
+		}
 	case isLockTimeout(err): // on a system where only bbolt can lock
 		return nil, f.lockedError()
+	case fileops.IsSystemError(err):
+		_ = f.lockAgain(info) // for a caller that will retry; the first error is the one to report
+		return nil, wrapError(fmt.Errorf("open %s: %w", f.path(FileName), err))
 	default:
 		report(err)
 		if err := f.lockAgain(info); err != nil { // bbolt has closed the file
@@ -69,11 +74,14 @@ func (f *spoolFile) preserveCorruptFile() error {
 }
 
 // readRecords passes all valid records to add. It reports and skips corrupt records, and stops at the
-// first page that bbolt cannot read. The file had sizeBytes when it was opened.
-func (f *spoolFile) readRecords(sizeBytes int64, add func(record.Record), report func(error)) {
+// first page that bbolt cannot read. It returns only errors that say nothing about the file. The file
+// had sizeBytes when it was opened.
+func (f *spoolFile) readRecords(sizeBytes int64, add func(record.Record), report func(error)) error {
 	count := 0
 	readAll := func(tx *bolt.Tx) error {
-		if err := f.checkIntegrity(tx); err != nil {
+		if err := f.checkIntegrity(tx); fileops.IsSystemError(err) {
+			return err
+		} else if err != nil {
 			report(err) // continue with the readable records
 		}
 		t := tx.Bucket(recordsBucket)
@@ -110,9 +118,12 @@ func (f *spoolFile) readRecords(sizeBytes int64, add func(record.Record), report
 		return nil
 	}
 
-	if err := fileops.Guard(func() error { return f.db.View(readAll) }); err != nil {
-		report(fmt.Errorf("%w; stopped reading after %d records", err, count))
+	err := fileops.Guard(func() error { return f.db.View(readAll) })
+	if err == nil || fileops.IsSystemError(err) {
+		return err
 	}
+	report(fmt.Errorf("%w; stopped reading after %d records", err, count))
+	return nil
 }
 
 // checkIntegrity verifies that the file is not truncated and that both meta pages are valid.
@@ -125,7 +136,9 @@ func (f *spoolFile) checkIntegrity(tx *bolt.Tx) error {
 		return fmt.Errorf("file is truncated: it ends at byte %d of %d", info.Size(), tx.Size())
 	}
 	for i := range int64(2) {
-		if err := f.checkMetaPage(i * int64(tx.DB().Info().PageSize)); err != nil {
+		if err := f.checkMetaPage(i * int64(tx.DB().Info().PageSize)); fileops.IsSystemError(err) {
+			return err
+		} else if err != nil {
 			return fmt.Errorf("bbolt meta page %d: %w: the last commit to the spool may be lost", i, err)
 		}
 	}

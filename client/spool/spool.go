@@ -15,6 +15,8 @@
 // A corrupt file neither stops the program nor yields corrupt data. Valid records before the first
 // unreadable page are kept, and invalid records are skipped. Losses are reported to the client's
 // logger and OnDrop. The corrupt file is kept as spool.db.damaged, replacing any earlier one.
+// An error that says nothing about the content, such as a lack of memory, leaves the file alone:
+// the spool then cannot be opened.
 //
 // A full or read-only disk stops neither recording nor delivery. The client then keeps new values
 // in memory only, and uses the spool again when it can.

@@ -15,6 +15,17 @@ func IsTooSmallForBolt(err error) bool {
 	return err != nil && strings.Contains(err.Error(), "file size too small")
 }
 
+// IsInvalidForBolt reports whether err is bbolt's ErrInvalid. It serves packages that must not link bbolt.
+func IsInvalidForBolt(err error) bool {
+	return err != nil && err.Error() == "invalid database"
+}
+
+// IsFailedBoltMapping reports whether bbolt.Open has failed in one of the calls around mmap, of whose errors it keeps
+// only the text.
+func IsFailedBoltMapping(err error) bool {
+	return err != nil && (strings.HasPrefix(err.Error(), "madvise: ") || strings.HasPrefix(err.Error(), "truncate: "))
+}
+
 // IsFailedBoltRemap reports whether bbolt has failed to enlarge its mapping during a commit.
 func IsFailedBoltRemap(err error) bool {
 	return err != nil && strings.Contains(err.Error(), "mmap allocate error")
