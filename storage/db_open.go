@@ -121,7 +121,9 @@ func (db *DB) openAndLoad() error {
 		return errors.Join(fmt.Errorf("open %s: %w", db.path, err), file.Close())
 	}
 	db.installFile(file, l)
-	db.health.checkPagesIfUnconfirmed(file)
+	if err := db.health.checkPagesIfUnconfirmed(file); err != nil {
+		return errors.Join(fmt.Errorf("open %s: %w", db.path, err), file.Close())
+	}
 	return nil
 }
 

@@ -104,23 +104,25 @@ func renameOverStateFile(path, statePath string, old Health) error {
 // the process on a corrupt page. Corruption is reported as a *DamagedError.
 func CheckPages(path string) error {
 	err := boltfile.View(path, func(tx *bbolt.Tx, file *os.File) error { return boltfile.CheckPages(tx, file, nil) })
-	if err == nil || errors.Is(err, ErrLocked) || errors.As(err, new(*fs.PathError)) {
+	if err == nil || errors.Is(err, ErrLocked) || errors.As(err, new(*fs.PathError)) || fileops.IsSystemError(err) {
 		return err
 	}
 	return newDamagedError(filepath.Base(path), "pages", err)
 }
 
 // checkPagesIfUnconfirmed checks the pages of a newly opened file that had damage before. That damage may make
-// writes unsafe, so the question cannot be left to the background.
-func (m *healthMonitor) checkPagesIfUnconfirmed(file *boltfile.File) {
+// writes unsafe, so the question cannot be left to the background. It returns only system errors.
+func (m *healthMonitor) checkPagesIfUnconfirmed(file *boltfile.File) error {
 	if !m.get().Unconfirmed {
-		return
+		return nil
 	}
 
 	err := file.Read(func(tx *bbolt.Tx) error { return boltfile.CheckPages(tx, file.Disk, nil) })
-	if err != nil {
-		m.recordDamage(file, err, errors.Is(err, boltfile.ErrAllocation))
+	if err == nil || fileops.IsSystemError(err) {
+		return err
 	}
+	m.recordDamage(file, err, errors.Is(err, boltfile.ErrAllocation))
+	return nil
 }
 
 // TableSpace is the space that one table takes in a database file.

@@ -255,7 +255,9 @@ func (c *layoutMigration) run(into *boltfile.File) error {
 	return c.sourceFile.View(func(tx *bbolt.Tx) error {
 		c.sourceTx, c.destFile, c.currentTable = tx, into, "pages"
 		alive := func() error { c.onProgress(); return c.ctx.Err() }
-		if err := boltfile.CheckPages(tx, c.sourceFile.Disk, alive); err != nil {
+		if err := boltfile.CheckPages(tx, c.sourceFile.Disk, alive); fileops.IsSystemError(err) {
+			return err
+		} else if err != nil {
 			return cmp.Or(c.ctx.Err(), error(newDamagedError("all", "pages", err)))
 		}
 		if err := c.beginTx(); err != nil {

@@ -6,10 +6,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math"
 	"os"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/query/accpool"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
@@ -56,18 +58,49 @@ func Rebuild(ctx context.Context, damagedPath, newPath string) ([]Loss, error) {
 	if err != nil {
 		return nil, err
 	}
-	err = errors.New("it is not a state file, or its first two pages are destroyed")
-	for _, source := range boltfile.FindRemains(file, info.Size()) {
+
+	losses, err := rebuildFrom(ctx, file, info.Size(), newPath)
+	if err != nil {
+		return nil, fmt.Errorf("rebuild %s: %w", damagedPath, err)
+	}
+	return losses, nil
+}
+
+// rebuildFrom is Rebuild for an open file.
+func rebuildFrom(ctx context.Context, file io.ReaderAt, sizeBytes int64, newPath string) ([]Loss, error) {
+	err := errors.New("it is not a state file, or its first two pages are destroyed")
+	reader := &remainsReader{file: file}
+	for _, source := range boltfile.FindRemains(reader, sizeBytes) {
 		r := &rebuilder{ctx: ctx, source: source}
+		run := func(into *boltfile.File) error {
+			err := r.run(into)
+			return cmp.Or(reader.systemErr, err)
+		}
+
 		var into *boltfile.File
-		if into, err = boltfile.Rewrite(newPath, newPath+".rebuild", os.OpenFile, r.run); err == nil {
+		if into, err = boltfile.Rewrite(newPath, newPath+".rebuild", os.OpenFile, run); err == nil {
 			return r.losses, into.Close()
 		}
 		if !errors.As(err, new(*DamagedError)) {
 			break
 		}
 	}
-	return nil, fmt.Errorf("rebuild %s: %w", damagedPath, err)
+	return nil, cmp.Or(reader.systemErr, err)
+}
+
+// remainsReader remembers a system error. boltfile.Remains skips each page that it cannot read, but such
+// a page may be intact, and must not become a loss.
+type remainsReader struct {
+	file      io.ReaderAt
+	systemErr error
+}
+
+func (r *remainsReader) ReadAt(p []byte, offset int64) (int, error) {
+	n, err := r.file.ReadAt(p, offset)
+	if fileops.IsSystemError(err) {
+		r.systemErr = err
+	}
+	return n, err
 }
 
 // rebuilder copies the readable records of a damaged file, and then derives the missing ones. It keeps

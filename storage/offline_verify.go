@@ -196,7 +196,9 @@ const metaRecordCount = 5
 // check runs the full check, and fills in the report. It returns an error only if the file cannot be checked.
 func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
 	// Check the pages first, because bbolt may crash on a corrupt one.
-	if err := boltfile.CheckPages(tx, file, v.reportProgress); err != nil {
+	if err := boltfile.CheckPages(tx, file, v.reportProgress); fileops.IsSystemError(err) {
+		return err
+	} else if err != nil {
 		if v.abortErr == nil {
 			v.addCorruptRecord(newDamagedError("all", "pages", err))
 		}

@@ -8,6 +8,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
@@ -37,6 +38,8 @@ func (v *verifier) scrub(tx *bbolt.Tx, file *os.File) (lacksDigest bool, err err
 	switch {
 	case v.abortErr != nil:
 		return false, v.abortErr
+	case fileops.IsSystemError(err):
+		return false, err
 	case err != nil:
 		err = newDamagedError("all", "pages", err)
 	case corrupt != nil:

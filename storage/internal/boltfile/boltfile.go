@@ -125,7 +125,7 @@ func (f *File) openBolt(path string, open OpenFunc, o bbolt.Options) error {
 		if f.DB, err = bbolt.Open(path, 0o600, &o); err == nil {
 			f.pageSize = int64(f.Info().PageSize)
 		}
-		return explainAddressSpace(err)
+		return explainAddressSpace(fileops.ExplainBoltOpen(path, err))
 	})
 }
 

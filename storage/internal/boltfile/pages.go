@@ -149,6 +149,14 @@ func pageError(id uint64, format string, args ...any) error {
 	return fmt.Errorf("%w: page %d: %s", fileops.ErrPages, id, fmt.Sprintf(format, args...))
 }
 
+// readError returns the error for a failed read of a page, which is corruption unless it is a system error.
+func readError(id uint64, err error) error {
+	if fileops.IsSystemError(err) {
+		return err
+	}
+	return pageError(id, "%v", err)
+}
+
 // markUsed marks n pages as used, and fails if one already is.
 func (c *pageChecker) markUsed(id, n uint64) error {
 	for ; n > 0; id, n = id+1, n-1 {
@@ -172,7 +180,7 @@ func (c *pageChecker) readPage(id uint64, buf []byte) ([]byte, error) {
 	}
 	p := slices.Grow(buf[:0], int(c.pageSizeBytes))[:c.pageSizeBytes]
 	if _, err := c.file.ReadAt(p, int64(id*c.pageSizeBytes)); err != nil {
-		return nil, pageError(id, "%v", err)
+		return nil, readError(id, err)
 	}
 	if got := nativeEndian.Uint64(p); got != id {
 		return nil, allocationError(id, "header has page id %d", got)
@@ -187,7 +195,7 @@ func (c *pageChecker) readPage(id uint64, buf []byte) ([]byte, error) {
 	if more > 0 {
 		p = append(p, make([]byte, more*c.pageSizeBytes)...)
 		if _, err := c.file.ReadAt(p[c.pageSizeBytes:], int64((id+1)*c.pageSizeBytes)); err != nil {
-			return nil, pageError(id, "%v", err)
+			return nil, readError(id, err)
 		}
 	}
 	return p, nil

@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"go.etcd.io/bbolt"
@@ -153,4 +155,35 @@ func TestRemains_ScanYieldsNoOutdatedRecord(t *testing.T) {
 	f("intact", imageRecordCount, func(fileImage) {})
 	f("destroyed branch", imageRecordCount, func(m fileImage) { clear(m.branch()) })
 	f("destroyed free list", 0, func(m fileImage) { clear(m.page(m.freelist)) })
+}
+
+// failingReader fails the read at one offset.
+type failingReader struct {
+	io.ReaderAt
+	offset int64
+	cause  error
+}
+
+func (r failingReader) ReadAt(p []byte, offset int64) (int, error) {
+	if offset == r.offset {
+		return 0, r.cause
+	}
+	return r.ReaderAt.ReadAt(p, offset)
+}
+
+func TestReadPage_OnlyAnUnreadableSectorIsDamage(t *testing.T) {
+	// Page 2 has one overflow page.
+	content := make([]byte, 4*PageSize)
+	nativeEndian.PutUint64(content[2*PageSize:], 2)
+	nativeEndian.PutUint32(content[2*PageSize+12:], 1)
+
+	for cause, wantDamage := range map[error]bool{syscall.EIO: true, syscall.ENOMEM: false} {
+		for _, page := range []int64{2, 3} {
+			file := failingReader{bytes.NewReader(content), page * PageSize, cause}
+			c := &pageChecker{file: file, pageSizeBytes: PageSize, pageCount: 4, usedPageBitmap: make([]uint64, 1)}
+			if _, err := c.readPage(2, nil); err == nil || errors.Is(err, fileops.ErrPages) != wantDamage {
+				t.Errorf("readPage with %v in page %d = %v, want an error, and damage: %v", cause, page, err, wantDamage)
+			}
+		}
+	}
 }
