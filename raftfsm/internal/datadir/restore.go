@@ -225,7 +225,7 @@ func (r *restoreJob) checkBackup(ctx context.Context) error {
 	report, err := storage.CheckFile(ctx, r.backupPath, r.o.Progress)
 	r.ID, r.isDamaged = r.o.ID, err != nil || len(report.Damaged) > 0
 	switch {
-	case err != nil && (ctx.Err() != nil || errors.Is(err, storage.ErrLocked) || errors.As(err, new(*fs.PathError))):
+	case err != nil && (ctx.Err() != nil || errors.Is(err, storage.ErrLocked) || errors.As(err, new(*fs.PathError)) || fileops.IsSystemError(err)):
 		return fmt.Errorf("raftfsm: restore: %w", err)
 	case err != nil && r.o.From != nil: // a transfer can be repeated, so its failure is never accepted as damage
 		return fmt.Errorf("raftfsm: restore: %s is not a complete backup: %w", name, cmp.Or(errors.Unwrap(err), err))

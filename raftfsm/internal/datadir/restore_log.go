@@ -3,13 +3,13 @@ package datadir
 import (
 	"context"
 	"errors"
-	"io/fs"
 	"maps"
 	"path/filepath"
 	"slices"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
@@ -39,8 +39,8 @@ type logReplay struct {
 	lacksCheckpoints, lacksProducers bool
 }
 
-// replayLog applies the source member's log to the state file at path. An unreadable log is a loss,
-// and not an error.
+// replayLog applies the source member's log to the state file at path. A corrupt or missing log is a
+// loss, and not an error.
 func (r *restoreJob) replayLog(ctx context.Context, path string) error {
 	db, err := openStagedFile(path)
 	if err != nil {
@@ -57,7 +57,7 @@ func (r *restoreJob) replayLog(ctx context.Context, path string) error {
 			return errors.Join(replay.applyLog(ctx, log), journalErr)
 		})
 	}
-	if errors.Is(r.LogErr, storage.ErrLocked) || errors.Is(r.LogErr, fs.ErrPermission) {
+	if errors.Is(r.LogErr, storage.ErrLocked) || fileops.IsSystemError(r.LogErr) {
 		return errors.Join(r.LogErr, db.Close())
 	}
 	err = errors.Join(ctx.Err(), db.Flush(ctx))

@@ -43,7 +43,7 @@ func View(dir string, fn func(log Reader, journalErr error) error) error {
 			return storage.ErrLocked
 		}
 		if err != nil {
-			return err
+			return fileops.ExplainBoltOpen(path, err)
 		}
 		return errors.Join(fileops.Guard(func() error {
 			s := &Store{db: &paddedBoltStore{BoltStore: store}}

@@ -152,7 +152,7 @@ var stableBucket = []byte("conf")
 // readStableStoreKeys returns the keys of the stable store in a file that is not open.
 func readStableStoreKeys(path string) (map[string]struct{}, error) {
 	keys := map[string]struct{}{string(strideKey): {}}
-	if fileops.Size(path) <= 0 {
+	if info, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) || err == nil && info.Size() == 0 {
 		return keys, nil
 	}
 	return keys, fileops.Guard(func() error {

@@ -47,3 +47,14 @@ func TestCopyTo_StopsAtAnUnreadableEntry(t *testing.T) {
 		}
 	}
 }
+
+// Without the keys of the file, a later Shrink would drop the term and the vote.
+func TestReadStableStoreKeys_FailedStatIsNoEmptyFile(t *testing.T) {
+	path := filepath.Join(t.TempDir(), FileName)
+	if err := os.Symlink(FileName, path); err != nil { // a loop
+		t.Fatal(err)
+	}
+	if keys, err := readStableStoreKeys(path); err == nil {
+		t.Errorf("readStableStoreKeys = %v, want an error", keys)
+	}
+}
