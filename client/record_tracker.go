@@ -311,15 +311,17 @@ func (t *MedianTracker) Close() error {
 	if closed || t.client != nil && t.sender.isClosed() {
 		return ErrClosed
 	}
-	t.rejectNewValues()
 	if t.client == nil {
+		t.rejectNewValues()
 		return nil
 	}
 	ctx, cancel := t.sender.clock.withLimit(context.Background(), t.sender.options.CloseTimeout)
 	defer cancel()
 	if t.ownsClient {
+		// The client makes the tracker reject values. Any that it rejected earlier would make queries warn.
 		return t.client.Close(ctx)
 	}
+	t.rejectNewValues()
 	err := t.flush(ctx)
 	t.sender.unregisterSource(&t.sourceState)
 	return err

@@ -1,8 +1,11 @@
 package client
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"math"
 	"math/rand/v2"
@@ -96,6 +99,76 @@ func TestLossReport_DelaysCloseOnlyBriefly(t *testing.T) {
 	}
 	f(noFault, 0, map[string]uint64{"m n1 not_finite": 1})
 	f(hungRequest, maxLossReportWait, map[string]uint64{})
+}
+
+// A goroutine adds a value in each round trip. Close must return them as lost, but not report them.
+func TestLossReport_OmitsValuesAddedDuringClose(t *testing.T) {
+	f := func(value float64, ownsClient bool) {
+		synctest.Test(t, func(t *testing.T) {
+			var log bytes.Buffer
+			c, f, w := newTestClient(t, Options{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+			tracker := c.MedianTracker("m")
+			tracker.AddValue("n1", 1)
+			flush(t, c)
+
+			w.setFaults(func(string, string) fault {
+				_ = tracker.AddFloat("n1", value)
+				return slowRequest
+			})
+			tracker.AddValue("n1", 1)
+
+			var err error
+			if ownsClient {
+				tracker.ownsClient = true
+				err = tracker.Close()
+			} else {
+				err = c.Close(t.Context())
+			}
+
+			if !errors.As(err, new(*RefusedError)) || !strings.Contains(log.String(), "values lost") || f.emptyBatches > 0 {
+				t.Errorf("Close = %v after %d empty batches, want a loss after none; log:\n%s", err, f.emptyBatches, &log)
+			}
+			checkLosses(t, f, map[string]uint64{})
+		})
+	}
+	f(1, false)
+	f(math.NaN(), false)
+	f(1, true)
+}
+
+// A tracker that rejected values before its own client was closed would report those that are added in between.
+func TestMedianTracker_ClosesItsClientBeforeItRejectsValues(t *testing.T) {
+	c, _, _ := newTestClient(t, Options{})
+	tracker := c.MedianTracker("m")
+	tracker.ownsClient = true
+
+	// Rejecting values needs the lock of each shard.
+	tracker.shards[0].mu.Lock()
+	done := make(chan error)
+	go func() { done <- tracker.Close() }()
+	for deadline := time.Now().Add(time.Minute); !c.sender.isClosed() && time.Now().Before(deadline); {
+		time.Sleep(time.Millisecond)
+	}
+	wasClosed := c.sender.isClosed()
+	tracker.shards[0].mu.Unlock()
+
+	if err := <-done; err != nil || !wasClosed {
+		t.Errorf("Close = %v, and the client was closed first: %v; want nil and true", err, wasClosed)
+	}
+}
+
+func TestLossReport_HasValuesAddedToAClosedRecorder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, f, _ := newTestClient(t, Options{})
+		rec := c.Recorder("n1", RecorderOptions{})
+		if err := rec.Close(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		rec.AddInt("m", 1)
+		_ = c.Close(t.Context())
+
+		checkLosses(t, f, map[string]uint64{"m n1 closed": 1})
+	})
 }
 
 func TestLossReport_LeavesOutEntriesThatTheMemberNames(t *testing.T) {

@@ -152,7 +152,14 @@ func (src *sourceState) addLoss(e RefusedError) {
 func (src *sourceState) recordRejectedValues(e RefusedError, metric, node string, n uint64) {
 	s := src.sender
 	s.mu.Lock()
-	s.recordLoss(src, e, Dropped{Metric: metric, Node: node, Values: n})
+	d := Dropped{Metric: metric, Node: node, Values: n}
+	s.recordLossLocally(src, e, d)
+
+	// Close waits until the report is empty, and a goroutine that still records would keep refilling it.
+	if !s.closed {
+		s.reportLoss(src, e.Reason, d, false)
+	}
+
 	first := s.reportingStopped && !s.warnedAfterClose
 	s.warnedAfterClose = s.warnedAfterClose || first
 	s.mu.Unlock()
