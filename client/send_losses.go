@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -43,8 +44,13 @@ func (r *lossReport) add(l *dmtv1.LossReport, dueAt time.Time) {
 		*r = lossReport{entries: make(map[lossKey]*dmtv1.LossReport), dueAt: dueAt}
 	}
 
+	limitBytes := maxLossReportBytes
+	if api.IsRejectedName(l.Reason) {
+		limitBytes /= 2 // generated names would fill the report, and hide the names of other losses
+	}
+
 	key := lossKey{name: window.Metric(l.Metric).Name(), node: l.Node, reason: l.Reason, mayBeCounted: l.MayBeCounted}
-	if r.entries[key] == nil && r.sizeBytes >= maxLossReportBytes {
+	if r.entries[key] == nil && r.sizeBytes >= limitBytes {
 		key = lossKey{reason: l.Reason, mayBeCounted: l.MayBeCounted, isOverflow: true}
 	}
 

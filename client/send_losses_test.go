@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -169,6 +170,27 @@ func TestLossReport_HasValuesAddedToAClosedRecorder(t *testing.T) {
 
 		checkLosses(t, f, map[string]uint64{"m n1 closed": 1})
 	})
+}
+
+func TestLossReport_GeneratedNamesLeaveRoomForOtherLosses(t *testing.T) {
+	f := func(reason string) {
+		synctest.Test(t, func(t *testing.T) {
+			c, f, _ := newTestClient(t, Options{})
+			rec := c.Recorder("n1", RecorderOptions{})
+			for i := range 5000 {
+				clienthook.Of(c).ReportLoss(rec, fmt.Sprint("user_", i), reason, 1)
+			}
+			_ = rec.Add("a", math.NaN())
+			_ = rec.Add("b", math.NaN())
+			_ = c.Close(t.Context())
+
+			if got := f.reportedLosses(); got["a n1 not_finite"] != 1 || got["b n1 not_finite"] != 1 {
+				t.Errorf("beside %s, the report names %d and %d values of a and b, want 1 each", reason, got["a n1 not_finite"], got["b n1 not_finite"])
+			}
+		})
+	}
+	f(api.ReasonTooManySeries)
+	f(api.ReasonBadMetric)
 }
 
 func TestLossReport_LeavesOutEntriesThatTheMemberNames(t *testing.T) {

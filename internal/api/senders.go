@@ -17,6 +17,9 @@ const MaxClockSkew = 5 * time.Second
 // MaxLossReports is the most elements of IngestRequest.losses that a member reads.
 const MaxLossReports = 2048
 
+// ReasonTooManySeries is the reason of the rows for new metrics beyond a limit.
+const ReasonTooManySeries = "too_many_series"
+
 // Reasons of the rows for values that a node with a wrong clock has sent.
 const (
 	ReasonClockAhead  = "clock_ahead"
@@ -32,6 +35,12 @@ func IsWrongClock(r *dmtv1.SenderOutcome) bool {
 // of that kind.
 func IsNodeLoss(kind, reason string) bool {
 	return kind == outcome.Dropped.String() || reason == ReasonCorruptSketch
+}
+
+// IsRejectedName reports whether a node has lost values because it rejected their metric. A program that generates
+// names causes any number of such losses, so they must not take the room of the other reasons.
+func IsRejectedName(reason string) bool {
+	return reason == ReasonTooManySeries || reason == ReasonBadMetric
 }
 
 // IsProblem reports whether a row's points make query results wrong or doubtful.

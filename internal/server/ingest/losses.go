@@ -23,7 +23,7 @@ var remedyByNodeLoss = map[string]string{
 	"age":                         "values were in the node's spool for too long; see Options.SpoolAge",
 	"closed":                      "the program added values after it had closed their recorder or tracker",
 	"damaged_spool":               "the node's spool was partly unreadable; check its disk",
-	"too_many_series":             "the agent has reached --max-series; raise it, or send fewer label sets",
+	api.ReasonTooManySeries:       "the agent has reached --max-series; raise it, or send fewer label sets",
 	api.ReasonBadMetric:           "the program uses an invalid metric name or label",
 	api.ReasonBadNode:             "the program uses an invalid node ID",
 	api.ReasonNotFinite:           "the program added NaN or an infinity",

@@ -13,7 +13,11 @@ const (
 	// maxNodeRows bounds the rows of losses on nodes, which displace no other rows.
 	maxNodeRows = 4096
 
-	// maxNodesPerName bounds those of one name. More would slow each report and query of that name.
+	// maxRejectedNameRows is a separate bound for the losses of api.IsRejectedName. One node can fill any number of
+	// rows, so more would mainly lengthen the list that the members exchange. With fewer, more queries miss a warning.
+	maxRejectedNameRows = 256
+
+	// maxNodesPerName bounds the rows of one name. More would slow each report and query of that name.
 	maxNodesPerName = 100
 
 	// maxRejectedBatches is how many batches are remembered so that their retries are not counted.

@@ -8,11 +8,14 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-func addNodeLoss(table *Table, name, node string) {
-	reason := outcome.Reason{Kind: outcome.Dropped, Effect: outcome.Loss, Code: "memory"}
+func addNodeLoss(table *Table, name, node string) { addNodeLossFor(table, "memory", name, node) }
+
+func addNodeLossFor(table *Table, code, name, node string) {
+	reason := outcome.Reason{Kind: outcome.Dropped, Effect: outcome.Loss, Code: code}
 	table.addAndLog(name, &outcome.Summary{Reason: reason, Points: 1, Values: 1, Example: outcome.Point{Metric: window.Metric(name), Node: node}})
 }
 
@@ -39,6 +42,34 @@ func TestTable_BoundsLossesOnNodes(t *testing.T) {
 	f(func(int) string { return "m" }, 5000, maxNodesPerName+1)
 	f(func(int) string { return "" }, 5000, maxNodesPerName+1)
 	f(func(i int) string { return fmt.Sprint("m", i) }, 1, maxNodeRows+1)
+}
+
+func TestTable_GeneratedNamesHideNoOtherLoss(t *testing.T) {
+	f := func(code string) {
+		synctest.Test(t, func(t *testing.T) {
+			table := NewTable(slog.New(slog.DiscardHandler))
+			for i := range 2 * maxNodeRows {
+				addNodeLossFor(table, code, fmt.Sprint("user_", i), "noisy")
+			}
+			addNodeLoss(table, "m", "n1")
+
+			if rows := table.Rows("m", false); len(rows) != 1 || rows[0].GetNode() != "n1" {
+				t.Errorf("beside %s, the rows of m = %v, want one of n1", code, rows)
+			}
+			if n := len(table.Rows("", false)); n != maxRejectedNameRows+2 {
+				t.Errorf("%d rows, want %d of %s, table_full and that of m", n, maxRejectedNameRows, code)
+			}
+
+			// Idle rows make room for later names.
+			time.Sleep(Recent)
+			addNodeLossFor(table, code, "later", "n1")
+			if rows := table.Rows("later", false); len(rows) != 1 {
+				t.Errorf("after a pause, the rows of a name with %s = %v, want one", code, rows)
+			}
+		})
+	}
+	f(intake.ErrTooManySeries.Reason)
+	f(window.ReasonBadMetric)
 }
 
 func TestTable_LossContinuesOnlyOnOneNode(t *testing.T) {

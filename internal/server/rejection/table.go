@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
@@ -51,15 +52,16 @@ type Table struct {
 	log   *slog.Logger
 	since time.Time
 
-	mu                       sync.Mutex // guards the fields below
-	rowsByName               map[string][]*row
-	clockRows                map[clockKey]*row
-	rejectedBatches          map[BatchID]bool
-	routine, problems, nodes rowClass
-	logLimiter               throttle.Limiter[string]
+	mu                   sync.Mutex // guards the fields below
+	rowsByName           map[string][]*row
+	clockRows            map[clockKey]*row
+	rejectedBatches      map[BatchID]bool
+	routine, problems    rowClass
+	nodes, rejectedNames rowClass // losses on nodes
+	logLimiter           throttle.Limiter[string]
 }
 
-// rowClass is the budget of the routine rows, the problem rows, or the rows of losses on nodes.
+// rowClass is the budget of one kind of rows, which displace no others; see classOf.
 type rowClass struct {
 	freeRows  int
 	evictedAt time.Time
@@ -99,7 +101,8 @@ func NewTable(log *slog.Logger) *Table {
 	return &Table{
 		log: log, since: time.Now(), rowsByName: make(map[string][]*row), clockRows: make(map[clockKey]*row),
 		routine: rowClass{freeRows: maxRoutineRows}, problems: rowClass{freeRows: maxProblemRows},
-		nodes: rowClass{freeRows: maxNodeRows}, rejectedBatches: make(map[BatchID]bool),
+		nodes: rowClass{freeRows: maxNodeRows}, rejectedNames: rowClass{freeRows: maxRejectedNameRows},
+		rejectedBatches: make(map[BatchID]bool),
 	}
 }
 
@@ -248,6 +251,8 @@ func (t *Table) classOf(reason outcome.Reason) *rowClass {
 	switch {
 	case reason.Effect == outcome.Expected:
 		return &t.routine
+	case isPerNode(reason) && api.IsRejectedName(reason.Code):
+		return &t.rejectedNames
 	case isPerNode(reason):
 		return &t.nodes
 	}
