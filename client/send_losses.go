@@ -98,6 +98,18 @@ func (s *sender) attachLosses(b *batch) {
 		b.losses = slices.Collect(maps.Values(s.lossReport.entries))
 		s.lossReport = lossReport{}
 	}
+
+	// An unreadable record names no node, so take one from the client's other values. A report that is due
+	// travels ahead of them.
+	deltas := b.deltas
+	if len(deltas) == 0 {
+		deltas = s.queue.readyDeltas
+	}
+	for _, l := range b.losses {
+		if l.Reason == ReasonDamaged && len(deltas) > 0 {
+			l.Node = deltas[0].node
+		}
+	}
 }
 
 // restoreLosses takes back the report of a batch that is given up. The caller holds sender.mu.

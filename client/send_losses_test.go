@@ -9,6 +9,8 @@ import (
 	"maps"
 	"math"
 	"math/rand/v2"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -17,6 +19,7 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/distributed-median-tracker/dmt/client/spool"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -191,6 +194,31 @@ func TestLossReport_GeneratedNamesLeaveRoomForOtherLosses(t *testing.T) {
 	}
 	f(api.ReasonTooManySeries)
 	f(api.ReasonBadMetric)
+}
+
+func TestLossReport_OfADamagedSpoolNamesANode(t *testing.T) {
+	f := func(hasValues bool, outage time.Duration, wantKey string) {
+		synctest.Test(t, func(t *testing.T) {
+			l := newSpoolFixture(t)
+			if err := os.WriteFile(filepath.Join(l.dir, spool.FileName), []byte("no database"), 0o600); err != nil {
+				t.Fatal(err)
+			}
+
+			l.w.setFaults(func(string, string) fault { return lostRequest })
+			c := l.start(t, Options{Logger: slog.New(slog.DiscardHandler)})
+			if hasValues {
+				c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
+			}
+			time.Sleep(outage)
+			l.w.setFaults(nil)
+			_ = c.Close(t.Context())
+
+			checkLosses(t, l.f, map[string]uint64{wantKey: 0})
+		})
+	}
+	f(true, 0, " n1 damaged_spool")
+	f(true, time.Minute, " n1 damaged_spool") // the report is due, and travels ahead of the values
+	f(false, 0, "  damaged_spool")
 }
 
 func TestLossReport_LeavesOutEntriesThatTheMemberNames(t *testing.T) {
