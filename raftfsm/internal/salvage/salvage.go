@@ -13,7 +13,6 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
@@ -112,7 +111,7 @@ func Open(ctx context.Context, dir string, progress func(entries uint64)) (*Salv
 	}
 	db, err := storage.OpenReadOnly(datadir.StatePath(dir))
 	// These errors do not mean that the file is corrupt, so do not continue without it.
-	if errors.Is(err, storage.ErrLocked) || errors.Is(err, storage.ErrNoRoom) || fileops.IsSystemError(err) {
+	if errors.Is(err, storage.ErrLocked) || errors.Is(err, storage.ErrNoRoom) {
 		return nil, fmt.Errorf("raftfsm: %w", err)
 	}
 	if err != nil {
@@ -267,7 +266,7 @@ func (s *Salvage) forEachEntry(ctx context.Context, fn func(*storage.Entry) erro
 		}
 		return nil
 	})
-	if ended != nil || err == nil || errors.Is(err, storage.ErrLocked) || fileops.IsSystemError(err) {
+	if ended != nil || err == nil || errors.Is(err, storage.ErrLocked) {
 		return cmp.Or(ended, err)
 	}
 	onUnreadable(last+1, fmt.Errorf("%s: %w", raftlog.FileName, err))
