@@ -77,9 +77,8 @@ func (n *Node) transferLeadershipTo(ctx context.Context, target raft.Server) err
 			return err
 		}
 
-		askedAt := time.Now()
 		err := n.awaitFuture(ctx, func() raft.Future { return n.raft.LeadershipTransferToServer(target.ID, target.Address) })
-		if err != nil && !n.shim.Link(target.ID).TransferAcceptedAt.Before(askedAt) {
+		if err != nil {
 			n.waitUntilDeposed(ctx, target.ID)
 		}
 		// retry while Raft is still finishing a previous attempt
@@ -96,8 +95,8 @@ func (n *Node) transferLeadershipTo(ctx context.Context, target raft.Server) err
 // syncs. A larger value rejects writes for longer if its disk hangs, and a smaller one fails on slower disks.
 const maxCandidacyDelay = 3 * time.Second
 
-// waitUntilDeposed waits for the election of a target that has accepted a transfer. Raft gives up after one election
-// timeout, although the target may only be waiting for its disk. A write in that time would cost it the election.
+// waitUntilDeposed waits for the election of the target, if that has just accepted a transfer. Raft gives up after one
+// election timeout, although the target may only be waiting for its disk. A write in that time would cost it the election.
 func (n *Node) waitUntilDeposed(ctx context.Context, target raft.ServerID) {
 	for n.raft.State() == raft.Leader {
 		link := n.shim.Link(target)

@@ -207,11 +207,11 @@ func TestTransfer_OnSlowDisks(t *testing.T) {
 	f("only the target", 450*time.Millisecond, func(isTarget bool) bool { return isTarget })
 }
 
-// Writes arrive steadily, so the target has two slow appends ahead of it when they stop.
+// Writes arrive steadily, so the target still has a slow append ahead of it when they stop.
 func TestTransfer_OnSlowDisksUnderSteadyWrites(t *testing.T) {
 	withSlowDisks(t, 3, func(t *testing.T, c *testCluster, disks *slowDisks) {
 		n, target := c.leader().running(), c.followers()[0]
-		disks.set(simMaxSync, target)
+		disks.set(400*time.Millisecond, target)
 		var writer sync.WaitGroup
 		defer writer.Wait()
 		writer.Go(func() {

@@ -38,7 +38,7 @@ type candidate struct {
 	raft      *raft.Raft
 	voteTakes atomic.Int64
 	preVotes  atomic.Int32
-	denies    atomic.Bool // the voters deny pre-votes
+	denies    atomic.Bool // the voters deny pre-votes and votes
 }
 
 func (c *candidate) RequestPreVote(_ raft.ServerID, _ raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
@@ -49,7 +49,7 @@ func (c *candidate) RequestPreVote(_ raft.ServerID, _ raft.ServerAddress, req *r
 
 func (c *candidate) RequestVote(_ raft.ServerID, _ raft.ServerAddress, req *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
 	time.Sleep(time.Duration(c.voteTakes.Load()))
-	resp.Term, resp.Granted = req.Term, true
+	resp.Term, resp.Granted = req.Term, !c.denies.Load()
 	return nil
 }
 
@@ -149,6 +149,21 @@ func TestElection_PreVotesKeepTheirPace(t *testing.T) {
 		time.Sleep(10 * 2 * electionTimeout)
 		if rounds := (c.preVotes.Load() - before) / 2; rounds < 9 {
 			t.Errorf("%d rounds of pre-votes in 20 election timeouts, want at least 9", rounds)
+		}
+	})
+}
+
+func TestElection_DeniedVotesEndTheWait(t *testing.T) {
+	const commit = 600 * time.Millisecond
+	withCandidate(t, commit, 0, func(t *testing.T, c *candidate) {
+		waitUntil(t, c.shim.IsVoting)
+		c.denies.Store(true)
+		time.Sleep(commitsPerVote * commit)
+
+		before := c.preVotes.Load()
+		time.Sleep(2*electionTimeout + interval)
+		if c.preVotes.Load() == before {
+			t.Error("no new pre-vote within two election timeouts of the denied votes")
 		}
 	})
 }
