@@ -57,14 +57,14 @@ func (n *Node) prepareStepDown(ctx context.Context) (done func()) {
 	return func() {}
 }
 
-// transferLeadershipTo transfers leadership to one voter. Writes are rejected once that has nearly caught up.
+// transferLeadershipTo transfers leadership to one voter. Writes are rejected once the voter has nearly caught up.
 //
 // It asks Raft for the transfer only once the target has the whole log, because Raft's own wait for
 // a lagging target is unsafe. A failed wait leaves a request in the queue of the target's
 // replication goroutine. A second wait then blocks on that queue, for ever if this member steps
 // down. The member would reject all writes in every later term (hashicorp/raft#696).
 func (n *Node) transferLeadershipTo(ctx context.Context, target raft.Server) error {
-	// While writes continue, the target can have as long as any disk that works. Its appends then show how long
+	// While writes continue, waiting for a slow disk costs nothing. The target's appends then show how long
 	// the last entries may take.
 	if err := n.waitUntilReplicated(ctx, target.ID, n.raft.LastIndex(), logstore.StallThreshold); err != nil {
 		return err
@@ -156,6 +156,9 @@ const nextLeaderTimeout = 2 * time.Second
 // member. A caller that closed its listener at that point would never learn where to forward
 // requests.
 func (n *Node) waitNextLeader(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, readDeadline) // this member's vote may hang on its disk
+	defer cancel()
+
 	deadline := time.Now().Add(nextLeaderTimeout)
 	for {
 		if _, leader := n.raft.LeaderWithID(); leader != "" && leader != n.localID {

@@ -274,3 +274,17 @@ func TestTransfer_ToFaultyTargetEndsInTime(t *testing.T) {
 		time.AfterFunc(20*time.Millisecond, func() { c.partition(target) })
 	}, time.Second, time.Second)
 }
+
+func TestTransfer_EndsAlthoughTheOwnVoteHangs(t *testing.T) {
+	withSlowDisks(t, 3, func(t *testing.T, c *testCluster, disks *slowDisks) {
+		leader, target := c.leader(), c.followers()[0]
+		disks.set(20*time.Second, leader)
+		defer disks.set(0, leader)
+
+		began := time.Now()
+		err := leader.running().Transfer(t.Context(), target.id)
+		if took := time.Since(began); !errors.Is(err, ErrNoLeader) || took > readDeadline+time.Second {
+			t.Errorf("Transfer(%s) = %v after %v, want ErrNoLeader within %v", target.id, err, took, readDeadline+time.Second)
+		}
+	})
+}
