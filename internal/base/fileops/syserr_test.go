@@ -58,7 +58,7 @@ func TestExplainBoltOpen_FindsHiddenSystemErrors(t *testing.T) {
 	f("intact", berrors.ErrChecksum, false)
 	f("intact", berrors.ErrInvalid, true)
 	f("intact", errors.New("madvise: cannot allocate memory"), true)
-	f("intact", errors.New("truncate: There is not enough space on the disk."), true)
+	f("intact", errors.New("truncate: not enough space on the disk"), true)
 	f("loop", berrors.ErrInvalid, true)
 	f("truncated", berrors.ErrInvalid, false)
 	f("zeros", berrors.ErrInvalid, false)
