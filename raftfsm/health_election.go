@@ -28,6 +28,9 @@ func (n *Node) observeElection(observation any) {
 		if o.LeaderID != "" {
 			n.shim.EndElection()
 		}
+		if o.LeaderID != "" && o.LeaderID != n.localID {
+			n.stall.restartSilence(0) // the yield has succeeded, and later elections must not prolong it
+		}
 	}
 }
 

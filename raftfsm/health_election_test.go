@@ -228,14 +228,16 @@ func TestElection_NamesTheSlowDisk(t *testing.T) {
 	})
 }
 
-// A leader that has yielded begins its silence anew when another member requests its vote.
+// A leader that has yielded begins its silence anew when another member requests its vote, and ends it once that
+// member leads.
 func TestElection_ProlongsAYield(t *testing.T) {
 	withSlowDisks(t, 3, func(t *testing.T, c *testCluster, disks *slowDisks) {
 		old := c.leader().running()
 		disks.set(200*time.Millisecond, c.followers()...)
 		silence, term := yieldElectionTimeouts*old.o.electionTimeout(), old.raft.CurrentTerm()
+		until := time.Now().Add(silence)
 		old.stall.mu.Lock()
-		old.stall.silentUntil = time.Now().Add(silence)
+		old.stall.silentUntil = until
 		old.stall.mu.Unlock()
 
 		eventually(t, silence, func() string {
@@ -244,15 +246,16 @@ func TestElection_ProlongsAYield(t *testing.T) {
 			}
 			return ""
 		})
-		time.Sleep(silence - time.Second/2)
-		if !old.stall.isSilent() {
-			t.Error("the silence has ended soon after a request for a vote")
+		old.stall.mu.Lock()
+		prolongedUntil := old.stall.silentUntil
+		old.stall.mu.Unlock()
+		if !prolongedUntil.After(until) {
+			t.Error("a request for a vote has not prolonged the silence")
 		}
 
 		timeUntilWrite(c, 1)
-		time.Sleep(2 * silence)
 		if old.stall.isSilent() {
-			t.Error("the silence continues long after the election")
+			t.Error("the silence continues under the next leader")
 		}
 	})
 }
