@@ -57,29 +57,42 @@ func (n *Node) prepareStepDown(ctx context.Context) (done func()) {
 	return func() {}
 }
 
-// transferLeadershipTo transfers leadership to one voter. Writes are rejected once the voter has nearly caught up.
+// transferLeadershipTo transfers leadership to one voter.
+func (n *Node) transferLeadershipTo(ctx context.Context, target raft.Server) error {
+	// While writes continue, waiting for a slow disk costs nothing.
+	if err := n.waitUntilReplicated(ctx, target.ID, n.raft.LastIndex(), logstore.StallThreshold); err != nil {
+		return err
+	}
+
+	// Any new entry would cost the target its election.
+	defer n.proposer.PostponeTicks()()
+	err := n.requestTransfer(ctx, target)
+	if err != nil {
+		// Writes have resumed. If none arrives, a target whose disk has only just slowed down can still win.
+		n.waitUntilDeposed(ctx, target.ID, maxCandidacyDelay)
+	}
+	return err
+}
+
+// requestTransfer makes the target start an election. It rejects writes meanwhile, and allows for the target's disk
+// only as far as its last append has shown it to be slow.
 //
 // It asks Raft for the transfer only once the target has the whole log, because Raft's own wait for
 // a lagging target is unsafe. A failed wait leaves a request in the queue of the target's
 // replication goroutine. A second wait then blocks on that queue, for ever if this member steps
 // down. The member would reject all writes in every later term (hashicorp/raft#696).
-func (n *Node) transferLeadershipTo(ctx context.Context, target raft.Server) error {
-	// While writes continue, waiting for a slow disk costs nothing. The target's appends then show how long
-	// the last entries may take.
-	if err := n.waitUntilReplicated(ctx, target.ID, n.raft.LastIndex(), logstore.StallThreshold); err != nil {
-		return err
-	}
-	twoAppends := min(2*n.shim.Link(target.ID).AppendTook, logstore.StallThreshold)
+func (n *Node) requestTransfer(ctx context.Context, target raft.Server) error {
+	appendTook := n.shim.Link(target.ID).AppendTook
 
 	defer n.proposer.BeginTransfer()()
 	for {
-		if err := n.waitUntilReplicated(ctx, target.ID, wholeLog, twoAppends); err != nil {
+		if err := n.waitUntilReplicated(ctx, target.ID, wholeLog, min(2*appendTook, logstore.StallThreshold)); err != nil {
 			return err
 		}
 
 		err := n.awaitFuture(ctx, func() raft.Future { return n.raft.LeadershipTransferToServer(target.ID, target.Address) })
 		if err != nil {
-			n.waitUntilDeposed(ctx, target.ID)
+			n.waitUntilDeposed(ctx, target.ID, min(appendsPerCandidacy*appendTook, maxCandidacyDelay))
 		}
 		// retry while Raft is still finishing a previous attempt
 		if !errors.Is(err, raft.ErrLeadershipTransferInProgress) {
@@ -91,16 +104,19 @@ func (n *Node) transferLeadershipTo(ctx context.Context, target raft.Server) err
 	}
 }
 
-// maxCandidacyDelay is how long the target of a transfer may take to store its term and vote, which is six
-// syncs. A larger value rejects writes for longer if its disk hangs, and a smaller one fails on slower disks.
-const maxCandidacyDelay = 3 * time.Second
+// The target of a transfer stores its term and vote with six syncs, and an append with one. With larger values, a
+// transfer takes longer to fail if that disk hangs. With smaller ones, it fails on slower or less steady disks.
+const (
+	appendsPerCandidacy = 12
+	maxCandidacyDelay   = 3 * time.Second
+)
 
-// waitUntilDeposed waits for the election of the target, if that has just accepted a transfer. Raft gives up after one
-// election timeout, although the target may only be waiting for its disk. A write in that time would cost it the election.
-func (n *Node) waitUntilDeposed(ctx context.Context, target raft.ServerID) {
+// waitUntilDeposed waits for the election of the target, until limit has passed since it accepted a transfer. Raft gives
+// up after one election timeout, although the target may only be waiting for its disk.
+func (n *Node) waitUntilDeposed(ctx context.Context, target raft.ServerID, limit time.Duration) {
 	for n.raft.State() == raft.Leader {
 		link := n.shim.Link(target)
-		if link.HeartbeatFailed || time.Since(link.TransferAcceptedAt) > maxCandidacyDelay {
+		if link.HeartbeatFailed || time.Since(link.TransferAcceptedAt) > limit {
 			return
 		}
 		if n.pause(ctx, transferPollInterval, nil) != nil {

@@ -229,6 +229,21 @@ func TestTransfer_OnSlowDisksUnderSteadyWrites(t *testing.T) {
 	})
 }
 
+// No append has shown that the target's disk is slow, and a periodic tick falls due during the election.
+func TestTransfer_ToDiskThatHasJustSlowedDown(t *testing.T) {
+	withSlowDisks(t, 3, func(t *testing.T, c *testCluster, disks *slowDisks) {
+		n, target := c.leader().running(), c.followers()[0]
+		timeUntilWrite(c, 1)
+		time.Sleep(tickInterval - 400*time.Millisecond)
+		disks.set(simMaxSync, target)
+
+		err := n.Transfer(t.Context(), target.id)
+		if next, _ := n.Leader(); err != nil || next != target.id {
+			t.Errorf("Transfer(%s) = %v, and %q leads", target.id, err, next)
+		}
+	})
+}
+
 // A transfer to a faulty target fails, and keeps the leader from writing no longer than necessary.
 func TestTransfer_ToFaultyTargetEndsInTime(t *testing.T) {
 	const hang = 20 * time.Second
@@ -267,7 +282,7 @@ func TestTransfer_ToFaultyTargetEndsInTime(t *testing.T) {
 
 	f("accepts and hangs", func(_ *testCluster, disks *slowDisks, target *testMember) {
 		disks.set(hang, target)
-	}, maxCandidacyDelay+100*time.Millisecond, maxCandidacyDelay+200*time.Millisecond)
+	}, maxCandidacyDelay+100*time.Millisecond, 400*time.Millisecond)
 
 	f("accepts and is cut off", func(c *testCluster, disks *slowDisks, target *testMember) {
 		disks.set(simMaxSync, target)

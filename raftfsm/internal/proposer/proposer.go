@@ -80,7 +80,8 @@ type Proposer struct {
 	// the same term.
 	mustRetryInitOrTick atomic.Bool
 
-	activeTransfers atomic.Int32 // number of leadership transfers in progress
+	activeTransfers   atomic.Int32 // number of leadership transfers in progress
+	tickPostponements atomic.Int32 // number of calls of PostponeTicks that have not ended
 
 	// These fields are owned by the goroutine of Run.
 	raft           Raft
@@ -132,10 +133,16 @@ func (p *Proposer) Commit(ctx context.Context, c Command) ([]storage.Outcome, er
 }
 
 // BeginTransfer rejects writes and commands until end is called, so that the target of a leadership
-// transfer can catch up and win its election. Periodic ticks are postponed, and requested ones still pass.
+// transfer can catch up and win its election. Ticks still pass.
 func (p *Proposer) BeginTransfer() (end func()) {
 	p.activeTransfers.Add(1)
 	return func() { p.activeTransfers.Add(-1) }
+}
+
+// PostponeTicks keeps an idle leader from appending periodic ticks until end is called. Requested ones still pass.
+func (p *Proposer) PostponeTicks() (end func()) {
+	p.tickPostponements.Add(1)
+	return func() { p.tickPostponements.Add(-1) }
 }
 
 // Backlog returns the number of entries in flight, and the payload bytes of all pending calls.
@@ -208,7 +215,7 @@ func (p *Proposer) Run(r Raft) {
 				continue
 			case <-idle.C:
 				isDue := p.proposeFirstEntriesOfTerm() && time.Since(p.lastProposalAt) >= p.cfg.TickInterval
-				if isDue && p.activeTransfers.Load() == 0 {
+				if isDue && p.tickPostponements.Load() == 0 {
 					p.propose(codec.EncodeTick(p.cfg.NextClockMs()), nil)
 				}
 				continue

@@ -140,17 +140,17 @@ func TestProposer_ExclusiveCommandIsAloneInFlight(t *testing.T) {
 	})
 }
 
-func TestProposer_TransferPostponesPeriodicTicks(t *testing.T) {
+func TestProposer_PostponesPeriodicTicks(t *testing.T) {
 	withProposer(t, 0, func(t *testing.T, p *Proposer, l *fakeLeader) {
-		end := p.BeginTransfer()
+		end := p.PostponeTicks()
 		time.Sleep(2 * p.cfg.TickInterval)
 		if log := l.log()[2:]; len(log) != 0 {
-			t.Errorf("entries during the transfer = %+v, want none", log)
+			t.Errorf("entries while ticks are postponed = %+v, want none", log)
 		}
 		end()
 		time.Sleep(p.cfg.TickInterval / 2)
 		if log := l.log()[2:]; len(log) != 1 || log[0].Kind != storage.KindTick {
-			t.Errorf("entries after the transfer = %+v, want a Tick", log)
+			t.Errorf("entries afterwards = %+v, want a Tick", log)
 		}
 	})
 }
