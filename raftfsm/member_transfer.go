@@ -129,14 +129,15 @@ func (n *Node) waitUntilDeposed(ctx context.Context, target raft.ServerID, limit
 const wholeLog = math.MaxUint64
 
 // waitUntilReplicated waits until a follower has the log up to index. It allows one election timeout, counted from
-// the end of any append that the index includes. A follower that responds to heartbeats also gets diskTime.
+// the end of any append of the leader that the index includes. The follower's appends prolong that by up to diskTime.
 func (n *Node) waitUntilReplicated(ctx context.Context, follower raft.ServerID, index uint64, diskTime time.Duration) error {
 	term, began := n.raft.CurrentTerm(), time.Now()
+	var prolonged time.Duration
 	for {
-		timeout := n.o.electionTimeout()
-		if !n.shim.Link(follower).HeartbeatFailed {
-			timeout += diskTime
+		if link := n.shim.Link(follower); link.IsAppending && !link.HeartbeatFailed {
+			prolonged = min(time.Since(began), diskTime)
 		}
+		timeout := n.o.electionTimeout() + prolonged
 
 		switch {
 		case n.raft.State() != raft.Leader || n.raft.CurrentTerm() != term:

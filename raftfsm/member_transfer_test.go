@@ -280,6 +280,13 @@ func TestTransfer_ToFaultyTargetEndsInTime(t *testing.T) {
 		timeUntilWrite(c, 1)
 	}, 400*time.Millisecond, 50*time.Millisecond)
 
+	f("lags and is cut off", func(c *testCluster, disks *slowDisks, target *testMember) {
+		disks.set(hang, target)
+		timeUntilWrite(c, 1)
+		c.partition(target)
+		time.Sleep(time.Second)
+	}, 400*time.Millisecond, 50*time.Millisecond)
+
 	f("accepts and hangs", func(_ *testCluster, disks *slowDisks, target *testMember) {
 		disks.set(hang, target)
 	}, maxCandidacyDelay+100*time.Millisecond, 400*time.Millisecond)

@@ -29,7 +29,8 @@ type followerState struct {
 	commitIndexInFlight bool // a request that only carries the commit index is in flight
 	probeInFlight       bool // a heartbeat of ConfirmLeader is in flight
 
-	lastAppendTook     time.Duration // see Link
+	isAppending        bool // see Link for these three
+	lastAppendTook     time.Duration
 	transferAcceptedAt time.Time
 
 	address raft.ServerAddress // address at which the follower last accepted a heartbeat
@@ -105,6 +106,11 @@ func (t *Transport) send(id raft.ServerID, to raft.ServerAddress, req *raft.Appe
 		return errEntriesFromLaterTerm
 	}
 	transport.LimitRequest(req)
+
+	if len(req.Entries) > 0 {
+		t.updateFollower(id, func(p *followerState) { p.isAppending = true })
+		defer t.updateFollower(id, func(p *followerState) { p.isAppending = false })
+	}
 
 	// A response may have waited out a pause of this process, so it proves only the time of its request.
 	sentAt := time.Now()
@@ -289,6 +295,7 @@ type Link struct {
 	HeartbeatFailed bool
 	AppendFailed    bool // also set by a failed snapshot
 
+	IsAppending        bool          // entries are on their way to the follower or to its disk
 	AppendTook         time.Duration // from sending the last accepted entries to the response
 	TransferAcceptedAt time.Time     // when the follower last agreed to start an election
 }
@@ -298,7 +305,7 @@ func (t *Transport) Link(id raft.ServerID) Link {
 	p := t.follower(id)
 	return Link{
 		HeartbeatFailed: p.lastHeartbeatFailed, AppendFailed: p.lastAppendFailed,
-		AppendTook: p.lastAppendTook, TransferAcceptedAt: p.transferAcceptedAt,
+		IsAppending: p.isAppending, AppendTook: p.lastAppendTook, TransferAcceptedAt: p.transferAcceptedAt,
 	}
 }
 
