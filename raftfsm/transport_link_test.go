@@ -233,11 +233,14 @@ func TestLink_SlowCommitShowsProgress(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		// The transfer to the slower follower goes on, but no write waits for it.
-		time.Sleep(500 * time.Millisecond)
-		if at := leader.SlowReplicationAt(); !at.IsZero() {
-			t.Errorf("SlowReplicationAt = %v after the commit, want zero", at)
-		}
+		// The transfer to the slower follower goes on, but no write waits for it. A tick of the
+		// leader may be waiting for its commit at any one moment.
+		eventually(t, time.Second, func() string {
+			if at := leader.SlowReplicationAt(); !at.IsZero() {
+				return fmt.Sprintf("SlowReplicationAt = %v after the commit, want zero", at)
+			}
+			return ""
+		})
 	})
 }
 
