@@ -140,6 +140,7 @@ func TestDisk_ResumesWhenASnapshotFits(t *testing.T) {
 		}
 		disks.set(testMinFree+n.db.SizeBytes(), m)
 		c.awaitCounts(map[string]uint64{"n": 30})
+		synctest.Wait() // for the end of the install
 		if m.running().Stats().Installs == 0 {
 			t.Error("the member got no snapshot")
 		}

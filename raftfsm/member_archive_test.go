@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
@@ -207,6 +208,7 @@ func TestWithhold_HeldLayoutIsSentToTheOldMember(t *testing.T) {
 		c.awaitCounts(map[string]uint64{"n": 5})
 		c.awaitVoter(c.old, "old_member", 1, true)
 
+		synctest.Wait() // for the end of the install
 		if got := c.old.running().Stats().Installs; got != 1 {
 			t.Errorf("the old member installed %d snapshots, want 1", got)
 		}

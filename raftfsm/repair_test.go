@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.etcd.io/bbolt"
@@ -161,6 +162,7 @@ func (r *repairTest) wantAlarm(m *testMember, text string) {
 
 func (r *repairTest) wantRepairs(m *testMember, want uint64) {
 	r.t.Helper()
+	synctest.Wait() // the member is healthy before its repair is counted
 	if got := m.running().Stats().Repairs; got != want {
 		r.t.Errorf("%s has made %d repairs, want %d", m.id, got, want)
 	}

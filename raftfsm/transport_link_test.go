@@ -80,6 +80,7 @@ func awaitCatchUp(t testing.TB, c *testCluster, n *Node) time.Duration {
 		}
 		return ""
 	})
+	synctest.Wait() // the index advances before an install has ended and is counted
 	return time.Since(began)
 }
 

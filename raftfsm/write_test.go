@@ -337,9 +337,14 @@ func TestReplication_OverTCP(t *testing.T) {
 	n := c.add("z").start(joins(c.leader()))
 	c.ingestMany(1, 11, 20, "n", 1)
 	c.awaitCounts(map[string]uint64{"n": 20})
-	if n.Stats().Installs == 0 {
-		t.Error("the new member installed no snapshot")
-	}
+
+	// The snapshot's content is visible before the install has ended and is counted.
+	eventually(t, 20*time.Second, func() string {
+		if n.Stats().Installs == 0 {
+			return "the new member installed no snapshot"
+		}
+		return ""
+	})
 }
 
 func encodeAll(t testing.TB, clockMs int64, batches []storage.Batch) []byte {
