@@ -45,6 +45,7 @@ func (a *serverFlags) addFlags(cmd *cobra.Command, defaultAddr string) {
 	f.StringSliceVar(&a.trustedProxies, "trusted-proxy", nil,
 		"IP `addresses` or networks of reverse proxies whose X-Forwarded-For header is trusted for logging")
 	f.BoolVar(&a.insecure, "insecure", false, "allow listening on non-loopback addresses without TLS and authentication")
+	a.certificates.ForService = true
 	a.certificates.Flags(cmd)
 	f.IntVar(&a.maxConnections, "max-connections", 0,
 		"maximum number of open client `connections` (default 8192, more above 1.25 GiB of memory; at most half the open file limit)")

@@ -52,6 +52,7 @@ type options struct {
 // New returns the "dmt agent" command.
 func New(s cli.Streams) *cobra.Command {
 	a := &options{}
+	a.Certificates.ForService = true
 	cmd := &cobra.Command{
 		Use:   "agent",
 		Short: "Collect values from StatsD or stdin and send them as sketches",

@@ -2,7 +2,10 @@ package cli
 
 import (
 	"crypto/tls"
+	"crypto/x509"
+	"errors"
 	"fmt"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -13,6 +16,7 @@ import (
 type Certificates struct {
 	Files      certs.Files
 	ServerOnly bool // the certificate is a gateway's, which need not identify a client
+	ForService bool // the command runs as a service, which is restarted after a failure but not after a usage error
 }
 
 // Flags declares --cert, --key and --ca.
@@ -36,10 +40,21 @@ func (c *Certificates) Open() (*certs.Identity, error) {
 		open = certs.OpenServer
 	}
 	p, err := open(c.Files)
+	if c.ForService && isNotYetValid(err) {
+		// The settings may be right: a machine can boot with a clock that is behind.
+		return nil, Failuref("--cert, --key, --ca: %w; check this machine's clock", err)
+	}
 	if err != nil {
 		return nil, UsageError{Err: fmt.Errorf("--cert, --key, --ca: %w", err)}
 	}
 	return p, nil
+}
+
+// isNotYetValid reports whether err rejects a certificate, or one of its issuers, whose validity has not begun.
+func isNotYetValid(err error) bool {
+	// The reason Expired covers both ends. Compare with NotAfter, because the clock may have been corrected meanwhile.
+	invalid, ok := errors.AsType[x509.CertificateInvalidError](err)
+	return ok && invalid.Reason == x509.Expired && time.Now().Before(invalid.Cert.NotAfter)
 }
 
 // TLS returns the client TLS configuration, or nil if no certificates are set.
