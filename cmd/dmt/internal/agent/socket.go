@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"net"
 	"os"
+	"regexp"
 	"syscall"
 	"time"
 
@@ -44,6 +45,9 @@ type datagramConn interface {
 	SetReadBuffer(bytes int) error
 }
 
+// hostName matches a possible host name, but not a mistyped IP address.
+var hostName = regexp.MustCompile(`^[\w.-]*[A-Za-z][\w.-]*$`)
+
 // listenUDP opens a UDP socket. StatsD has no authentication, so a non-loopback address requires
 // insecure.
 func listenUDP(ctx context.Context, address string, insecure bool) (*socket, error) {
@@ -53,7 +57,12 @@ func listenUDP(ctx context.Context, address string, insecure bool) (*socket, err
 	}
 	ips := []net.IP{net.IPv4zero} // an empty host means all local addresses
 	if host != "" {
-		if ips, err = net.DefaultResolver.LookupIP(ctx, "ip", host); err != nil {
+		ips, err = net.DefaultResolver.LookupIP(ctx, "ip", host)
+		if err != nil && hostName.MatchString(host) {
+			// The name may resolve once the network is up, and systemd does not retry a usage error.
+			return nil, cli.Failure{Err: flagerr.Errorf("statsd", "%w", err)}
+		}
+		if err != nil {
 			return nil, cli.BadFlagf("statsd", "%w", err)
 		}
 	}

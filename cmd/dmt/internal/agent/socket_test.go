@@ -1,6 +1,9 @@
 package agent
 
 import (
+	"context"
+	"errors"
+	"net"
 	"os"
 	"testing"
 
@@ -27,6 +30,30 @@ func TestListenUDP_RequiresLoopback(t *testing.T) {
 	f("192.0.2.1:0", false, cli.ExitUsage)
 	f("127.0.0.1", false, cli.ExitUsage)
 	f("127.0.0.1:99999", false, cli.ExitFailure)
+}
+
+// The agent's unit retries a failure, but not a usage error. Only a well-formed name can resolve later.
+func TestListenUDP_UnresolvedNameIsNoUsageError(t *testing.T) {
+	original := net.DefaultResolver
+	t.Cleanup(func() { net.DefaultResolver = original })
+	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
+		return nil, errors.New("network is unreachable")
+	}}
+
+	for address, want := range map[string]int{
+		"web-1.invalid:8125":  cli.ExitFailure,
+		"1st_node.test.:8125": cli.ExitFailure,
+		"web-1.invalid":       cli.ExitUsage,
+		"web 1:8125":          cli.ExitUsage,
+		"udp://web-1:8125":    cli.ExitUsage,
+		"127.0.0.256:8125":    cli.ExitUsage,
+		"[::g]:8125":          cli.ExitUsage,
+	} {
+		_, err := listenUDP(t.Context(), address, true)
+		if got := cli.ExitCode(err); got != want {
+			t.Errorf("listen on %q: exit code %d (%v), want %d", address, got, err, want)
+		}
+	}
 }
 
 func TestListenUnix_ReplacesOnlyStaleSockets(t *testing.T) {
