@@ -11,6 +11,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 )
 
@@ -214,7 +215,7 @@ func (u *upload) end(err error) {
 	measured := int64(float64(u.ackedAheadBytes+u.sizeBytes) * w.targetTime.Seconds() / took.Seconds())
 
 	// A host that responds has not lost the link, unless it has given up waiting for the rest.
-	isAnswered := connect.IsWireError(err) && connect.CodeOf(err) != connect.CodeDeadlineExceeded || errors.Is(err, syscall.ECONNREFUSED)
+	isAnswered := connect.IsWireError(err) && connect.CodeOf(err) != connect.CodeDeadlineExceeded || fileops.IsErrno(err, syscall.ECONNREFUSED)
 	isLinkError := err != nil && !isAnswered
 
 	switch {

@@ -281,7 +281,7 @@ func (n *Node) stopProcess(err error) {
 func (n *Node) addOperatorAdvice(err error) error {
 	switch {
 	case errors.Is(err, datadir.ErrOnlyCopyLost): // it names its own next step
-	case errors.Is(err, syscall.ENOSPC):
+	case fileops.IsErrno(err, syscall.ENOSPC):
 		return fmt.Errorf("%w; no acknowledged write is lost: free disk space for %s, then start this member again", err, n.o.Dir)
 	case errors.Is(err, raftlog.ErrDamagedJournal), errors.Is(err, ErrIncomplete), errors.As(err, new(*storage.DamagedError)), errors.Is(err, fileops.ErrPages):
 		return fmt.Errorf("%w; this member cannot continue: run \"dmt remove %s\", delete its directory, and start it again with --join, "+

@@ -23,6 +23,9 @@ const (
 
 	// recordOverheadBytes is about the memory that bbolt needs for a record, apart from its value.
 	recordOverheadBytes = 128
+
+	// pageBytes replaces bbolt's default, the page size of the system. Each commit writes several whole pages.
+	pageBytes = 4096
 )
 
 // recordsBucket is the name of the bbolt bucket that holds all records. The name includes the
@@ -32,6 +35,7 @@ var recordsBucket = []byte("unsent-1")
 // spoolFile is the record.Store of a directory.
 type spoolFile struct {
 	dir    string
+	name   string   // of the file that openAndLock locks
 	osFile *os.File // the locked file; nil before Load and after Close
 	db     *bolt.DB // owns osFile; nil unless bbolt has opened that file
 }
@@ -81,8 +85,11 @@ func (f *spoolFile) Commit(put iter.Seq[record.Record], remove [][]byte) (change
 // Rewrite implements record.Store. It locks the new file before renaming it, so that no other
 // process can take the spool in between.
 func (f *spoolFile) Rewrite(all iter.Seq[record.Record]) (changed bool, err error) {
-	fresh := &spoolFile{dir: f.dir}
+	fresh := &spoolFile{dir: f.dir, name: f.name}
 	err = fileops.Guard(func() error { return fresh.writeTempFile(all) })
+	if err == nil && fileops.PinsOpenFiles {
+		err = fresh.Close() // closingStore keeps other processes out, and opens the file again
+	}
 	if err == nil {
 		err = os.Rename(f.path(tempName), f.path(FileName))
 	}
@@ -108,6 +115,7 @@ func (f *spoolFile) writeTempFile(all iter.Seq[record.Record]) (err error) {
 	}
 	f.db, err = bolt.Open(f.path(tempName), 0o600, &bolt.Options{
 		Timeout:      lockTimeout,
+		PageSize:     pageBytes,
 		FreelistType: bolt.FreelistMapType,
 		NoSync:       true,
 		OpenFile: func(name string, flags int, mode os.FileMode) (_ *os.File, err error) {
@@ -207,7 +215,7 @@ func wrapError(err error) error {
 
 // isUnwritable reports whether err shows a disk that is read-only, or has no blocks, inodes or quota left.
 func isUnwritable(err error) bool {
-	for _, cause := range []error{syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS} {
+	for _, cause := range fileops.Errnos(syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS) {
 		if errors.Is(err, cause) || textmatch.IsFailedBoltGrowth(err, cause) {
 			return true
 		}

@@ -1,6 +1,7 @@
 package spool
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -48,14 +49,17 @@ func (f *spoolFile) openAndLock() error {
 // lockFile opens the spool file with the given flags, and locks it. If it cannot open the file, f keeps its lock.
 func (f *spoolFile) lockFile(flags int) error {
 	for waited := time.Duration(0); ; waited += lockPollInterval {
-		file, err := openFile(f.path(FileName), flags, 0o600)
+		file, err := openFile(f.path(f.name), flags, 0o600)
 		if err != nil {
 			return err
 		}
 		_ = f.Close() // an earlier descriptor would block the lock, and nothing was written to it
 
 		isLocked, err := fileops.TryLock(file)
-		if isLocked && f.isFileAtPath(file) { // otherwise its owner has just replaced it
+		if isLocked {
+			isLocked, err = isFileAt(file, f.path(f.name)) // its owner may just have replaced it
+		}
+		if isLocked {
 			f.osFile = file
 			return nil
 		}
@@ -76,20 +80,25 @@ func (f *spoolFile) lockAgain(info fs.FileInfo) error {
 	if err := f.openAndLock(); err != nil {
 		return err
 	}
-	if now, err := f.osFile.Stat(); err != nil || !os.SameFile(info, now) {
+
+	now, err := f.osFile.Stat()
+	if err != nil {
+		return wrapError(err)
+	}
+	if !os.SameFile(info, now) {
 		return f.lockedError()
 	}
 	return nil
 }
 
-// isFileAtPath reports whether the spool's path still refers to the open file.
-func (f *spoolFile) isFileAtPath(file *os.File) bool {
-	a, err := file.Stat()
-	if err != nil {
-		return false
+// isFileAt reports whether path refers to the open file.
+func isFileAt(file *os.File, path string) (bool, error) {
+	a, fileErr := file.Stat()
+	b, pathErr := os.Stat(path)
+	if errors.Is(pathErr, fs.ErrNotExist) {
+		return false, nil
 	}
-	b, err := os.Stat(f.path(FileName))
-	return err == nil && os.SameFile(a, b)
+	return os.SameFile(a, b), cmp.Or(fileErr, pathErr)
 }
 
 func (f *spoolFile) lockedError() error { return fmt.Errorf("%s: %w", f.path(FileName), ErrLocked) }

@@ -35,6 +35,7 @@ func (f *spoolFile) Load(add func(record.Record)) (corruption []error, err error
 	err = fileops.Guard(func() (err error) {
 		f.db, err = bolt.Open(f.path(FileName), 0o600, &bolt.Options{
 			Timeout:  lockTimeout,
+			ReadOnly: fileops.PinsOpenFiles, // on Windows, bbolt would resize the file, and wait for the lock that f holds
 			OpenFile: func(string, int, os.FileMode) (*os.File, error) { return f.osFile, nil },
 		})
 		return fileops.ExplainBoltOpen(f.path(FileName), err)
@@ -67,6 +68,9 @@ func (f *spoolFile) Load(add func(record.Record)) (corruption []error, err error
 // preserveCorruptFile keeps the corrupt spool file for inspection, as a hard link named
 // DamagedName. The spool file itself is replaced afterwards.
 func (f *spoolFile) preserveCorruptFile() error {
+	if isKept, _ := isFileAt(f.osFile, f.path(DamagedName)); isKept { // after an error, the next steps fail too
+		return nil // Windows would not remove the link while the file is open
+	}
 	if err := os.Remove(f.path(DamagedName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}

@@ -5,7 +5,9 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
+	"time"
 
 	"github.com/distributed-median-tracker/dmt/client/internal/record"
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
@@ -55,5 +57,39 @@ func TestReadRecords_ReturnsASystemError(t *testing.T) {
 	report := func(err error) { t.Errorf("readRecords reports the corruption %v", err) }
 	if err := f.readRecords(0, func(record.Record) {}, report); !fileops.IsSystemError(err) || strings.Contains(err.Error(), "lost") {
 		t.Errorf("readRecords = %v, want only the error of the read", err)
+	}
+}
+
+// A start that ended before its rewrite leaves the corrupt file under both names. Windows could not remove either
+// while the file is open.
+func TestLoad_LeavesItsLinkToACorruptFile(t *testing.T) {
+	f := &spoolFile{dir: t.TempDir(), name: FileName}
+	defer f.Close()
+	old := time.Unix(1e9, 0)
+	err := errors.Join(os.WriteFile(f.path(FileName), []byte("no database"), 0o600), os.Link(f.path(FileName), f.path(DamagedName)), os.Chtimes(f.dir, old, old))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	found, err := load(f)
+	info, statErr := os.Stat(f.dir)
+	if err != nil || statErr != nil || len(found.Corruption) != 1 || !info.ModTime().Equal(old) {
+		t.Errorf("Load = %v, %v, Stat = %v; want one report and an unchanged directory", found.Corruption, err, statErr)
+	}
+}
+
+// A failed stat says nothing about another owner.
+func TestLoad_ReportsAFailedStat(t *testing.T) {
+	f := &spoolFile{dir: t.TempDir(), name: FileName}
+	if err := os.Symlink(FileName, f.path(FileName)); err != nil {
+		t.Fatal(err)
+	}
+	openFile = func(name string, flags int, mode os.FileMode) (*os.File, error) {
+		return os.OpenFile(name+".other", flags, mode)
+	}
+	defer func() { openFile = os.OpenFile }()
+
+	if _, err := load(f); !errors.Is(err, syscall.ELOOP) {
+		t.Errorf("Load = %v, want the error of stat", err)
 	}
 }

@@ -28,6 +28,7 @@ import (
 	"errors"
 
 	"github.com/distributed-median-tracker/dmt/client/internal/record"
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 )
 
 // Names of the files in a spool directory.
@@ -35,12 +36,19 @@ const (
 	FileName    = "spool.db"
 	DamagedName = "spool.db.damaged" // the most recent corrupt file, kept for inspection
 	tempName    = "spool.db.new"     // temporary name of a file during Rewrite
+	lockName    = "spool.lock"       // the lock of a closingStore
 )
 
 // ErrLocked is returned when another client, in this or another process, has the spool open. Give
 // each process its own directory.
 var ErrLocked = errors.New("spool: in use by another process or client; give each a directory of its own")
 
-func init() {
-	record.Register(func(dir string) record.Store { return &spoolFile{dir: dir} })
+func init() { record.Register(newStore) }
+
+func newStore(dir string) record.Store {
+	file := spoolFile{dir: dir, name: FileName}
+	if fileops.PinsOpenFiles {
+		return &closingStore{spoolFile: file, lock: spoolFile{dir: dir, name: lockName}}
+	}
+	return &file
 }

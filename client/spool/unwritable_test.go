@@ -66,7 +66,7 @@ func TestClear_FreesTheSpaceAndKeepsTheLock(t *testing.T) {
 // The rewrite after Load may fail for days.
 func TestLoad_LocksAndKeepsAFileThatBoltCannotUse(t *testing.T) {
 	for content, wantReports := range map[string]int{"": 0, "no database": 1} {
-		f := &spoolFile{dir: t.TempDir()}
+		f := &spoolFile{dir: t.TempDir(), name: FileName}
 		if err := os.WriteFile(f.path(FileName), []byte(content), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -92,7 +92,7 @@ func TestLoad_CanBeRetriedOnAnUnwritableDisk(t *testing.T) {
 		}
 
 		restore := failOpensForWriting(t, cause)
-		for _, store := range []*spoolFile{f, f, {dir: t.TempDir()}} {
+		for _, store := range []*spoolFile{f, f, {dir: t.TempDir(), name: FileName}} {
 			if _, err := load(store); !errors.Is(err, record.ErrUnwritable) || !errors.Is(err, cause) {
 				t.Errorf("Load with %v = %v, want ErrUnwritable with that cause", cause, err)
 			}
@@ -110,7 +110,7 @@ func TestLoad_CanBeRetriedOnAnUnwritableDisk(t *testing.T) {
 
 func TestLoad_MissingPermissionIsNoFaultOfTheDisk(t *testing.T) {
 	failOpensForWriting(t, syscall.EACCES)
-	if _, err := load(&spoolFile{dir: t.TempDir()}); err == nil || errors.Is(err, record.ErrUnwritable) {
+	if _, err := load(&spoolFile{dir: t.TempDir(), name: FileName}); err == nil || errors.Is(err, record.ErrUnwritable) {
 		t.Errorf("Load = %v, want another error than ErrUnwritable", err)
 	}
 }

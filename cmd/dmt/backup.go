@@ -209,7 +209,7 @@ func writeFileAtomic(name string, write func(*os.File) error) error {
 		return writeErr
 	})
 	if err == nil {
-		err = fileops.SyncDir(filepath.Dir(name))
+		err = fileops.SyncDirIfSupported(filepath.Dir(name))
 	}
 	if err != nil && writeErr == nil {
 		return cli.Failure{Err: err}

@@ -21,6 +21,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/suggest"
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 )
 
 func main() { runProcess(2 * time.Second) }
@@ -61,7 +62,7 @@ func run(ctx context.Context, args []string, s cli.Streams) int {
 	if err == nil {
 		return cli.ExitOK
 	}
-	if errors.Is(err, syscall.EPIPE) {
+	if fileops.IsErrno(err, syscall.EPIPE) {
 		// The reader of stdout, such as "head", has closed the pipe. That is not a failure.
 		return cli.ExitOK
 	}

@@ -9,7 +9,16 @@ import (
 	"io/fs"
 	"math/rand/v2"
 	"os"
+	"runtime"
 )
+
+// PinsOpenFiles is true on Windows, which neither renames nor removes an open file, and does not truncate
+// a mapped one. Only tests change it.
+var PinsOpenFiles = runtime.GOOS == "windows"
+
+// ErrPinned is the error of an operation that cannot work if PinsOpenFiles holds.
+var ErrPinned = errors.New("a member on Windows cannot replace its open files, so it cannot compact, migrate or restore them, " +
+	"or install a snapshot: run lasting members on Linux")
 
 // Size returns the size of a file in bytes, or 0 if it is missing or inaccessible.
 func Size(path string) int64 {

@@ -1,10 +1,10 @@
-//go:build !(linux || darwin || freebsd || netbsd || openbsd || dragonfly)
+//go:build !(linux || darwin || freebsd || netbsd || openbsd || dragonfly || windows)
 
 package fileops
 
 import "os"
 
-// TryLock does nothing on these systems. Holding the file open already prevents it from being moved.
+// TryLock does nothing on these systems.
 func TryLock(*os.File) (bool, error) { return true, nil }
 
 // Unlock does nothing on these systems, where closing the handle releases the lock.

@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -43,7 +44,13 @@ func SyncBolt(db BoltDB) error {
 
 // SyncDir makes the creation, removal and renaming of files in dir durable.
 func SyncDir(dir string) error {
-	d, err := os.Open(dir)
+	flags := os.O_RDONLY
+	if runtime.GOOS == "windows" { // it flushes only a handle with write access
+		const backupSemantics = 0x02000000 // FILE_FLAG_BACKUP_SEMANTICS, without which no directory opens
+		flags = os.O_RDWR | backupSemantics
+	}
+
+	d, err := os.OpenFile(dir, flags, 0)
 	if err != nil {
 		return err
 	}
@@ -54,7 +61,7 @@ func SyncDir(dir string) error {
 // write but not read, and one whose file system cannot sync directories.
 func SyncDirIfSupported(dir string) error {
 	err := SyncDir(dir)
-	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported) {
+	if errors.Is(err, fs.ErrPermission) || IsErrno(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported) {
 		return nil
 	}
 	return err

@@ -15,6 +15,24 @@ import (
 // errSystem stands for an error number that bbolt has discarded.
 var errSystem = errors.New("error of the operating system")
 
+// nativeErrnos has the codes that Windows returns in place of a POSIX error. Go defines those errors there
+// too, but no system call returns them.
+var nativeErrnos map[syscall.Errno][]syscall.Errno
+
+// Errnos returns the codes by which this system reports the given POSIX errors.
+func Errnos(causes ...syscall.Errno) []syscall.Errno {
+	codes := slices.Clone(causes)
+	for _, cause := range causes {
+		codes = append(codes, nativeErrnos[cause]...)
+	}
+	return codes
+}
+
+// IsErrno is errors.Is for a POSIX error, on every system.
+func IsErrno(err error, cause syscall.Errno) bool {
+	return slices.ContainsFunc(Errnos(cause), func(code syscall.Errno) bool { return errors.Is(err, code) })
+}
+
 // IsSystemError reports whether err is an error of the operating system that says nothing about a file's content, such
 // as a lack of memory, descriptors, locks or permission. The file may then be intact, and must not count as corrupt.
 // A missing file and an unreadable sector are not system errors.

@@ -17,6 +17,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
@@ -54,18 +55,21 @@ func CheckFormat(secret string) error {
 // Hash returns the SHA-256 of a secret, which the cluster stores in its place.
 func Hash(secret string) [sha256.Size]byte { return sha256.Sum256([]byte(secret)) }
 
+// hasModes is false on Windows, where access lists protect files, and Go gives every writable one the mode 0666.
+const hasModes = runtime.GOOS != "windows"
+
 // WorldReadable reports whether path is a regular file that all users may read. That
 // deserves only a warning, because Kubernetes and Docker mount secrets this way.
 func WorldReadable(path string) bool {
 	info, err := os.Stat(path)
-	return err == nil && info.Mode().IsRegular() && info.Mode().Perm()&0o004 != 0
+	return hasModes && err == nil && info.Mode().IsRegular() && info.Mode().Perm()&0o004 != 0
 }
 
 // CheckMode returns an error if all users may write the secret file at path. Devices such as
 // /dev/null are exempt, because their mode must not be changed.
 func CheckMode(path string) error {
 	info, err := os.Stat(path)
-	if err == nil && info.Mode()&fs.ModeCharDevice == 0 && info.Mode().Perm()&0o002 != 0 {
+	if hasModes && err == nil && info.Mode()&fs.ModeCharDevice == 0 && info.Mode().Perm()&0o002 != 0 {
 		return fmt.Errorf("%s is writable by all users (mode %v): chmod 600 %s", path, info.Mode().Perm(), shell.Quote(path))
 	}
 	return err

@@ -5,6 +5,8 @@ import (
 	"runtime"
 	"strconv"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 )
 
 // MakeUnmappable extends a file in MemoryDir beyond the address space, so that mapping it fails with ENOMEM until the
@@ -27,6 +29,13 @@ func MakeUnmappable(t testing.TB, path string) (restore func()) {
 			t.Fatal(err)
 		}
 	}
+}
+
+// PinOpenFiles makes dmt treat open files as on Windows until the test ends. The test must not be parallel.
+func PinOpenFiles(t testing.TB) {
+	before := fileops.PinsOpenFiles
+	fileops.PinsOpenFiles = true
+	t.Cleanup(func() { fileops.PinsOpenFiles = before })
 }
 
 // OpenUnreadable opens a file so that all reads fail with an error of the operating system. It closes the file at the

@@ -18,6 +18,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/member"
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -291,7 +292,7 @@ func (d *demo) restartMember(ctx context.Context, i int) error {
 	o.Listen = d.addrs[i]
 	o.Raft.ID, o.Raft.Join, o.Raft.BootstrapExpect = member.Name(i), d.addrs, len(d.addrs)
 	srv, err := server.Start(ctx, o)
-	if errors.Is(err, syscall.EADDRINUSE) {
+	if fileops.IsErrno(err, syscall.EADDRINUSE) {
 		o.Listen = "127.0.0.1:0"
 		srv, err = server.Start(ctx, o)
 	}

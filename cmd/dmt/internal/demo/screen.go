@@ -23,7 +23,7 @@ func newScreen(s cli.Streams) *screen { return &screen{w: s.Out, isTerminal: s.O
 // carries the verdict.
 func (s *screen) printf(format string, args ...any) {
 	if s.isTerminal {
-		_, _ = io.WriteString(s.w, "\r\x1b[K")
+		_, _ = fmt.Fprintf(s.w, "\r%40s\r", "") // the console of Windows 10 would print an escape sequence
 	}
 	_, _ = fmt.Fprintf(s.w, format, args...)
 }
@@ -35,7 +35,7 @@ func (s *screen) drawProgress(elapsed time.Duration, values uint64) {
 	}
 	s.lastDrawnAt = time.Now()
 	// write errors are ignored, as in printf
-	_, _ = fmt.Fprintf(s.w, "\r\x1b[K%6.1f s  %12s  streaming", elapsed.Seconds(), cli.WithThousands(values))
+	_, _ = fmt.Fprintf(s.w, "\r%6.1f s  %12s  streaming", elapsed.Seconds(), cli.WithThousands(values))
 }
 
 func (s *screen) printHeader() {
