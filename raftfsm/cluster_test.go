@@ -28,6 +28,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
+	testenv.SkipSyncs()
 	testenv.ReduceGC()
 	if seedRuntime != nil {
 		debug.SetGCPercent(-1) // the collector reorders goroutines by real time

@@ -49,6 +49,7 @@ func redirectFile(t *testing.T, file *os.File, device string) {
 }
 
 func TestFatal_FirstFailedWriteStopsEverything(t *testing.T) {
+	useRealSyncs(t) // only a sync of /dev/null fails
 	for device, cause := range map[string]error{"/dev/full": syscall.ENOSPC, "/dev/null": syscall.EINVAL} {
 		t.Run(filepath.Base(device), func(t *testing.T) {
 			db, fail, fatal := openFailingDB(t)

@@ -218,6 +218,9 @@ func (db *DB) Compact(ctx context.Context) error {
 // readers continue on the old file, and the last of them closes it. An old file with known damage is
 // kept under the suffix ".damaged", in place of an earlier one, unless it is missing or empty.
 func (db *DB) Replace(path string) error {
+	if fileops.PinsOpenFiles {
+		return fileops.ErrPinned
+	}
 	if err := Migrate(context.Background(), path, db.log); err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 func TestMain(m *testing.M) {
 	testenv.ReduceRapidChecks()
 	testenv.KeepTempDirsInMemory()
+	testenv.SkipSyncs()
 	testenv.ReduceGC()
 	m.Run()
 }

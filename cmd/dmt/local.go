@@ -113,6 +113,10 @@ func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
 		return err
 	}
 
+	if fileops.PinsOpenFiles {
+		cli.Notef(s.Err, "warning: %v", fileops.ErrPinned) // the default level of the log hides warnings
+	}
+
 	// All servers share the memory of this process.
 	shared := server.Options{Logger: logger}
 	member.LimitMemory(&shared)

@@ -17,6 +17,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/member"
 	"github.com/distributed-median-tracker/dmt/internal/base/certs"
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
@@ -137,6 +138,9 @@ func runServe(ctx context.Context, s cli.Streams, a *serveArgs) error {
 		return err
 	}
 	return a.run(ctx, o, func(o server.Options) error {
+		if fileops.PinsOpenFiles {
+			o.Logger.Warn("this system is not supported for a lasting member", "cause", fileops.ErrPinned)
+		}
 		if raftfsm.NeedsMigration(a.dir) {
 			cli.Notify(o.Logger, "STATUS=migrating the state file")
 		}

@@ -11,9 +11,12 @@ import (
 	"syscall"
 )
 
+// SkipsSyncs turns off the syncs of this package, and those of the commits of a member. Only testenv.SkipSyncs sets it.
+var SkipsSyncs bool
+
 // Sync makes the data and metadata of f durable. Use it instead of f.Sync, which tests cannot observe.
 func Sync(f *os.File) error {
-	if err := notifyObserver(f.Name()); err != nil {
+	if err := notifyObserver(f.Name()); err != nil || SkipsSyncs {
 		return err
 	}
 	return f.Sync()
@@ -22,7 +25,7 @@ func Sync(f *os.File) error {
 // Datasync makes the data of f durable. Unlike Sync, it need not wait for the timestamps to be
 // written.
 func Datasync(f *os.File) error {
-	if err := notifyObserver(f.Name()); err != nil {
+	if err := notifyObserver(f.Name()); err != nil || SkipsSyncs {
 		return err
 	}
 	return datasync(f)
@@ -36,7 +39,7 @@ type BoltDB interface {
 
 // SyncBolt makes all commits of db durable, including those that were made with NoSync.
 func SyncBolt(db BoltDB) error {
-	if err := notifyObserver(db.Path()); err != nil {
+	if err := notifyObserver(db.Path()); err != nil || SkipsSyncs {
 		return err
 	}
 	return db.Sync()

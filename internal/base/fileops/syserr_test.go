@@ -63,3 +63,16 @@ func TestExplainBoltOpen_FindsHiddenSystemErrors(t *testing.T) {
 	f("truncated", berrors.ErrInvalid, false)
 	f("zeros", berrors.ErrInvalid, false)
 }
+
+func TestIsErrno_KnowsTheCodesOfTheSystem(t *testing.T) {
+	const diskFull = syscall.Errno(0x7fff)
+	before := nativeErrnos
+	nativeErrnos = map[syscall.Errno][]syscall.Errno{syscall.ENOSPC: {diskFull}}
+	defer func() { nativeErrnos = before }()
+
+	for code, want := range map[syscall.Errno]bool{diskFull: true, syscall.ENOSPC: true, syscall.EPIPE: false} {
+		if got := IsErrno(&os.PathError{Op: "write", Err: code}, syscall.ENOSPC); got != want {
+			t.Errorf("IsErrno(%v, ENOSPC) = %v, want %v", code, got, want)
+		}
+	}
+}

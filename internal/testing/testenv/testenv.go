@@ -81,6 +81,10 @@ func KeepTempDirsInMemory() {
 	}
 }
 
+// SkipSyncs spares the tests of a package the wait for the disk, which takes many minutes without /dev/shm. Observers
+// still see each sync. Full runs and benchmarks use the disk. Call it in TestMain; it parses the flags.
+func SkipSyncs() { fileops.SkipsSyncs = !Full() && !RunsBenchmarks() }
+
 const shm = "/dev/shm"
 
 func shmHasSpace() bool {

@@ -69,6 +69,9 @@ const (
 
 // Restore creates a single-member cluster in dir from a backup file; see raftfsm.Restore.
 func Restore(ctx context.Context, file, dir string, o RestoreOptions) (Restored, error) {
+	if fileops.PinsOpenFiles {
+		return Restored{}, fmt.Errorf("raftfsm: restore: %w", fileops.ErrPinned)
+	}
 	if err := roster.CheckOptionalID(o.ID); err != nil {
 		return Restored{}, err
 	}

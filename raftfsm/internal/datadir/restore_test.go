@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -49,6 +50,16 @@ func checkStartsAt(t *testing.T, desc, dir string, index uint64) {
 	if left, err := filepath.Glob(filepath.Join(dir, "re*")); err != nil || len(left) > 0 {
 		t.Errorf("%s: leaves %v, %v", desc, left, err)
 	}
+}
+
+func TestRestore_LeavesTheMemberWhereOpenFilesArePinned(t *testing.T) {
+	path, dir := writeBackup(t, 5), newMember(t, 6)
+	testenv.PinOpenFiles(t)
+
+	if _, err := Restore(t.Context(), path, dir, RestoreOptions{Force: true}); !errors.Is(err, fileops.ErrPinned) {
+		t.Errorf("Restore = %v, want ErrPinned", err)
+	}
+	checkStartsAt(t, "the old member", dir, 6)
 }
 
 // A member that starts in the directory while a restore is running keeps its data.

@@ -128,6 +128,7 @@ func boltOptions(path string, o Options) raftboltdb.Options {
 			OpenFile: o.OpenFile,
 		},
 		MsgpackUseNewTimeFormat: true,
+		NoSync:                  fileops.SkipsSyncs,
 	}
 }
 

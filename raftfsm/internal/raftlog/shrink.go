@@ -40,6 +40,9 @@ func (s *Store) FreeBytes() int64 {
 // A crash at any moment loses nothing. When the copy is renamed to raft.db, both files hold the
 // same entries, term and vote, and the journals are valid for both.
 func (s *Store) Shrink(ctx context.Context) (shrunk bool, err error) {
+	if fileops.PinsOpenFiles {
+		return false, fileops.ErrPinned
+	}
 	if err := removeTempLogCopy(s.dir); err != nil {
 		return false, err
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // hookContext runs hook whenever Shrink is about to copy a batch.
@@ -93,4 +94,15 @@ func TestShrink_KeepsEverything(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestShrink_LeavesAPinnedFileUsable(t *testing.T) {
+	l := testLog(t, testenv.MemoryDir(t))
+	defer l.Close()
+	testenv.PinOpenFiles(t)
+
+	if shrunk, err := l.Shrink(t.Context()); shrunk || !errors.Is(err, fileops.ErrPinned) {
+		t.Errorf("Shrink = %v, %v, want false and ErrPinned", shrunk, err)
+	}
+	appendEntries(t, l, entryOf(1, 10))
 }

@@ -117,6 +117,7 @@ func (f *File) openBolt(path string, open OpenFunc, o bbolt.Options) error {
 	f.reservedBytes = int64(o.InitialMmapSize)
 	o.Timeout = lockTimeout
 	o.MaxSize = maxFileBytes
+	o.NoSync = fileops.SkipsSyncs
 	o.OpenFile = func(name string, flag int, perm os.FileMode) (_ *os.File, err error) {
 		f.Disk, err = open(name, flag, perm)
 		return f.Disk, err

@@ -69,6 +69,9 @@ func (f *File) Compact(path string, open OpenFunc) (*File, error) {
 // returns it open. The caller still has to close the old file. After an error the old file is still
 // in place, unless the error is ErrUnknownFile.
 func Rewrite(path, temporary string, open OpenFunc, fill func(into *File) error) (*File, error) {
+	if fileops.PinsOpenFiles {
+		return nil, fileops.ErrPinned
+	}
 	if err := RemoveCopy(temporary); err != nil {
 		return nil, err
 	}
@@ -79,7 +82,7 @@ func Rewrite(path, temporary string, open OpenFunc, fill func(into *File) error)
 	into.NoSync = true // sync once, at the end
 	err = fileops.Guard(func() error { return fill(into) })
 	if err == nil {
-		into.NoSync = false
+		into.NoSync = fileops.SkipsSyncs
 		err = fileops.SyncBolt(into)
 	}
 	if err == nil {
