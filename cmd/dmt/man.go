@@ -74,6 +74,9 @@ func renderManPage(cmd *cobra.Command) []byte {
 	var also []string
 	if cmd.HasParent() {
 		also = append(also, manPageName(cmd.Parent())+"(1)")
+	} else {
+		section("NOTES")
+		asIs(rootNotes)
 	}
 	for _, c := range cmd.Commands() {
 		if c.IsAvailableCommand() {

@@ -192,6 +192,7 @@ func TestDocs_FromSource(t *testing.T) {
 		}
 		return string(out)
 	}
+	number := regexp.MustCompile(`\d[\d,.]*`)
 	shorter := strings.NewReplacer("dmt demo", "dmt demo --duration 8s --nodes 300", "go test", "go list",
 		"go install", "go install -ldflags=-w") // debug information is slow to link
 	for _, page := range pages(t) {
@@ -206,6 +207,11 @@ func TestDocs_FromSource(t *testing.T) {
 				out := run(shorter.Replace(s.command))
 				if strings.Contains(s.command, "dmt demo") && !strings.HasSuffix(out, "verdict: ok\n") {
 					t.Errorf("%s ends with\n%s\nwant a good verdict", s.command, out)
+				}
+				for _, line := range s.want { // the demo draws its numbers
+					if line != "…" && !strings.Contains(number.ReplaceAllString(out, "N"), number.ReplaceAllString(line, "N")) {
+						t.Errorf("%s prints\n%s\nwant a line like %q", s.command, out, line)
+					}
 				}
 			}
 		}

@@ -89,17 +89,8 @@ func subcommandsFor(args []string) []subcommand {
 	})
 }
 
-// newRootCmd builds a command tree.
-func newRootCmd(s cli.Streams, include []subcommand) *cobra.Command {
-	root := &cobra.Command{
-		Use:   "dmt",
-		Short: "Track medians and other quantiles across nodes, with guaranteed error bounds",
-		Long: `dmt tracks medians and other quantiles across thousands of nodes. Nodes send small
-sketches instead of raw values, and a replicated cluster stores one per metric, node and
-ten seconds. You can query any quantile over any time window. Every result has an
-interval that is certain to contain the true value.
-
-Times are RFC 3339 (2026-11-23T10:00Z), a time of today (19:00), Unix seconds, or an age
+// rootNotes follows the list of commands in the help and the man page.
+const rootNotes = `Times are RFC 3339 (2026-11-23T10:00Z), a time of today (19:00), Unix seconds, or an age
 (90m, -2d, now-1h). A time without a zone is in that of --tz. Otherwise it is in UTC, but
 local in "dmt load" and with a calendar flag: --period, --hours, --except, or a step such as
 --step month.
@@ -116,7 +107,20 @@ Exit codes:
   4  unavailable (no leader, no quorum, timeout)
   5  rejected (limits)
   6  undecided (dmt slo)
-  7  partial result (--partial); it takes the place of 0, 3 and the verdicts of dmt slo`,
+  7  partial result (--partial); it takes the place of 0, 3 and the verdicts of dmt slo`
+
+// newRootCmd builds a command tree.
+func newRootCmd(s cli.Streams, include []subcommand) *cobra.Command {
+	root := &cobra.Command{
+		Use:   "dmt",
+		Short: "Track medians and other quantiles across nodes, with guaranteed error bounds",
+		Long: `dmt gives the median, or any quantile, of what thousands of nodes measure, over any time
+window. Raw values are too many to ship, and percentiles cannot be averaged. So each node
+sends a small sketch per metric and ten seconds, which a Raft cluster stores in bbolt.
+
+A query merges the sketches. Its result has an interval that is certain to contain the
+true value, by default at most 0.543 % wide. A Go program calls AddValue and
+EstimateMedian; "dmt demo" shows a whole cluster at work.`,
 		Example: `  dmt demo
   dmt local`,
 		Args:          cli.NoCommand,
@@ -136,6 +140,7 @@ Exit codes:
 	root.SetErr(s.Err)
 	root.SetFlagErrorFunc(cli.FlagError)
 	root.SetUsageTemplate(strings.Replace(root.UsageTemplate(), ".LocalFlags.FlagUsages ", "flagHelp . 96 ", 1))
+	root.SetHelpTemplate(root.HelpTemplate() + "{{if not .HasParent}}\n" + rootNotes + "\n{{end}}")
 	root.CompletionOptions.DisableDefaultCmd = true
 	for _, group := range []string{"Query", "Ingest", "Operate", "Repair", "Try"} {
 		root.AddGroup(&cobra.Group{ID: group, Title: group + ":"})
