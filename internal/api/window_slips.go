@@ -17,37 +17,43 @@ type WindowSlip struct {
 	RejectsReads bool
 }
 
-// endOf1973 is later than every number that reads as a date. A window that ends before it is taken at its word.
+// endOf1973 is later than every number that reads as a date alone. A window that ends before it is taken at its word.
 var endOf1973 = time.Date(1974, time.January, 1, 0, 0, 0, 0, time.UTC)
 
-// FindWindowSlip examines the two ends of a window as they were typed. Times without a zone are in zone, and an
-// empty end is now. It returns nil if there is no slip, or if a time is invalid.
+// FindWindowSlip examines the two ends of a window as they were typed. Times without a zone are in zone, and
+// either end may be empty. It returns nil if there is no slip, or if a time is invalid.
 func FindWindowSlip(from, to string, now time.Time, zone *time.Location) *WindowSlip {
-	start, startForm, startErr := window.ReadTime(from, now, zone)
+	start, startForm, startErr := window.ReadTime(cmp.Or(from, "now"), now, zone)
 	end, endForm, endErr := window.ReadTime(cmp.Or(to, "now"), now, zone)
 	if startErr != nil || endErr != nil {
 		return nil
 	}
 
 	hasClock := startForm == window.TimeZoned || startForm == window.TimeLocal
-	hasDate := hasClock || startForm == window.TimeDate
+	hasDate := hasClock || startForm == window.TimeDate || startForm == window.TimeUnix && start.Year() >= 1990
 
 	switch {
 	case hasDate && endForm == window.TimeClock && end.Sub(start) >= 24*time.Hour:
 		return &WindowSlip{Err: endWithoutDateError(to, start, end, startForm), RejectsReads: hasClock}
 
-	case startForm != window.TimeUnix || !end.After(endOf1973):
+	case !end.After(endOf1973):
 		return nil
 
-	case start.Unix() < 0:
+	case startForm == window.TimeUnix && start.Unix() < 0:
 		age, err := window.ParseDuration(from[1:] + "s")
 		if err != nil { // too long for an age
 			age = time.Hour
 		}
-		return &WindowSlip{Err: shortNumberError("from", from, start, "for an age, add a unit, as in -"+window.FormatDuration(age))}
+		return &WindowSlip{Err: unixTimeError("from", from, start, "for an age, add a unit, as in -"+window.FormatDuration(age))}
 	}
 
-	if err := numberAsDateError("from", from, start, compactDay, "200601", "2006.1", "2006"); err != nil {
+	// An end that reads as a time over two days ahead, such as 20991231235959, stands for an open one.
+	err := cmp.Or(
+		numberAsDateError("from", from, start, compactDay, "200601", "2006.1", "2006"),
+		numberAsTimeError("from", from, start, now, time.Date(2099, time.December, 31, 23, 59, 59, 0, time.UTC)),
+		numberAsTimeError("to", to, end, now, now.Add(48*time.Hour)),
+	)
+	if err != nil {
 		return &WindowSlip{Err: err}
 	}
 	return nil
@@ -55,6 +61,10 @@ func FindWindowSlip(from, to string, now time.Time, zone *time.Location) *Window
 
 // endWithoutDateError suggests the first time after the start at which the clocks show the text to.
 func endWithoutDateError(to string, start, end time.Time, startForm window.TimeForm) *window.InputError {
+	if startForm == window.TimeUnix { // it has no zone of its own
+		start = start.In(end.Location())
+	}
+
 	day := start
 	if end.Format(time.TimeOnly) <= start.Format(time.TimeOnly) {
 		day = time.Date(start.Year(), start.Month(), start.Day()+1, 12, 0, 0, 0, start.Location())
@@ -80,13 +90,29 @@ const compactDay = "20060102"
 func numberAsDateError(field, text string, at time.Time, layouts ...string) *window.InputError {
 	for _, layout := range layouts {
 		if date, err := time.Parse(layout, text); err == nil && date.Year() >= 1990 && date.Year() <= 2099 {
-			return shortNumberError(field, text, at, "for a date, write "+date.Format(time.DateOnly))
+			return unixTimeError(field, text, at, "for a date, write "+date.Format(time.DateOnly))
 		}
 	}
 	return nil
 }
 
-func shortNumberError(field, text string, at time.Time, advice string) *window.InputError {
+// numberAsTimeError returns an error if the text of the Unix time at reads as a day with an hour, minutes or seconds,
+// from 1990 until latest. A Unix time from 1990 until a year from now is taken at its word.
+func numberAsTimeError(field, text string, at, now, latest time.Time) *window.InputError {
+	if at.Year() >= 1990 && !at.After(now.AddDate(1, 0, 0)) {
+		return nil
+	}
+
+	for _, layout := range []string{"2006010215", "200601021504", "20060102150405"} {
+		date, err := time.Parse(layout, text) // it accepts an hour of one digit too
+		if err == nil && len(text) >= len(layout) && date.Year() >= 1990 && !date.After(latest) {
+			return unixTimeError(field, text, at, "for a date and time, write "+date.Format("2006-01-02T15:04:05"))
+		}
+	}
+	return nil
+}
+
+func unixTimeError(field, text string, at time.Time, advice string) *window.InputError {
 	return &window.InputError{
 		Field: field, Reason: window.ReasonBadTime,
 		Message: fmt.Sprintf("%q is a Unix time, and means %s; %s", text, window.FormatTime(at.Unix()), advice),
@@ -109,7 +135,7 @@ func ReadAt(text string, now time.Time, zone *time.Location) (time.Time, error) 
 // WindowWarnings returns the warning of a slip in the fields PREFIXfrom and PREFIXto of a request, whose field "tz"
 // is given. An invalid request has none.
 func WindowWarnings(prefix, from, to, tz string, now time.Time) []string {
-	if from == "" {
+	if from == "" && to == "" {
 		return nil
 	}
 

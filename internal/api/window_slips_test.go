@@ -4,6 +4,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -32,7 +33,8 @@ func TestFindWindowSlip_DecidesForReadsAndRemovals(t *testing.T) {
 		}
 		_, deleteErr := DeletionFromProto(&dmtv1.DeleteRequest{Metric: "m", From: from, To: to}, spanTestNow)
 		_, quarantineErr := QuarantineFromProto(&dmtv1.QuarantineRequest{Metric: "m", From: from, To: to}, spanTestNow)
-		for _, err := range []error{deleteErr, quarantineErr} {
+		_, releaseErr := QuarantineFromProto(&dmtv1.QuarantineRequest{Metric: "m", From: from, To: to, Release: true}, spanTestNow)
+		for _, err := range []error{deleteErr, quarantineErr, releaseErr} {
 			in, isRejected := errors.AsType[*window.InputError](err)
 			if isRejected != (want != accepted) || isRejected && in.Reason != window.ReasonBadTime {
 				t.Errorf("a removal from %q to %q gives %v, but a read is %s", from, to, err, want)
@@ -53,11 +55,46 @@ func TestFindWindowSlip_DecidesForReadsAndRemovals(t *testing.T) {
 	f("2026-04-13", "16:00", "", warned, "2026-04-13T16:00")
 	f("2026-05-09", "00:00", "", warned, "2026-05-10T00:00")
 	f("2026-05-10", "23:59:59", "", accepted, "")
-	for _, from := range []string{"14:00", "yesterday", "30d", "now-3d", "1776088800"} {
+	for _, from := range []string{"14:00", "yesterday", "30d", "now-3d", "0", "631151999"} {
 		f(from, "16:00", "", accepted, "")
 	}
 	f("2026-04-13 14:00", "today", "", accepted, "")
 	f("2026-04-13 14:00", "2h", "", accepted, "")
+
+	// A Unix time since 1990 is like a bare date.
+	for _, from := range []string{"1776088800", "1776088800.5", "1776088800000", "1776088800000000000"} { // 2026-04-13T14:00Z
+		f(from, "16:00", "", warned, "2026-04-13T16:00")
+	}
+	f("1776088800", "16:00", "+13:00", warned, "2026-04-14T16:00")
+	f("1776088800", "16:00", "+05:30", warned, "2026-04-14T16:00") // where it is 19:30
+	f("1776088800", "13:00", "-05:00", warned, "2026-04-13T13:00") // where it is 09:00
+	f("631152000", "16:00", "", warned, "1990-01-01T16:00")
+	f("1778342400", "16:00", "", warned, "2026-05-10T16:00") // 24 hours
+	f("1778342401", "16:00", "", accepted, "")
+
+	// A number that looks like a day with a time.
+	f("", "2026042010", "", warned, "2026-04-20T10:00:00")
+	f("", "202604201030", "", warned, "2026-04-20T10:30:00")
+	f("", "20260420103015", "", warned, "2026-04-20T10:30:15")
+	f("", "20260420103015.250", "", warned, "2026-04-20T10:30:15")
+	f("2026-04-01", "20260420103015", "Asia/Tokyo", warned, "2026-04-20T10:30:15")
+	f("", "19900101000000", "", warned, "1990-01-01T00:00:00")
+	f("", "20260512120000", "", warned, "2026-05-12T12:00:00")
+	f("202604201030", "", "", warned, "2026-04-20T10:30:00")
+	f("202604201030", "16:00", "", warned, "2026-04-20T10:30:00")
+	f("2026042010", "9999999999", "", warned, "2026-04-20T10:00:00")
+	f("199001010000", "", "", warned, "1990-01-01T00:00:00")
+	f("20991231235959", "9999-01-01", "", warned, "2099-12-31T23:59:59")
+	f("21000101000000", "9999-01-01", "", accepted, "")
+	f("198912312359", "", "", accepted, "")
+	f("202604201", "", "", accepted, "")
+	for _, to := range []string{
+		"19891231235959", "20260512120001", "20991231235959", "9999999999", "2026042024", "20260230000000", "20260420", "1776088800000",
+	} {
+		f("", to, "", accepted, "")
+	}
+	f("1", "9999999999", "", accepted, "")
+	f("3600", "20991231235959", "", accepted, "")
 
 	// A number that looks like a date.
 	f("20260420", "", "", warned, "2026-04-20")
@@ -75,6 +112,20 @@ func TestFindWindowSlip_DecidesForReadsAndRemovals(t *testing.T) {
 	f("-3600", "3600", "", accepted, "")
 	for _, from := range []string{"0", "-0", "1000", "1989", "2100", "202613", "20260230", "19891231", "100000000", "1969-12-31", "-1h"} {
 		f(from, "", "", accepted, "")
+	}
+}
+
+// As a Unix time, 2026042010 is in 2034. It is no slip once that time is at most a year ahead.
+func TestFindWindowSlip_TakesALikelyUnixTimeAtItsWord(t *testing.T) {
+	const number = "2026042010"
+	yearBefore := time.Unix(2026042010, 0).UTC().AddDate(-1, 0, 0)
+
+	for now, want := range map[time.Time]bool{yearBefore.Add(-time.Second): true, yearBefore: false, yearBefore.AddDate(20, 0, 0): false} {
+		for _, ends := range [][2]string{{number, ""}, {"", number}} {
+			if slip := FindWindowSlip(ends[0], ends[1], now, time.UTC); (slip != nil) != want {
+				t.Errorf("FindWindowSlip(%q, %q) at %v = %v, want a slip: %t", ends[0], ends[1], now, slip, want)
+			}
+		}
 	}
 }
 

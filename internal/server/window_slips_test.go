@@ -32,15 +32,18 @@ func TestWindowSlips_ReachEveryRoute(t *testing.T) {
 			lat       = `"metric":"lat",`
 			bareDate  = `"from":"2026-03-02","to":"16:00"`
 			withClock = `"from":"2026-02-16 09:00","to":"16:00"`
+			noDashes  = `"to":"20260216090000"`
 		)
 		for _, method := range []string{"Query", "QueryStream", "Outliers", "Sketches", "Explain"} {
 			f(method, lat+bareDate, 200, "as in 2026-03-02T16:00")
 			f(method, lat+withClock, 400, "as in 2026-02-16T16:00")
+			f(method, lat+`"last":"1h",`+noDashes, 200, "write 2026-02-16T09:00:00")
 		}
 		f("Changes", bareDate, 200, "as in 2026-03-02T16:00")
 		f("Changes", withClock, 400, "as in 2026-02-16T16:00")
 		f("Explain", lat+`"last":"1d","base_from":"2026","base_to":"2026-02-01"`, 200, `"base_from: `)
 		f("Query", lat+`"from":20260201`, 200, "write 2026-02-01")
+		f("Query", lat+`"to":20260216090000`, 200, "write 2026-02-16T09:00:00")
 		f("AddValues", lat+`"node":"web-1","values":[1],"at":20260201`, 400, "write 2026-02-01")
 
 		for _, path := range []string{"/metric?metric=lat", "/explain?metric=lat&quantile=0.5"} {
@@ -49,7 +52,7 @@ func TestWindowSlips_ReachEveryRoute(t *testing.T) {
 		}
 
 		for _, method := range []string{"Delete", "Quarantine"} {
-			for _, fields := range []string{bareDate, withClock, `"from":"20260210","align":"outward"`} {
+			for _, fields := range []string{bareDate, withClock, noDashes, `"from":"20260210","align":"outward"`} {
 				f(method, lat+fields, 400, `"reason":"bad_time"`)
 			}
 		}
